@@ -1,1 +1,1 @@
-"""Finds and mends damage, in SQLite and in Redis."""
+"""Finds and repairs corrupt or inconsistent data in SQLite and Redis."""

@@ -1,11 +1,11 @@
-"""Audit: compares all cells, sums and ranks once, when an operator asks.
+"""Audit: compares all cells, sums and ranks once, at an operator's request.
 
     cells   every cell with its fingerprint, and with every active peer, page by page
     sums    of runs and totals, recomputed from the cells
     ranks   SQLite with Redis, board by board, and then the profiles
 
-Without `repair` it changes nothing. With it each difference is repaired where it is found and then
-compared again, so what is reported as mended is known to be right.
+Without `repair` it changes nothing. With `repair`, each difference is repaired when it is found and
+then compared again, so a difference is reported as `mended` only after that has been verified.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ from agent.repair.redis_compare import WindowComparer
 from agent.replica.membership import Ring
 from agent.store.profiles import has_profiles
 
-CELLS_AGAIN_S = 10.0  # for repaired cells to be equal
-RANKS_AGAIN_S = 120.0  # for a repaired board to be refilled
-FILLING_S = 15.0  # for a window that is being filled when the audit comes to it
+CELLS_RECHECK_S = 10.0  # timeout for repaired cells to match
+RANKS_RECHECK_S = 120.0  # timeout for a repaired board to be rebuilt
+FILLING_S = 15.0  # timeout for a window that is being rebuilt when the audit reaches it
 POLL_S = 0.1
 LISTED_MAX = 1_000  # differences
 
 
 class AuditState(StrEnum):
-    """How far the newest audit is."""
+    """The state of the latest audit."""
 
     NEVER = "never"
     RUNNING = "running"
@@ -118,7 +118,7 @@ class AuditPart:
 
 @dataclass(slots=True)
 class Report:
-    """The newest audit. Times are ms since 1970."""
+    """The latest audit. Times are ms since 1970."""
 
     state: AuditState = AuditState.NEVER
     options: AuditRequest = field(default_factory=AuditRequest)
@@ -146,7 +146,7 @@ class Report:
             self.listed.append((difference, names))
 
     def differences(self, erased: Erasures) -> list[AuditDifference]:
-        """The listed differences, without names that are erased by now."""
+        """The listed differences, with names redacted that have been erased since."""
         return [
             replace(each, member=REDACTED, slot="") if erased.redacts(names) else each
             for each, names in self.listed
@@ -158,8 +158,8 @@ class Auditor:
 
     Args:
         cell_scrubber: reads, compares and repairs cells.
-        client: of the region's Redis.
-        projector: fills Redis.
+        client: connects to the region's Redis.
+        projector: writes the ranks to Redis.
     """
 
     def __init__(
@@ -177,14 +177,14 @@ class Auditor:
         self._projector = projector
         self._now_ms = peers.now_ms
         self._started = asyncio.Event()
-        self._reported: set[tuple[str, Key]] = set()  # cells of this audit, and with which peer
+        self._reported: set[tuple[str, Key]] = set()  # (peer, cell), during this audit
         self.report = Report()
 
     def start(self, options: AuditRequest) -> Report:
         """Start an audit.
 
         Raises:
-            Unavailable: one is running.
+            Unavailable: an audit is already running.
         """
         if self.report.state == AuditState.RUNNING:
             raise Unavailable("busy", "an audit is running", hint="GET /v1/audit shows progress")
@@ -193,7 +193,7 @@ class Auditor:
         return self.report
 
     async def run(self) -> None:
-        """Run each audit that `start` begins, for ever."""
+        """Run each audit that `start` requests, until cancelled."""
         while True:
             await self._started.wait()
             self._started.clear()
@@ -203,7 +203,7 @@ class Auditor:
                 await self._sums()
                 await self._ranks()
                 report.state, report.progress = AuditState.DONE, 1.0
-            except TallyringError as error:  # the writer is busy, or the file can't be read
+            except TallyringError as error:  # the writer is busy, or the file is unreadable
                 report.state, report.error = AuditState.FAILED, str(error)
             report.step, report.ended_ms = "", self._now_ms()
 
@@ -226,10 +226,11 @@ class Auditor:
     async def _walk(
         self, part: AuditPart, link: PeerConnection | None, share: tuple[int, int]
     ) -> None:
-        """Compare all cells with one peer; alone from where it stops answering.
+        """Compare all cells with one peer, and continue locally if it becomes unreachable.
 
         Args:
-            share: (number, count) of this pass. All passes are the first third of the progress.
+            share: (number, count) of this pass. Together, the passes are the first third of the
+                progress.
         """
         report, walk, before = self.report, self._cell_scrubber.walk(link), 0
         while not walk.done:
@@ -250,7 +251,7 @@ class Auditor:
             await self._cell_scrubber.pace(cells)
 
     async def _page(self, part: AuditPart, walk: Walk, findings: Findings) -> None:
-        """Report what is wrong in a page; repair it first if that is asked for."""
+        """Report a page's differences, after repairing them if that was requested."""
         report, wrong = self.report, _by_kind(findings)
         left, notes = set(wrong), dict[Key, str]()
         if report.options.repair:
@@ -264,7 +265,7 @@ class Auditor:
                 continue
             self._reported.add((other, key))
             part.differences += kind != DifferenceKind.DAMAGED
-            damaged_there = kind == DifferenceKind.DAMAGED_THERE
+            is_corrupt_at_peer = kind == DifferenceKind.DAMAGED_THERE
             report.add(
                 AuditDifference(
                     kind=kind,
@@ -273,7 +274,7 @@ class Auditor:
                     slot=_slot_text(key[2], ring),
                     other=other,
                     here=_value_text(pair.here),
-                    there="damaged" if damaged_there else _value_text(pair.there),
+                    there="damaged" if is_corrupt_at_peer else _value_text(pair.there),
                     mended=report.options.repair and (kind, key) not in left,
                     note=notes.get(key, ""),
                 ),
@@ -281,7 +282,7 @@ class Auditor:
             )
 
     async def _repair(self, link: PeerConnection | None, findings: Findings) -> dict[Key, str]:
-        """Repair a page here and at the peer; returns notes on damaged cells."""
+        """Repair a page locally and at the peer; returns notes on corrupt cells."""
         notes: dict[Key, str] = {}
         if findings.damaged:
             keys = [pair.key for pair in findings.damaged]
@@ -293,7 +294,7 @@ class Auditor:
         if findings.lacking:
             await self._cell_scrubber.join_lacking(findings.lacking, link.name)
             self._cell_scrubber.recount_soon()
-        own = await self._readers.read(  # again: it may have been repaired
+        own = await self._readers.read(  # read again, as it may have been repaired
             lambda snapshot: [snapshot.cell(pair.key) for pair in findings.damaged_there]
         )
         rows = [pair.here for pair in findings.lacking_there if pair.here is not None]
@@ -305,11 +306,11 @@ class Auditor:
     async def _compare_again(
         self, walk: Walk, wrong: set[tuple[DifferenceKind, Key]]
     ) -> set[tuple[DifferenceKind, Key]]:
-        """Which differences of the last page are left, after some time if need be."""
-        ends = asyncio.get_running_loop().time() + CELLS_AGAIN_S
+        """The last page's differences that remain, after waiting a while for them to disappear."""
+        deadline_s = asyncio.get_running_loop().time() + CELLS_RECHECK_S
         while True:
             left = wrong & _by_kind(await walk.repeat()).keys()
-            if not left or asyncio.get_running_loop().time() > ends:
+            if not left or asyncio.get_running_loop().time() > deadline_s:
                 return left
             await asyncio.sleep(POLL_S)
 
@@ -325,11 +326,13 @@ class Auditor:
                 left = set(_wrong_sums(await self._cell_scrubber.recount()))
         else:
             result = await self._cell_scrubber.recount()
-        for wrong, (kept, counted) in _wrong_sums(result).items():
+        for wrong, (stored, counted) in _wrong_sums(result).items():
             kind, board, member, slot = wrong
             if report.includes(board):
-                mended = repair and wrong not in left
-                difference = AuditDifference(kind, board, member, slot, "", kept, counted, mended)
+                is_repaired = repair and wrong not in left
+                difference = AuditDifference(
+                    kind, board, member, slot, "", stored, counted, is_repaired
+                )
                 report.add(difference, [member.encode()])
 
     # --- ranks -----------------------------------------------------------------------------
@@ -352,9 +355,9 @@ class Auditor:
                 part.skipped = f"Redis is unreachable: {words_of(error)}"
 
     async def _board(self, board: Board | None, part: AuditPart) -> None:
-        """Compare all windows of a board, or (None) the profiles; a repair refills all of them."""
+        """Compare all windows of a board, or the profiles for None. A repair rebuilds them all."""
         windows: Sequence[BoardWindow | None] = self._projector.followed_windows(part.name)
-        if not windows:  # comparing the default one says why
+        if not windows:  # comparing the default window gives the reason
             windows = [None if board is None else board.place(board.resolve(None, self._now_ms()))]
         results = [await self._compare(placed) for placed in windows]
         part.compared = sum(result.members for result in results)
@@ -375,13 +378,13 @@ class Auditor:
         )
         for placed, result in zip(windows, results, strict=True):
             if result.count:
-                left = await self._left_after_repair(placed) if repaired else None
+                left = await self._remaining_after_repair(placed) if repaired else None
                 self._report_ranks(placed, result, left)
 
     def _report_ranks(
         self, placed: BoardWindow | None, result: Comparison, left: set[bytes] | None
     ) -> None:
-        """Report the differences of a window. `left`: those after a repair; None: not known."""
+        """Report a window's differences. `left` are those after a repair; None if unknown."""
         report = self.report
         for each in result.differences:
             report.add(
@@ -404,8 +407,8 @@ class Auditor:
         report.mended += unlisted if left is not None and not left else 0
 
     async def _compare(self, placed: BoardWindow | None) -> Comparison:
-        """Compare a window; one that is being filled gets some time for that."""
-        ends = asyncio.get_running_loop().time() + FILLING_S
+        """Compare a window, waiting up to FILLING_S if it is being rebuilt."""
+        deadline_s = asyncio.get_running_loop().time() + FILLING_S
         while True:
             log = self._peers.state.log
             comparer = (
@@ -414,24 +417,24 @@ class Auditor:
                 else WindowComparer(self._readers, self._client, placed, log)
             )
             result = await comparer.compare_all()
-            if result.reason != Reason.FILLING or asyncio.get_running_loop().time() > ends:
+            if result.reason != Reason.FILLING or asyncio.get_running_loop().time() > deadline_s:
                 return result
             await asyncio.sleep(POLL_S)
 
-    async def _left_after_repair(self, placed: BoardWindow | None) -> set[bytes] | None:
-        """The members that differ after a window was refilled; None where that is not known."""
-        ends = asyncio.get_running_loop().time() + RANKS_AGAIN_S
+    async def _remaining_after_repair(self, placed: BoardWindow | None) -> set[bytes] | None:
+        """The members that still differ after a window was rebuilt; None if that is unknown."""
+        deadline_s = asyncio.get_running_loop().time() + RANKS_RECHECK_S
         while True:
             result = await self._compare(placed)
             if not (result.count or result.reason):
                 return set()
-            if asyncio.get_running_loop().time() > ends:
+            if asyncio.get_running_loop().time() > deadline_s:
                 return None if result.reason else {each.member for each in result.differences}
             await asyncio.sleep(POLL_S)
 
 
 def _by_kind(findings: Findings) -> dict[tuple[DifferenceKind, Key], Pair]:
-    """What is wrong in a page, by kind and cell."""
+    """A page's differences, by kind and cell."""
     return {
         (DifferenceKind(kind), pair.key): pair
         for kind, pairs in findings._asdict().items()
@@ -442,20 +445,23 @@ def _by_kind(findings: Findings) -> dict[tuple[DifferenceKind, Key], Pair]:
 def _wrong_sums(
     result: Recount,
 ) -> dict[tuple[DifferenceKind, str, str, str], tuple[str, str]]:
-    """The wrong sums of a recount: (kind, board, member, sum) -> (as kept, as counted)."""
+    """The wrong sums of a recount: (kind, board, member, sum) -> (stored, recomputed)."""
     wrong: dict[tuple[DifferenceKind, str, str, str], tuple[str, str]] = {}
     bucket = DifferenceKind.BUCKET
-    for number, kept, counted in result.sums:
-        wrong[bucket, "", "", f"bucket {number}"] = (_sum_text(kept), _sum_text(counted))
-    for (space, member), was, is_ in result.totals:
+    for number, stored, counted in result.sums:
+        wrong[bucket, "", "", f"bucket {number}"] = (_sum_text(stored), _sum_text(counted))
+    for (space, member), stored_total, counted_total in result.totals:
         board, name, _ = cell_name((space, member, b""))
-        texts = ["none" if total is None else f"score {total.score}" for total in (was, is_)]
+        texts = [
+            "none" if total is None else f"score {total.score}"
+            for total in (stored_total, counted_total)
+        ]
         wrong[DifferenceKind.TOTAL, board, name, ""] = (texts[0], texts[1])
     if result.flips and not result.sums:
         wrong[bucket, "", "", "root"] = ("wrong", "the XOR of all cells")
     if result.missing and not result.sums:
-        kept_cells = result.cells - result.missing
-        wrong[bucket, "", "", "number of cells"] = (f"{kept_cells}", f"{result.cells}")
+        stored_cells = result.cells - result.missing
+        wrong[bucket, "", "", "number of cells"] = (f"{stored_cells}", f"{result.cells}")
     return wrong
 
 

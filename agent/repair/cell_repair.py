@@ -1,4 +1,4 @@
-"""Cell repair: restores damaged cells from peers, or from their own fingerprints and totals."""
+"""Restores corrupt cells from peers, or from their own fingerprints and totals."""
 
 from __future__ import annotations
 
@@ -28,18 +28,22 @@ from agent.store.snapshot import SqliteSnapshot
 logger = structlog.get_logger()
 
 CELLS_MAX = 200  # repaired at a time
-RETRY_S = 5.0  # between two tries to repair a cell
+RETRY_S = 5.0  # between attempts to repair a cell
 _IN_TOTALS = COUNTER_KINDS | {Kind.COMPENSATION}
 
 
 @dataclass(slots=True)
 class RepairCounts:
-    """What repair did since the start. The names are those of metrics.
+    """Counters since startup. The field names are those of the metrics.
 
-    cells: compared. passes: over all cells. recounts: of all sums.
-    damaged: cells found damaged. mended: damaged cells that were restored.
-    lost: of these, cells whose last value no agent had.
-    repaired: cells taken from a peer that had a newer value. sums: corrected.
+    cells: cells compared.
+    passes: passes over all cells.
+    recounts: recounts of all sums.
+    damaged: corrupt cells found.
+    mended: corrupt cells restored.
+    lost: of those, the cells whose last value no agent had.
+    repaired: cells copied from a peer that had a newer value.
+    sums: sums corrected.
     """
 
     cells: int = 0
@@ -52,8 +56,8 @@ class RepairCounts:
     sums: int = 0
 
 
-_Damaged: TypeAlias = tuple[Stored, Total | None, Total | None]
-"""A damaged cell, its member's stored total, and the total of the member's other cells."""
+_CorruptCell: TypeAlias = tuple[Stored, Total | None, Total | None]
+"""A corrupt cell, its member's stored total, and the total of the member's other cells."""
 
 
 class CellRepair:
@@ -77,7 +81,7 @@ class CellRepair:
         peers.damage_found = self._loop.wake
 
     async def run(self) -> None:
-        """Repair cells for ever as they are found damaged."""
+        """Repair corrupt cells as they are found, until cancelled."""
         await self._loop.run()
 
     async def _turn(self) -> float | None:
@@ -86,90 +90,92 @@ class CellRepair:
         return RETRY_S if self._peers.damaged else None
 
     async def repair(self, keys: Sequence[Key], *, decide: bool = False) -> dict[Key, Verdict]:
-        """Restore damaged cells; returns the verdict on each cell that was damaged.
+        """Restore cells; returns the verdict on each one that was corrupt.
 
         Args:
-            decide: do not wait for peers that do not answer now, though they may have the value.
+            decide: do not wait for unreachable peers, even though they may have the value.
 
         Raises:
             Refused, Indefinite: the change was not stored.
-            StoreError: the file can't be read.
+            StoreError: the file cannot be read.
         """
         async with self._repairing:
             cells = await self._readers.read(lambda snapshot: [_read(snapshot, k) for k in keys])
-            damaged = {key: cell for key, cell in zip(keys, cells, strict=True) if cell}
+            corrupt = {key: cell for key, cell in zip(keys, cells, strict=True) if cell}
             for key in keys:
-                if key not in damaged:
+                if key not in corrupt:
                     self._peers.damaged.pop(key, None)  # it was restored meanwhile
-            verdicts = await self._judge(damaged, decide=decide)
-            await self._restore(damaged, verdicts)
+            verdicts = await self._judge(corrupt, decide=decide)
+            await self._restore(corrupt, verdicts)
             self._set_alarm()
             return verdicts
 
-    async def _judge(self, damaged: dict[Key, _Damaged], *, decide: bool) -> dict[Key, Verdict]:
-        answers, silent = await self._ask_peers(damaged)
+    async def _judge(self, corrupt: dict[Key, _CorruptCell], *, decide: bool) -> dict[Key, Verdict]:
+        versions, unreachable = await self._query_peers(corrupt)
 
         def judge_all() -> dict[Key, Verdict]:
             return {
-                key: judge(cell, total, others, answers[key], silent, decide=decide)
-                for key, (cell, total, others) in damaged.items()
+                key: judge(cell, total, others, versions[key], unreachable, decide=decide)
+                for key, (cell, total, others) in corrupt.items()
             }
 
         return await asyncio.to_thread(judge_all)
 
-    async def _ask_peers(
-        self, damaged: dict[Key, _Damaged]
+    async def _query_peers(
+        self, corrupt: dict[Key, _CorruptCell]
     ) -> tuple[dict[Key, dict[str, PeerCell]], list[str]]:
-        """(by cell and peer what the peer has, the peers that do not answer)."""
-        damaged_cells = [
+        """Returns each cell's versions by peer, and the names of the unreachable peers."""
+        requested = [
             Wanted(key, *(part if type(part) is int else INT64_MAX for part in cell.row[6:8]))
-            for key, (cell, _, _) in damaged.items()
+            for key, (cell, _, _) in corrupt.items()
             if len(key[1]) <= MEMBER_BYTES_MAX and 0 < len(key[2]) <= SLOT_BYTES_MAX
         ]
         async with asyncio.TaskGroup() as tasks:
             fetches = {
-                peer.name: tasks.create_task(self._fetch(peer.name, damaged_cells))
+                peer.name: tasks.create_task(self._fetch(peer.name, requested))
                 for peer in self._peers.others()
             }
-        answers: dict[Key, dict[str, PeerCell]] = {key: {} for key in damaged}
-        silent = []
+        versions: dict[Key, dict[str, PeerCell]] = {key: {} for key in corrupt}
+        unreachable = []
         for name, task in fetches.items():
             cells = task.result()
             if cells is None:
-                silent.append(name)
+                unreachable.append(name)
                 continue
-            for each, cell in zip(damaged_cells, cells, strict=True):
-                answers[each.key][name] = cell
-        return answers, silent
+            for each, cell in zip(requested, cells, strict=True):
+                versions[each.key][name] = cell
+        return versions, unreachable
 
-    async def _fetch(self, peer: str, damaged_cells: Sequence[Wanted]) -> list[PeerCell] | None:
-        """What a peer has of these cells; None where it does not answer."""
+    async def _fetch(self, peer: str, requested: Sequence[Wanted]) -> list[PeerCell] | None:
+        """A peer's versions of these cells; None if it is unreachable."""
         link = self._peers.link_of(peer)
         if link is None:
             return None
         try:
-            return await self._ranges.fetch(link, damaged_cells) if damaged_cells else []
+            return await self._ranges.fetch(link, requested) if requested else []
         except ExchangeRefused as error:
             logger.info("damaged_cells_not_fetched", peer=peer, error=str(error))
             return None
 
-    async def _restore(self, damaged: dict[Key, _Damaged], verdicts: dict[Key, Verdict]) -> None:
-        """Store the rows that the verdicts name; report what is lost."""
+    async def _restore(
+        self, corrupt: dict[Key, _CorruptCell], verdicts: dict[Key, Verdict]
+    ) -> None:
+        """Store the rows that the verdicts chose, and report lost values."""
         peers = self._peers
-        erased = peers.state.erased  # now: a tombstone may be among the lost cells
-        repair = repair_of({key: cell.row for key, (cell, _, _) in damaged.items()}, verdicts)
+        erased = peers.state.erased  # read first: a tombstone may be among the lost cells
+        repair = repair_of({key: cell.row for key, (cell, _, _) in corrupt.items()}, verdicts)
         if repair.rows or repair.correction:
             await peers.queue.submit(repair)
-            if repair.correction:  # the agent's own place in the ring may have been among them
+            if repair.correction:  # the agent's own ring entry may have been deleted
                 await peers.queue.submit(peers.announcement())
             self._restored()
         for key, verdict in verdicts.items():
-            known = peers.damaged.get(key)  # why it could not be repaired before
-            self.counts.damaged += not known
-            cell = damaged[key][0]
+            previous_reason = peers.damaged.get(key)  # why it could not be repaired before
+            self.counts.damaged += not previous_reason
+            cell = corrupt[key][0]
             fields = log_fields(Pair(key, cell.row, verdict.row), erased)
             if verdict.row is None and not verdict.dropped:
-                if known != verdict.why:
+                if previous_reason != verdict.why:
                     logger.error("damaged_cell_not_repaired", **fields, reason=verdict.why)
                 peers.damaged[key] = verdict.why
                 continue
@@ -188,20 +194,20 @@ class CellRepair:
             )
 
     def _set_alarm(self) -> None:
-        damaged = self._peers.damaged
-        if not damaged:
+        corrupt = self._peers.damaged
+        if not corrupt:
             self._peers.alarms.pop("damaged", None)
             return
-        (board, _, _), why = cell_name(next(iter(damaged))), next(iter(damaged.values()))
+        (board, _, _), why = cell_name(next(iter(corrupt))), next(iter(corrupt.values()))
         self._peers.alarms["damaged"] = (
-            f"{len(damaged)} cells are corrupt, including one on board {board}:"
+            f"{len(corrupt)} cells are corrupt, including one on board {board}:"
             f" {why or 'not examined yet'};"
             " 'tallyring audit --repair' repairs them from the reachable agents"
         )
 
 
-def _read(snapshot: SqliteSnapshot, key: Key) -> _Damaged | None:
-    """A cell and the totals that may tell its value (`verdict.from_total`); None: not damaged."""
+def _read(snapshot: SqliteSnapshot, key: Key) -> _CorruptCell | None:
+    """A corrupt cell and the totals for `verdict.from_total`; None if it is intact or missing."""
     space, member, slot = key
     stored = snapshot.cell(key)
     if stored is None or is_intact(Stored(*stored, 0)):

@@ -1,11 +1,11 @@
 """Cell scrubber: compares all cells with peers and recounts all sums, in the background.
 
-    pass     a slow walk over all cells, with one peer after the other; a fast one with a peer that
-             claims the same writes and has other cells
+    pass     a slow walk over all cells, with each peer in turn; a fast one with a peer that reports
+             the same writes but has different cells
     recount  once a day, and after a repair, all sums over cells are recomputed
 
-Damaged cells go to `cell_repair.py`. Reading runs on threads of its own, at a bounded pace; changes
-go through the commit queue.
+Corrupt cells go to `cell_repair.py`. Reads run on dedicated threads, at a limited rate; changes go
+through the commit queue.
 """
 
 from __future__ import annotations
@@ -48,19 +48,19 @@ from agent.store.snapshot import SqliteSnapshot
 logger = structlog.get_logger()
 
 DIVERGED_WAIT_S, DIVERGED_WAIT_MAX_S = 10.0, 600.0  # between fast passes with the same peer
-FIRST_RECOUNT_S = 600.0  # after the start, unless `repair.recount_s` is less
-CHECK_S = 0.5  # between two checks for a diverged peer or a recount that is due
+FIRST_RECOUNT_S = 600.0  # after startup, unless `repair.recount_s` is less
+CHECK_S = 0.5  # between checks for a diverged peer or a recount that is due
 BUSY_PAGE_CELLS = 64  # of a slow pass while clients wait: about 2 ms with the interpreter lock
-PAGE_COST_CELLS = 50  # the least that a page counts for the pace
+PAGE_COST_CELLS = 50  # the minimum cost of a page for rate limiting
 LOGGED_MAX = 20  # differences of one recount
-DROP_CELLS = 20  # in one transaction: it reads all cells of each one's member
+DROP_CELLS = 20  # per transaction, which reads all cells of each one's member
 
 
 class Walk:
-    """One pass over all cells by pages, alone or with a peer. Read-only.
+    """One pass over all cells, page by page, locally or with a peer. Read-only.
 
-    Of a space that appears after the start, only the first page is read. Key buckets fill faster
-    than a pass reads them, so it would otherwise never reach the boards that follow.
+    Only the first page is read of a space that appears after the pass began. Key buckets fill
+    faster than a pass reads them, so it would otherwise never reach the boards that follow.
     """
 
     def __init__(self, readers: Readers, ranges: Ranges, link: PeerConnection | None) -> None:
@@ -77,8 +77,8 @@ class Walk:
         """Compare the next page. Call it until `done`.
 
         Raises:
-            ExchangeRefused: the peer does not answer; the next call compares the same page.
-            StoreError: the file can't be read.
+            ExchangeRefused: the peer is unreachable; the next call compares the same page.
+            StoreError: the file cannot be read.
         """
         if self._initial_spaces is None:
             self._initial_spaces = set(await self._readers.read(SqliteSnapshot.spaces))
@@ -87,16 +87,16 @@ class Walk:
         page: Page = await self._readers.read(
             lambda snapshot: read_page(snapshot, space, after, log, limit=cells_max)
         )
-        answer = None if link is None else await self._ranges.compare(link, page)
-        findings = await self._findings(page, answer)
-        end = page.upto if answer is None else end_of(page, answer)
+        response = None if link is None else await self._ranges.compare(link, page)
+        findings = await self._findings(page, response)
+        end = page.upto if response is None else end_of(page, response)
         self._last = (space, after, end)
         self.cells += len(page.cells)
         is_new = after == START and page.cells and space not in self._initial_spaces
         if end is not None and not is_new:
             self._after = end
         else:
-            spaces = {page.following, None if answer is None else answer.following} - {None}
+            spaces = {page.following, None if response is None else response.following} - {None}
             self.done = not spaces
             if not self.done:
                 self._space, self._after = min(space for space in spaces if space), START
@@ -113,12 +113,12 @@ class Walk:
         page: Page = await self._readers.read(
             lambda snapshot: read_page(snapshot, space, after, log, upto=upto, limit=CELLS_MAX)
         )
-        answer = None if link is None else await self._ranges.compare(link, page)
-        return await self._findings(page, answer)
+        response = None if link is None else await self._ranges.compare(link, page)
+        return await self._findings(page, response)
 
-    async def _findings(self, page: Page, answer: PageAnswer | None) -> Findings:
-        """What is wrong in a page. Either agent may be deleting the cells of an erased name."""
-        findings = compare(page, answer).without(self._readers.store.state().erased)
+    async def _findings(self, page: Page, response: PageAnswer | None) -> Findings:
+        """A page's errors, except cells of erased names, which either agent may be deleting."""
+        findings = compare(page, response).without(self._readers.store.state().erased)
         if findings.lacking_there and self.link is not None:
             names = {name for pair in findings.lacking_there for name in pair.names()}
             findings = findings.without(await self._ranges.erasures(self.link, names))
@@ -130,7 +130,7 @@ class CellScrubber:
 
     Args:
         ranges: calls that compare cells with peers.
-        readers: of its own, so that it never delays exchanges and reads.
+        readers: dedicated ones, so that it never delays exchanges and reads.
     """
 
     def __init__(self, peers: Peers, ranges: Ranges, readers: Readers) -> None:
@@ -143,7 +143,7 @@ class CellScrubber:
         self.counts = self.cell_repair.counts
         self._pace = Pace()
         self._stopping = False
-        # Times of the event loop's clock.
+        # These times are on the event loop's clock.
         self._pass_at = 0.0
         self._recount_at: float | None = None
         self._recounted_at = float("-inf")
@@ -153,15 +153,15 @@ class CellScrubber:
         ranges.repaired = self.recount_soon
 
     def committed(self, commit: Commit) -> None:
-        """Note the damaged cells that a commit met. Called after each commit."""
+        """Record the corrupt cells that a commit encountered. Called after each commit."""
         for key in commit.damaged:
             self._peers.found_damage(key)
 
     async def run(self) -> None:
-        """Compare and repair for ever.
+        """Compare and repair until cancelled.
 
         Raises:
-            StoreError: the file itself can't be read any more.
+            StoreError: the file itself has become unreadable.
         """
         now = asyncio.get_running_loop().time()
         self._recount_at = now + min(FIRST_RECOUNT_S, self._settings.recount_s)
@@ -178,14 +178,14 @@ class CellScrubber:
         return Walk(self.readers, self.ranges, link)
 
     async def pace(self, cells: int) -> None:
-        """Rest after comparing cells for an operator who waits."""
+        """Pause after comparing cells, to keep to the fast rate, which audits use."""
         await self._pace.rest(max(cells, PAGE_COST_CELLS) / self._settings.fast_cells_per_s)
 
     # --- passes ----------------------------------------------------------------------------
 
     async def _turn(self) -> float:
-        """Do what is due: a diverged peer, a recount, the next slow pass."""
-        await self._do_urgent()
+        """Run what is due: a pass with a diverged peer, a recount, or the next slow pass."""
+        await self._run_urgent_work()
         loop = asyncio.get_running_loop()
         if loop.time() >= self._pass_at:
             try:
@@ -194,12 +194,12 @@ class CellScrubber:
                 self._pass_at = loop.time() + self._settings.rest_s
         return min(CHECK_S, self._pass_at - loop.time())
 
-    async def _do_urgent(self) -> None:
+    async def _run_urgent_work(self) -> None:
         """Compare cells with a diverged peer, and recount sums if that is due."""
         diverged = self._diverged()
         if diverged is not None:
             logger.error("states_differ", peer=diverged.name, hint="both claim the same writes")
-            self._wait_longer(diverged.name)
+            self._back_off(diverged.name)
             await self._pass(diverged, fast=True)
             self.recount_soon()
         if self._recount_is_due():
@@ -210,7 +210,7 @@ class CellScrubber:
         return self._recount_at is not None and now >= self._recount_at
 
     def _next_peer(self) -> PeerConnection | None:
-        """The reachable peers in turn; None where there is none."""
+        """The next reachable peer, in rotation; None if there is none."""
         links = [link for agent in self._peers.others() if (link := self._reachable(agent.name))]
         links.sort(key=lambda link: (link.name <= self._last_peer, link.name))
         if not links:
@@ -223,7 +223,7 @@ class CellScrubber:
         return link if link is not None and link.log and not link.failures_in_a_row else None
 
     def _diverged(self) -> PeerConnection | None:
-        """A peer that claims the same writes and has other cells, and is due for a fast pass."""
+        """A peer with the same writes but different cells that is due for a fast pass."""
         now = asyncio.get_running_loop().time()
         for link in self._peers.links.values():
             if not link.has_diverged:
@@ -232,13 +232,13 @@ class CellScrubber:
                 return link
         return None
 
-    def _wait_longer(self, name: str) -> None:
+    def _back_off(self, name: str) -> None:
         wait_s = min(DIVERGED_WAIT_MAX_S, self._waits.get(name, (0.0, DIVERGED_WAIT_S))[1])
         now = asyncio.get_running_loop().time()
         self._waits[name] = (now + wait_s, 2 * wait_s)
 
     async def _pass(self, link: PeerConnection | None, *, fast: bool) -> None:
-        """Walk over all cells; without the peer from where it stops answering."""
+        """Walk over all cells, and continue locally if the peer becomes unreachable."""
         walk = self.walk(link)
         repaired = False
         while not walk.done:
@@ -258,13 +258,13 @@ class CellScrubber:
                 continue
             cells = max(walk.cells - before, PAGE_COST_CELLS) * slowdown()
             await self._rest(cells / self._settings.cells_per_s)
-            await self._do_urgent()
+            await self._run_urgent_work()
         self.counts.passes += 1
         if repaired:
             self.recount_soon()
 
     async def _handle(self, findings: Findings, link: PeerConnection | None) -> bool:
-        """Repair or report what a page showed; returns whether anything here was wrong."""
+        """Repair or report a page's findings; returns whether any local cell was wrong."""
         peer = link.name if link else ""
         for pair in findings.damaged:
             self._peers.found_damage(pair.key)
@@ -290,10 +290,10 @@ class CellScrubber:
         return changed
 
     async def _rest(self, seconds: float) -> None:
-        """Wait; less where a peer diverges or a recount is due."""
+        """Sleep, but return early if a peer diverges or a recount is due."""
         loop = asyncio.get_running_loop()
-        ends = loop.time() + seconds
-        while (left := ends - loop.time()) > 0:
+        deadline_s = loop.time() + seconds
+        while (left := deadline_s - loop.time()) > 0:
             await asyncio.sleep(min(CHECK_S, left))
             if self._recount_is_due() or self._diverged() is not None:
                 return
@@ -306,10 +306,10 @@ class CellScrubber:
         self._recount_at = max(now, self._recounted_at + self._settings.rest_s)
 
     async def recount(self) -> Recount:
-        """Compute all sums from the cells, at the fast pace; changes nothing.
+        """Recompute all sums from the cells, at the fast rate, without changing anything.
 
         Raises:
-            StoreError: the file can't be read, or the agent is stopping.
+            StoreError: the file cannot be read, or the agent is stopping.
         """
         counting, pace = await self.readers.read(Recounting), Pace()
         while not counting.done:
@@ -321,13 +321,13 @@ class CellScrubber:
         return counting.result
 
     async def recount_and_correct(self) -> Recount:
-        """Compute all sums from the cells, and correct the wrong ones; returns these.
+        """Recompute all sums from the cells, correct the wrong ones, and return those.
 
-        A correction adds the difference, so that concurrent writes stay. Two recounts at once would
-        both add it: the second one waits.
+        A correction adds the difference, which preserves concurrent writes. Two concurrent recounts
+        would both add it, so the second one waits.
 
         Raises:
-            StoreError: the file can't be read, or the agent is stopping.
+            StoreError: the file cannot be read, or the agent is stopping.
             Refused, Indefinite: the change was not stored.
         """
         async with self._recounting:
@@ -354,15 +354,15 @@ class CellScrubber:
         if result:
             await self._peers.queue.submit(Mend(correction=result.correction()))
             self.counts.sums += len(result.sums) + len(result.totals)
-        await self._set_aside(result.impossible)
+        await self._quarantine(result.impossible)
 
     async def set_own_aside(self) -> None:
-        """Set aside impossible values in the agents' own spaces; called before the agent begins.
+        """Quarantine impossible values in the internal spaces. Call before the agent serves.
 
-        An older version may have let them in.
+        An older version may have accepted them.
 
         Raises:
-            StoreError: the file can't be read.
+            StoreError: the file cannot be read.
             Refused, Indefinite: the change was not stored.
         """
 
@@ -370,9 +370,9 @@ class CellScrubber:
             own = filter(is_own, snapshot.spaces())
             return [key for space in own for key in impossible_in(snapshot.connection, space)]
 
-        await self._set_aside(await self.readers.read(read))
+        await self._quarantine(await self.readers.read(read))
 
-    async def _set_aside(self, impossible: Sequence[Key]) -> None:
+    async def _quarantine(self, impossible: Sequence[Key]) -> None:
         for start in range(0, len(impossible), DROP_CELLS):
             keys = tuple(impossible[start : start + DROP_CELLS])
             logger.error("impossible_values_set_aside", cells=len(keys))

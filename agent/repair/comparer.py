@@ -1,8 +1,9 @@
 """Compares members in SQLite with their entries in Redis, while both keep changing.
 
-One difference proves nothing, because the change may still be on its way to Redis. A member that
+A single mismatch is inconclusive, because the change may not have reached Redis yet. A member that
 differs is therefore read again once the watermark has passed the state it was compared with. It is
-reported when two looks in a row find the same difference, and SQLite did not change during them.
+reported when two consecutive checks find the same difference, and SQLite did not change during
+them.
 
 Only the projecting agent can compare, because the watermark refers to its log.
 """
@@ -28,8 +29,8 @@ Expected: TypeAlias = tuple[Mapping[bytes, Entry], Mapping[bytes, object], int]
 """By member, the entry and a value that changes with it; and the lsn of that state."""
 
 DIFFERENCES_MAX = 100  # listed; all are counted
-LOOKS_MAX = 5  # at a member that differs
-SETTLE_S = 10.0  # for the watermark to pass the state that was compared
+LOOKS_MAX = 5  # checks of a member that differs
+SETTLE_S = 10.0  # timeout for the watermark to pass the state that was compared
 POLL_S = 0.02
 
 
@@ -37,17 +38,17 @@ class Reason(StrEnum):
     """Why something was not compared."""
 
     NONE = ""
-    COMPUTED = "computed"  # on a timer: it lags by design
-    ELSEWHERE = "elsewhere"  # another agent fills Redis, and compares it
-    CHANGING = "changing"  # some members changed at every look; each change rewrites them
-    FILLING = "filling"  # the window is being filled
+    COMPUTED = "computed"  # recomputed on a timer, so it lags by design
+    ELSEWHERE = "elsewhere"  # another agent maintains Redis, and compares it
+    CHANGING = "changing"  # some members changed during every check; each change rewrites them
+    FILLING = "filling"  # the window is being rebuilt
     BEHIND = "behind"  # Redis did not catch up in time
     UNREACHABLE = "unreachable"  # a peer, or Redis
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """A member whose entry in Redis differs from SQLite's; both in words."""
+    """A member whose entry in Redis differs from SQLite's, with both described as text."""
 
     member: bytes
     in_sqlite: str
@@ -65,9 +66,10 @@ class Comparison:
 
     members: how many were compared.
     differences: the first DIFFERENCES_MAX of `count`.
-    unsettled: members that changed at every look, or whose change never reached Redis (`behind`).
-    reason, skipped: why nothing was compared, as a code and in words; empty if it was.
-    sizes: members in SQLite and in Redis, where these numbers differ.
+    unsettled: members that changed during every check, or whose change never reached Redis
+        (`behind`).
+    reason, skipped: why nothing was compared, as a code and as text; empty if the comparison ran.
+    sizes: the numbers of members in SQLite and in Redis, if they differ.
     needs_refill: the group index differs, which rewriting single members does not repair.
     """
 
@@ -89,11 +91,11 @@ class Comparison:
 
 
 class Comparer(ABC, Generic[Entry]):
-    """Changes nothing. Methods raise RedisError, OSError or StoreError if a side is unreadable.
+    """Read-only. Its methods raise RedisError, OSError or StoreError if a side is unreadable.
 
     Args:
-        log: this agent's.
-        rest_s: the shortest rest after each page.
+        log: the ID of this agent's log.
+        rest_s: the minimum pause after each page.
     """
 
     missing: Entry
@@ -120,10 +122,10 @@ class Comparer(ABC, Generic[Entry]):
 
     async def _unless_skipped(self, compare: Callable[[Comparison], Awaitable[None]]) -> Comparison:
         """Run a comparison. Its result is void if a rebuild or takeover has begun meanwhile."""
-        if skipped := await self._why_not():
+        if skipped := await self._skip_reason():
             return Comparison(reason=skipped[0], skipped=skipped[1])
         await compare(result := Comparison())
-        skipped = await self._why_not()
+        skipped = await self._skip_reason()
         return Comparison(reason=skipped[0], skipped=skipped[1]) if skipped else result
 
     async def _compare_all(self, result: Comparison) -> None:
@@ -143,46 +145,46 @@ class Comparer(ABC, Generic[Entry]):
         self, members: Collection[bytes], result: Comparison, *, unknown_only: bool = False
     ) -> None:
         """Add the members that differ to the result; `unknown_only`: those that SQLite lacks."""
-        # Each member that may differ, with the (expected, found) of the last look if it was stable.
-        left: dict[bytes, tuple[Entry, Entry] | None] = dict.fromkeys(members)
-        for look in range(LOOKS_MAX):
-            in_sqlite, before, lsn = await self._read_sqlite(left)
-            if look and not await self._projected(lsn):
+        # Each member that may differ, with its last (expected, actual) if that check was stable.
+        pending: dict[bytes, tuple[Entry, Entry] | None] = dict.fromkeys(members)
+        for attempt in range(LOOKS_MAX):
+            in_sqlite, before, lsn = await self._read_sqlite(pending)
+            if attempt and not await self._projected(lsn):
                 result.behind = True
                 break
-            in_redis = await self._read_redis(left)
+            in_redis = await self._read_redis(pending)
             differing = [
                 name
-                for name in left
+                for name in pending
                 if in_redis[name] != in_sqlite[name]
                 and not (unknown_only and in_sqlite[name] != self.missing)
             ]
             if not differing:
                 return
             now, after, _ = await self._read_sqlite(differing)
-            again: dict[bytes, tuple[Entry, Entry] | None] = {}
+            to_recheck: dict[bytes, tuple[Entry, Entry] | None] = {}
             for name in differing:
                 pair = (in_sqlite[name], in_redis[name])
-                stable = look > 0 and before[name] == after[name]
+                stable = attempt > 0 and before[name] == after[name]
                 if in_redis[name] == now[name]:
                     continue
-                if stable and pair == left[name]:
+                if stable and pair == pending[name]:
                     self._report(name, *pair, result)
                 else:
-                    again[name] = pair if stable else None
-            left = again
-        result.unsettled += len(left)
+                    to_recheck[name] = pair if stable else None
+            pending = to_recheck
+        result.unsettled += len(pending)
 
     async def _watermark(self) -> Watermark | None:
-        """The watermark, if it is of this agent's log."""
+        """The watermark, if it refers to this agent's log."""
         (fields,) = await self._client.hashes([self._client.keys.watermark])
         watermark = watermark_in(fields)
         return watermark if watermark is not None and watermark.claim.log == self._log else None
 
     async def _projected(self, lsn: int) -> bool:
         """Wait until Redis includes this agent's log up to `lsn`; returns whether it does."""
-        ends = asyncio.get_running_loop().time() + SETTLE_S
-        while asyncio.get_running_loop().time() < ends:
+        deadline_s = asyncio.get_running_loop().time() + SETTLE_S
+        while asyncio.get_running_loop().time() < deadline_s:
             watermark = await self._watermark()
             if watermark is not None and watermark.lsn >= lsn:
                 return True
@@ -190,8 +192,8 @@ class Comparer(ABC, Generic[Entry]):
         return False
 
     @abstractmethod
-    async def _why_not(self) -> tuple[Reason, str] | None:
-        """Why nothing can be compared now, as a code and in words."""
+    async def _skip_reason(self) -> tuple[Reason, str] | None:
+        """Why nothing can be compared now, as a code and as text; None if it can."""
 
     @abstractmethod
     async def _compare_sample(self, random: Random, result: Comparison) -> None:
@@ -207,12 +209,12 @@ class Comparer(ABC, Generic[Entry]):
 
     @abstractmethod
     async def _read_sqlite(self, members: Collection[bytes]) -> Expected[Entry]:
-        """What Redis should have of some members."""
+        """The entries that Redis should have for some members."""
 
     @abstractmethod
     async def _read_redis(self, members: Collection[bytes]) -> Mapping[bytes, Entry]:
-        """What Redis has of some members."""
+        """The entries that Redis has for some members."""
 
     @abstractmethod
-    def _report(self, name: bytes, stored: Entry, found: Entry, result: Comparison) -> None:
-        """Add a difference to the result, in words for an operator."""
+    def _report(self, name: bytes, stored: Entry, actual: Entry, result: Comparison) -> None:
+        """Add a difference to the result, described for an operator."""

@@ -1,13 +1,13 @@
 """Page comparison: checks cells against their fingerprints and a peer's cells. Pure.
 
-The agent that walks sends the bounds of its page, and the XOR of the cells' fingerprints,
-recomputed from their values. A peer with another XOR answers with its cells. A difference is often
-only in flight. It is wrong, and no exchange would repair it, if the side that lacks the value has
-read the other's log beyond it (I3 of docs/internals/protocol.md). So each side says how far it has
-read the other's log, and of each cell whether it is below that.
+The calling agent sends the bounds of its page, and the XOR of the cells' fingerprints, recomputed
+from their values. A peer with a different XOR responds with its cells. A difference is often just a
+change in flight. It is an error, which no exchange would repair, if the side that lacks the value
+has read the other's log beyond it (I3 of docs/internals/protocol.md). Each side therefore reports
+how far it has read the other's log, and whether each cell is below that position.
 
-A space that one of the two collects is ignored: its cells are being deleted. So are the cells of a
-name that one of the two has erased (`Findings.without`).
+A space that either side collects is ignored, because its cells are being deleted. So are the cells
+of a name that either side has erased (`Findings.without`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from agent.replica.exchange import row_bytes
 from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS = 500
-PAGE_BYTES_MAX = 512 * 1024  # of the cells in one answer, before compression
+PAGE_BYTES_MAX = 512 * 1024  # of the cells in one response, before compression
 START: tuple[bytes, bytes] = (b"", b"")
 
 Position: TypeAlias = tuple[bytes, bytes]
@@ -37,7 +37,7 @@ class Page:
     damaged: cells that do not match their fingerprint.
     sum: the XOR of all fingerprints, computed from the values.
     read_to: how far the peer's log was read.
-    following: the next space here; None after the last.
+    following: the next local space; None after the last.
     collected: this agent collects the space.
     """
 
@@ -53,7 +53,7 @@ class Page:
 
 
 class PeerRow(NamedTuple):
-    """A cell of the peer's page. `settled`: the caller has read beyond it."""
+    """A cell of the peer's page. It is `settled` if the caller has read the log beyond it."""
 
     row: Row
     settled: bool
@@ -63,9 +63,10 @@ class PeerRow(NamedTuple):
 class PageAnswer:
     """A peer's cells within the bounds of a page.
 
-    same: it has the same cells, or collects the space; then only `following` is filled.
-    upto: where the answer ends, if before the end of the page.
-    cells: the peer's undamaged cells. damaged: the positions of the damaged ones.
+    same: the peer has the same cells, or collects the space; only `following` is set then.
+    upto: where the response ends, if that is before the end of the page.
+    cells: the peer's intact cells.
+    damaged: the positions of its corrupt cells.
     read_to: how far the peer has read the caller's log.
     following: the peer's next space.
     """
@@ -79,7 +80,7 @@ class PageAnswer:
 
 
 class Pair(NamedTuple):
-    """One cell here and at the peer; None where it is missing, or damaged."""
+    """A cell's local and remote versions. Either is None if it is missing or corrupt."""
 
     key: Key
     here: Row | None
@@ -92,13 +93,13 @@ class Pair(NamedTuple):
 
 
 class Findings(NamedTuple):
-    """What is wrong in a page. Differences in flight are left out.
+    """The errors in a page. Differences in flight are omitted.
 
-    damaged: cells here that do not match their fingerprint.
+    damaged: local cells that do not match their fingerprint.
     lacking: cells with a greater value at the peer, which this agent should have.
-    lacking_there: cells with a greater value here, which the peer should have.
+    lacking_there: cells with a greater local value, which the peer should have.
     forked: cells with two values from one write.
-    damaged_there: damaged cells at the peer.
+    damaged_there: corrupt cells at the peer.
     """
 
     damaged: Sequence[Pair] = ()
@@ -134,20 +135,20 @@ def read_page(
     upto: Position | None = None,
     limit: int = PAGE_CELLS,
 ) -> Page:
-    """The next page of a space here, up to a position or to its end.
+    """The next local page of a space, up to a position or to its end.
 
     `peer_log` is the log of the peer to compare with, or 0.
     """
     cells = snapshot.stored_after(space, after, upto, limit)
     if len(cells) == limit:
         upto = cells[-1].row[1:3]
-    total, damaged = _examine(cells)
+    total, corrupt = _examine(cells)
     return Page(
         space,
         after,
         upto,
         tuple(cells),
-        tuple(damaged),
+        tuple(corrupt),
         total,
         (snapshot.read_to(peer_log) or 0) if peer_log else 0,
         snapshot.space_after(space),
@@ -156,56 +157,60 @@ def read_page(
 
 
 def _examine(cells: Iterable[Stored]) -> tuple[int, list[Stored]]:
-    """(the XOR of the cells' fingerprints, recomputed; the damaged cells).
+    """Returns the XOR of the cells' recomputed fingerprints, and the corrupt cells.
 
-    A value that can't have a fingerprint (a text as major) is left out of the XOR.
+    A value that cannot have a fingerprint, such as text in `major`, is omitted from the XOR.
     """
-    total, damaged = 0, []
+    total, corrupt = 0, []
     for cell in cells:
         if is_intact(cell):
             total ^= cell.mark
             continue
-        damaged.append(cell)
+        corrupt.append(cell)
         if is_row(cell.row):
             total ^= fingerprint(cell.row)
-    return total, damaged
+    return total, corrupt
 
 
 def answer_page(
     snapshot: SqliteSnapshot,
-    asked: Page,
+    requested: Page,
     count: int,
-    asker_log: int,
+    caller_log: int,
     limit: int = PAGE_CELLS,
 ) -> PageAnswer:
     """This agent's cells within the bounds of a peer's page of `count` cells.
 
-    `asked` has no cells. `asked.read_to` is how far the peer has read this agent's log; 0 if it
-    read another log than the present one.
+    `requested` has no cells. Its `read_to` is how far the peer has read this agent's log; 0 if the
+    peer read a log other than the current one.
     """
-    follows = snapshot.space_after(asked.space)
-    if snapshot.collects(asked.space):
+    follows = snapshot.space_after(requested.space)
+    if snapshot.collects(requested.space):
         return PageAnswer(True, following=follows)
-    cells = snapshot.stored_after(asked.space, asked.after, asked.upto, max(limit, count + 1))
+    cells = snapshot.stored_after(
+        requested.space, requested.after, requested.upto, max(limit, count + 1)
+    )
     total, damaged = _examine(cells)
-    if not damaged and len(cells) == count and total == asked.sum:
+    if not damaged and len(cells) == count and total == requested.sum:
         return PageAnswer(True, following=follows)
-    kept = _cut(cells, limit)
-    bad = {cell.row.key for cell in damaged}
+    sent = _truncate(cells, limit)
+    corrupt_keys = {cell.row.key for cell in damaged}
     return PageAnswer(
         same=False,
-        upto=None if len(kept) == len(cells) < max(limit, count + 1) else kept[-1].row[1:3],
+        upto=None if len(sent) == len(cells) < max(limit, count + 1) else sent[-1].row[1:3],
         cells=tuple(
-            PeerRow(cell.row, cell.lsn <= asked.read_to) for cell in kept if cell.row.key not in bad
+            PeerRow(cell.row, cell.lsn <= requested.read_to)
+            for cell in sent
+            if cell.row.key not in corrupt_keys
         ),
-        damaged=tuple(cell.row[1:3] for cell in kept if cell.row.key in bad),
-        read_to=snapshot.read_to(asker_log) or 0,
+        damaged=tuple(cell.row[1:3] for cell in sent if cell.row.key in corrupt_keys),
+        read_to=snapshot.read_to(caller_log) or 0,
         following=follows,
     )
 
 
-def _cut(cells: Sequence[Stored], limit: int) -> Sequence[Stored]:
-    """The first cells: at least one, and at most as many as fit in an answer."""
+def _truncate(cells: Sequence[Stored], limit: int) -> Sequence[Stored]:
+    """The first cells: at least one, and at most as many as fit in a response."""
     size = 0
     for index, cell in enumerate(cells[:limit]):
         size += row_bytes(cell.row)
@@ -214,28 +219,28 @@ def _cut(cells: Sequence[Stored], limit: int) -> Sequence[Stored]:
     return cells[:limit]
 
 
-def compare(page: Page, answer: PageAnswer | None) -> Findings:
-    """What is wrong in a page, alone (None) or compared with a peer's answer."""
-    upto = page.upto if answer is None else end_of(page, answer)
+def compare(page: Page, response: PageAnswer | None) -> Findings:
+    """The errors in a page, compared with a peer's response, or checked locally for None."""
+    upto = page.upto if response is None else end_of(page, response)
     damaged = [Pair(c.row.key, c.row, None) for c in _within(page.damaged, upto)]
-    if answer is None or answer.same or page.collected:
+    if response is None or response.same or page.collected:
         return Findings(damaged)
     here = {c.row.key: c for c in _within(page.cells, upto)}
-    there = {peer_row.row.key: peer_row for peer_row in answer.cells}
-    keys_damaged_there = [(page.space, *position) for position in answer.damaged]
-    unclear = {c.row.key for c in page.damaged} | set(keys_damaged_there)
+    there = {peer_row.row.key: peer_row for peer_row in response.cells}
+    corrupt_peer_keys = [(page.space, *position) for position in response.damaged]
+    unreliable = {c.row.key for c in page.damaged} | set(corrupt_peer_keys)
     lacking, lacking_there, forked = list[Pair](), list[Pair](), list[Pair]()
-    for key in sorted((here.keys() | there.keys()) - unclear):
+    for key in sorted((here.keys() | there.keys()) - unreliable):
         own, theirs = here.get(key), there.get(key)
         pair = Pair(key, own.row if own else None, theirs.row if theirs else None)
         if own and theirs and own.row[6:] == theirs.row[6:] and own.row.value != theirs.row.value:
             forked.append(pair)
         if theirs and theirs.settled and (not own or own.row.value < theirs.row.value):
             lacking.append(pair)
-        if own and own.lsn <= answer.read_to and (not theirs or theirs.row.value < own.row.value):
+        if own and own.lsn <= response.read_to and (not theirs or theirs.row.value < own.row.value):
             lacking_there.append(pair)
     damaged_there = [
-        Pair(key, here[key].row if key in here else None, None) for key in keys_damaged_there
+        Pair(key, here[key].row if key in here else None, None) for key in corrupt_peer_keys
     ]
     return Findings(damaged, lacking, lacking_there, forked, damaged_there)
 
@@ -244,8 +249,8 @@ def _within(cells: Iterable[Stored], upto: Position | None) -> list[Stored]:
     return [cell for cell in cells if upto is None or cell.row[1:3] <= upto]
 
 
-def end_of(page: Page, answer: PageAnswer) -> Position | None:
-    """The end of a comparison: of the page, or of a shorter answer."""
-    if answer.upto is None or (page.upto is not None and page.upto < answer.upto):
+def end_of(page: Page, response: PageAnswer) -> Position | None:
+    """Where a comparison ends: at the end of the page, or of a shorter response."""
+    if response.upto is None or (page.upto is not None and page.upto < response.upto):
         return page.upto
-    return answer.upto
+    return response.upto

@@ -32,7 +32,7 @@ class ProfileComparer(Comparer[Profile]):
     def _keys(self) -> ProfileKeys:
         return profile_keys(self._client.keys.shard)
 
-    async def _why_not(self) -> tuple[Reason, str] | None:
+    async def _skip_reason(self) -> tuple[Reason, str] | None:
         (fields,) = await self._client.hashes([self._keys.watermark])
         watermark = watermark_in(fields)
         if watermark is not None and watermark.claim.log != self._log:
@@ -71,10 +71,10 @@ class ProfileComparer(Comparer[Profile]):
         texts = await self._client.command("HMGET", self._keys.served, *members) if members else ()
         return dict(zip(members, texts, strict=True))
 
-    def _report(self, name: bytes, stored: Profile, found: Profile, result: Comparison) -> None:
+    def _report(self, name: bytes, stored: Profile, actual: Profile, result: Comparison) -> None:
         other = "another profile" if stored else "a profile"
         result.add(
-            name, "a profile" if stored else "nothing", "nothing" if found is None else other
+            name, "a profile" if stored else "nothing", "nothing" if actual is None else other
         )
 
 

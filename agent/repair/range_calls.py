@@ -7,10 +7,10 @@
     offer   = [2, spaces, incs, rows]
               -> [sender, changed]
     place   = [member, slot]: after, upto (null: the end of the space), each of damaged
-    row     = as in an exchange (agent/gossip/wire.py); in an answer to compare with one more part:
+    row     = as in an exchange (agent/gossip/wire.py); a response to compare adds one part:
               whether the caller has read the log beyond it
 
-They are calls of Kind.RANGE; agent/repair/page_compare.py explains them. A damaged cell is never
+They are calls of Kind.RANGE; agent/repair/page_compare.py explains them. A corrupt cell is never
 sent.
 """
 
@@ -47,14 +47,14 @@ from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 COMPARE, FETCH, OFFER = 0, 1, 2
-CELLS_MAX = 5_000  # in one call
+CELLS_MAX = 5_000  # per call
 
 
 class Ranges:
-    """Makes and answers range calls.
+    """Makes and serves range calls.
 
     Args:
-        readers: not those of the exchanges, so that it never delays them.
+        readers: separate from those of exchanges, so that it never delays them.
 
     `repaired` is called when a peer's offer has changed cells.
     """
@@ -65,26 +65,26 @@ class Ranges:
         self._readers = readers
         self.repaired: Callable[[], None] = lambda: None
 
-    # --- calling ---------------------------------------------------------------------------
+    # --- client ----------------------------------------------------------------------------
 
     async def compare(self, link: PeerConnection, page: Page) -> PageAnswer:
         """A peer's cells within the bounds of a page.
 
         Raises:
-            ExchangeRefused: the peer could not be reached, or one of the two refused.
+            ExchangeRefused: the peer is unreachable, or either side rejected the call.
         """
         upto = None if page.upto is None else list(page.upto)
         body = [COMPARE, page.space, list(page.after), upto, len(page.cells), page.sum]
         fields = await self._call(link, [*body, link.log, page.read_to], 7)
         return await asyncio.to_thread(_read_compared, fields, page.space)
 
-    async def fetch(self, link: PeerConnection, damaged_cells: Sequence[Wanted]) -> list[PeerCell]:
-        """A peer's values of cells that are damaged here.
+    async def fetch(self, link: PeerConnection, corrupt_cells: Sequence[Wanted]) -> list[PeerCell]:
+        """A peer's values of cells that are corrupt locally.
 
         Raises:
-            ExchangeRefused: the peer could not be reached, or one of the two refused.
+            ExchangeRefused: the peer is unreachable, or either side rejected the call.
         """
-        items = [[*key, inc, seq] for key, inc, seq in damaged_cells]
+        items = [[*key, inc, seq] for key, inc, seq in corrupt_cells]
         spaces, incs, items = await self._call(link, [FETCH, items], 3)
         check_tables(spaces, incs)
         cells = []
@@ -96,9 +96,9 @@ class Ranges:
                     None if row is None else read_row(row, spaces, incs),
                 )
             )
-        if len(cells) != len(damaged_cells):
-            refuse("malformed", f"cells: {len(cells)}, expected {len(damaged_cells)}")
-        for (key, _, _), (_, row) in zip(damaged_cells, cells, strict=True):
+        if len(cells) != len(corrupt_cells):
+            refuse("malformed", f"cells: {len(cells)}, expected {len(corrupt_cells)}")
+        for (key, _, _), (_, row) in zip(corrupt_cells, cells, strict=True):
             if row is not None and row.key != key:
                 refuse("malformed", "cells: not the requested cell")
         return cells
@@ -107,22 +107,22 @@ class Ranges:
         """A peer's erasures of these names, which may not have arrived here yet.
 
         Raises:
-            ExchangeRefused: the peer could not be reached, or one of the two refused.
+            ExchangeRefused: the peer is unreachable, or either side rejected the call.
         """
         no_keys = Page(ERASED_SPACE, (KEY_MEMBER, b""), (KEY_MEMBER, b"\xff"), (), (), 0)
         rows = [cell.row for cell in (await self.compare(link, no_keys)).cells]
         ids = [id_of(name, key) for key in Erasures().with_rows(rows).keys for name in names]
-        wanted = [Wanted(tombstone_cell(id_), 0, 0) for id_ in ids]
-        for start in range(0, len(wanted), CELLS_MAX):
-            cells = await self.fetch(link, wanted[start : start + CELLS_MAX])
+        tombstones = [Wanted(tombstone_cell(id_), 0, 0) for id_ in ids]
+        for start in range(0, len(tombstones), CELLS_MAX):
+            cells = await self.fetch(link, tombstones[start : start + CELLS_MAX])
             rows += [cell.row for cell in cells if cell.row is not None]
         return Erasures().with_rows(rows)
 
     async def offer(self, link: PeerConnection, rows: Sequence[Row]) -> int:
-        """Send a peer cells that it lacks or has damaged; returns how many it changed.
+        """Send a peer cells that are missing or corrupt there; returns how many it changed.
 
         Raises:
-            ExchangeRefused: the peer could not be reached, or one of the two refused.
+            ExchangeRefused: the peer is unreachable, or either side rejected the call.
         """
         (changed,) = await self._call(link, [OFFER, *pack_rows(rows)], 1)
         return integer(changed, "changed", 0)
@@ -130,31 +130,31 @@ class Ranges:
     async def _call(self, link: PeerConnection, body: list[Any], parts: int) -> tuple[Any, ...]:
         return await call_peer(self._peers, self._client, link, Kind.RANGE, body, parts)
 
-    # --- answering -------------------------------------------------------------------------
+    # --- server ----------------------------------------------------------------------------
 
     async def answer(self, call: Call) -> bytes:
-        """Answer a call of Kind.RANGE.
+        """Handle a call of Kind.RANGE.
 
         Raises:
             ExchangeRefused: malformed or too_large.
             Refused: the writer is busy.
         """
-        what, *parts = call.body or (None,)
-        if what == COMPARE:
-            return await self._answer_compare(call, array(tuple(parts), "compare", 7))
-        if what == FETCH:
-            return await self._answer_fetch(array(tuple(parts), "fetch", 1)[0])
-        if what != OFFER:
+        operation, *parts = call.body or (None,)
+        if operation == COMPARE:
+            return await self._handle_compare(call, array(tuple(parts), "compare", 7))
+        if operation == FETCH:
+            return await self._handle_fetch(array(tuple(parts), "fetch", 1)[0])
+        if operation != OFFER:
             refuse("malformed", "range: must be compare, fetch or offer")
-        return await self._answer_offer(call, *array(tuple(parts), "offer", 3))
+        return await self._handle_offer(call, *array(tuple(parts), "offer", 3))
 
-    async def _answer_compare(self, call: Call, fields: tuple[Any, ...]) -> bytes:
+    async def _handle_compare(self, call: Call, fields: tuple[Any, ...]) -> bytes:
         space, after, upto, count, total, log, read_to = fields
         me = self._peers.me()
-        asked = Page(
+        requested_page = Page(
             space=octets(space, "space", SPACE_BYTES_MAX),
-            after=_place(after, "after"),
-            upto=None if upto is None else _place(upto, "upto"),
+            after=_read_position(after, "after"),
+            upto=None if upto is None else _read_position(upto, "upto"),
             cells=(),
             damaged=(),
             sum=integer(total, "sum", INT64_MIN),
@@ -164,7 +164,7 @@ class Ranges:
             refuse("too_large", f"cells: {count}, at most {CELLS_MAX}")
 
         def build(snapshot: SqliteSnapshot) -> bytes:
-            compared = answer_page(snapshot, asked, count, call.sender.log)
+            compared = answer_page(snapshot, requested_page, count, call.sender.log)
             _, incs, packed = pack_rows(sent.row for sent in compared.cells)
             rows = [(*row, sent.settled) for row, sent in zip(packed, compared.cells, strict=True)]
             upto = None if compared.upto is None else list(compared.upto)
@@ -173,19 +173,19 @@ class Ranges:
 
         return await self._readers.read(build)
 
-    async def _answer_fetch(self, items: Any) -> bytes:
-        damaged_cells = []
+    async def _handle_fetch(self, items: Any) -> bytes:
+        corrupt_cells = []
         for item in _bounded(items, "cells"):
             space, member, slot, inc, seq = array(item, "cell", 5)
-            key = (octets(space, "space", SPACE_BYTES_MAX), *_place((member, slot), "cell"))
-            damaged_cells.append(
+            key = (octets(space, "space", SPACE_BYTES_MAX), *_read_position((member, slot), "cell"))
+            corrupt_cells.append(
                 Wanted(key, integer(inc, "inc", INT64_MIN), integer(seq, "seq", INT64_MIN))
             )
         me = self._peers.me()
 
         def build(snapshot: SqliteSnapshot) -> bytes:
             vv = snapshot.vv
-            own = [peer_cell(snapshot.cell(each.key), vv, each) for each in damaged_cells]
+            own = [peer_cell(snapshot.cell(each.key), vv, each) for each in corrupt_cells]
             spaces, incs, rows = pack_rows(row for _, row in own if row is not None)
             rest = iter(rows)
             cells = [[covered, None if row is None else next(rest)] for covered, row in own]
@@ -193,21 +193,23 @@ class Ranges:
 
         return await self._readers.read(build)
 
-    async def _answer_offer(self, call: Call, spaces: Any, incs: Any, rows: Any) -> bytes:
+    async def _handle_offer(self, call: Call, spaces: Any, incs: Any, rows: Any) -> bytes:
         check_tables(spaces, incs)
         offered = [read_row(row, spaces, incs) for row in _bounded(rows, "rows")]
 
-        def damaged(snapshot: SqliteSnapshot) -> set[tuple[bytes, bytes, bytes]]:
+        def find_corrupt(snapshot: SqliteSnapshot) -> set[tuple[bytes, bytes, bytes]]:
             cells = ((row.key, snapshot.cell(row.key)) for row in offered)
             return {key for key, cell in cells if cell is not None and not fits(*cell)}
 
-        bad = await self._readers.read(damaged)
-        for key in bad:
+        corrupt_keys = await self._readers.read(find_corrupt)
+        for key in corrupt_keys:
             self._peers.found_damage(key)
-        good = tuple(row for row in offered if row.key not in bad)
+        intact_rows = tuple(row for row in offered if row.key not in corrupt_keys)
         changed = 0
-        if good:
-            changed = (await self._peers.queue.submit(Repair(good, call.sender.agent))).changed
+        if intact_rows:
+            changed = (
+                await self._peers.queue.submit(Repair(intact_rows, call.sender.agent))
+            ).changed
             if changed:
                 self.repaired()
         return pack([pack_sender(self._peers.me()), changed])
@@ -222,15 +224,15 @@ def _read_compared(fields: tuple[Any, ...], space: bytes) -> PageAnswer:
         cells.append(PeerRow(read, boolean(row[8] if len(row) > 8 else None, "settled")))
     return PageAnswer(
         same=boolean(same, "same"),
-        upto=None if upto is None else _place(upto, "upto"),
+        upto=None if upto is None else _read_position(upto, "upto"),
         cells=tuple(cells),
-        damaged=tuple(_place(each, "damaged") for each in array(damaged, "damaged")),
+        damaged=tuple(_read_position(each, "damaged") for each in array(damaged, "damaged")),
         read_to=integer(read_to, "read_to", 0),
         following=None if following is None else octets(following, "following", SPACE_BYTES_MAX),
     )
 
 
-def _place(value: Any, field: str) -> Position:
+def _read_position(value: Any, field: str) -> Position:
     member, slot = array(value, field, 2)
     return octets(member, field, MEMBER_BYTES_MAX), octets(slot, field, SLOT_BYTES_MAX)
 

@@ -4,7 +4,7 @@ It proceeds in steps, each in a short transaction, so that it finishes under loa
 SQLite from emptying its write-ahead log. Each comparison is made within one step. A wrong sum is
 corrected by adding the difference, so concurrent writes stay correct.
 
-Totals of collected spaces and erased members are not compared: their cells may be deleted in part.
+Totals of collected spaces and erased members are not compared: their cells may be partly deleted.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ MEMBERS_MAX = 10_000  # corrected at a time; the next recount finds the others
 
 
 class WrongSum(NamedTuple):
-    """A run whose stored sums are not those of its cells."""
+    """A run whose stored sums do not match its cells."""
 
     run: int
     kept: Sums
@@ -41,7 +41,7 @@ class WrongSum(NamedTuple):
 
 
 class WrongTotal(NamedTuple):
-    """A member whose stored total is not that of its cells."""
+    """A member whose stored total does not match its cells."""
 
     member: MemberKey
     kept: Total | None
@@ -52,12 +52,12 @@ class WrongTotal(NamedTuple):
 class Recount:
     """The result of a recount.
 
-    cells, records: how many there are.
-    damaged: cells that do not match their fingerprint. Sums of their runs and members are not
-        compared before they are repaired.
-    flips: the difference between the root and the sums of all runs, by XOR.
+    cells, records: the counted numbers.
+    damaged: cells that do not match their fingerprint. The sums of their runs and members are not
+        compared until they are repaired.
+    flips: the XOR difference between the root and the sums of all runs.
+    missing, missing_records: the corresponding differences in the numbers of cells and of records.
     impossible: cells with values that no correct agent writes (agent/boards/possible.py).
-    missing, missing_records: the same for the numbers of cells and of records.
     """
 
     cells: int = 0
@@ -85,7 +85,7 @@ class Recount:
 
 
 def recount(snapshot: SqliteSnapshot) -> Recount:
-    """A whole recount of the tables in one snapshot."""
+    """Run a complete recount of the tables in one snapshot."""
     counting = Recounting(snapshot)
     while not counting.done:
         counting.step(snapshot)
@@ -111,16 +111,16 @@ class Recounting:
             return 0
         run, space = self._runs[-1]
         cells = 0
-        if db.execute("SELECT 1 FROM spaces WHERE id = ?", (run,)).fetchone():  # else: dropped
+        if db.execute("SELECT 1 FROM spaces WHERE id = ?", (run,)).fetchone():  # unless dropped
             cells, following = self._check_members(snapshot.tables(), run, space)
             if following is not None:
                 self._member = following
                 return cells
-            kept, counted = stored_sums(db, [run]), counted_sums(db, run)
+            stored, counted = stored_sums(db, [run]), counted_sums(db, run)
             self.result.cells += counted.cells
             self.result.records += counted.records
-            if self._is_intact and kept != counted:
-                self.result.sums.append(WrongSum(run, kept, counted))
+            if self._is_intact and stored != counted:
+                self.result.sums.append(WrongSum(run, stored, counted))
         self._runs.pop()
         self._member, self._is_intact = b"", True
         return cells
@@ -131,7 +131,7 @@ class Recounting:
         """Check about a page of whole members; returns the number of cells and the next member."""
         result, retracted = self.result, partial(tables.retracted, space)
         counted: dict[bytes, Adding] = {}
-        damaged: set[bytes] = set()
+        corrupt_members: set[bytes] = set()
         cells, last, following = 0, None, None
         for cell in _cells_from(tables.connection, run, space, self._member):
             row = cell.row
@@ -141,7 +141,7 @@ class Recounting:
             cells, last = cells + 1, row.member
             if not is_intact(cell):
                 result.damaged.append(cell)
-                damaged.add(row.member)
+                corrupt_members.add(row.member)
                 self._is_intact = False
                 continue
             if not is_possible(row) and len(result.impossible) < MEMBERS_MAX:
@@ -151,13 +151,13 @@ class Recounting:
                     counted[row.member] = Adding(row.member, retracted)
                 counted[row.member].add(row.slot, row.value)
         if not is_own(space) and not tables.collects(space):
-            kept = _totals(tables.connection, run, self._member, following)
-            for name in sorted((counted.keys() | kept.keys()) - damaged):
+            stored = _totals(tables.connection, run, self._member, following)
+            for name in sorted((counted.keys() | stored.keys()) - corrupt_members):
                 total = counted[name].total() if name in counted else None
                 expected = total if total is not None and total.slots > 1 else None
-                is_wrong = kept.get(name) != expected and not tables.state.erased.closed(name)
+                is_wrong = stored.get(name) != expected and not tables.state.erased.closed(name)
                 if is_wrong and len(result.totals) < MEMBERS_MAX:
-                    result.totals.append(WrongTotal((space, name), kept.get(name), total))
+                    result.totals.append(WrongTotal((space, name), stored.get(name), total))
         return cells, following
 
     def _compare_root(self, db: sqlite3.Connection) -> None:

@@ -42,18 +42,18 @@ from agent.store.snapshot import SqliteSnapshot
 TOP, SAMPLE = 100, 1_000  # the best and the random members of a sample
 PAGE = 200  # members compared in one step
 UNFLUSHED_MAX = 5_000  # members that are counted one by one, competing with writes for the GIL
-NO_KEY, NO_EXPIRY = -2, -1  # answers of PTTL
+NO_KEY, NO_EXPIRY = -2, -1  # results of PTTL
 
 
 class RankEntry(NamedTuple):
-    """A member on one side: its composite score, counter and groups; None: missing."""
+    """A member's composite score, counter and groups on one side. Each is None if missing."""
 
     composite: int | None
     text: str | None
     groups: str | None = None
 
     def words(self, encoding: ScoreEncoding) -> str:
-        """What this side has, for an operator."""
+        """Describe the entry for an operator."""
         parts = []
         if self.composite is not None:
             score = encoding.score_of(self.composite)
@@ -128,7 +128,7 @@ class WindowComparer(Comparer[RankEntry]):
             self._report(b"(group index)", MISSING, stray, result)
         return size
 
-    async def _why_not(self) -> tuple[Reason, str] | None:
+    async def _skip_reason(self) -> tuple[Reason, str] | None:
         if self._placed.computed:
             return Reason.COMPUTED, "periodically computed windows are not compared"
         meta_key = self._client.keys.meta(self._board, self._placed.window.id)
@@ -145,9 +145,11 @@ class WindowComparer(Comparer[RankEntry]):
             return Reason.FILLING, "the window is being rebuilt"
         return None
 
-    def _report(self, name: bytes, stored: RankEntry, found: RankEntry, result: Comparison) -> None:
-        result.add(name, stored.words(self._placed.encoding), found.words(self._placed.encoding))
-        result.needs_refill |= stored.groups != found.groups
+    def _report(
+        self, name: bytes, stored: RankEntry, actual: RankEntry, result: Comparison
+    ) -> None:
+        result.add(name, stored.words(self._placed.encoding), actual.words(self._placed.encoding))
+        result.needs_refill |= stored.groups != actual.groups
 
     # --- SQLite ----------------------------------------------------------------------------
 
@@ -181,8 +183,8 @@ class WindowComparer(Comparer[RankEntry]):
     # --- Redis -----------------------------------------------------------------------------
 
     async def _scan_redis(self, cursor: int) -> tuple[int, list[bytes]]:
-        answer = await self._client.command("ZSCAN", self._key, cursor, "COUNT", self._page)
-        return int(answer[0]), [member for member, _ in answer[1]]
+        response = await self._client.command("ZSCAN", self._key, cursor, "COUNT", self._page)
+        return int(response[0]), [member for member, _ in response[1]]
 
     async def _read_redis(self, members: Collection[bytes]) -> dict[bytes, RankEntry]:
         if not members:
@@ -209,7 +211,7 @@ class WindowComparer(Comparer[RankEntry]):
         }
 
     async def _sizes(self) -> tuple[int, int] | None:
-        """The members in SQLite and in Redis, at one lsn; None where it keeps moving."""
+        """The member counts in SQLite and in Redis at one lsn; None if the lsn keeps changing."""
         for _ in range(LOOKS_MAX):
             before = await self._watermark()
             in_redis = int(await self._client.command("ZCARD", self._key))
@@ -226,7 +228,7 @@ class WindowComparer(Comparer[RankEntry]):
 def _expected(
     snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[bytes]
 ) -> dict[bytes, RankEntry]:
-    """The entries that Redis should have of members."""
+    """The entries that Redis should have for some members."""
     board, scope, policy = placed.board.name, placed.scope, policy_of(snapshot.state)
     entries = dict.fromkeys(members, MISSING)
     for row in read_projected(snapshot, [(placed, members)]):
@@ -243,17 +245,18 @@ def _expected(
 async def compare_keys(
     client: RankClient, window: MaterialisedWindow, windows: MaterialisedWindows
 ) -> list[str]:
-    """What is wrong with a window's meta and its keys' expiry, in words.
+    """Describe the errors in a window's metadata and in the expiry of its keys.
 
-    A missing key is not reported here: the projector looks for these (projection/missing_keys.py).
+    A missing key is not reported here, because the projector detects those
+    (projection/missing_keys.py).
 
     Raises:
-        redis.exceptions.RedisError, OSError: Redis does not answer.
+        redis.exceptions.RedisError, OSError: Redis is unreachable.
     """
     expected = meta_of(window.placed, wide=window.wide)
     if not window.placed.computed:
         expected[TENURE] = windows.rebuild_queue.tenure
-    else:  # these fields move when the window is computed
+    else:  # these fields change when the window is computed
         expected = {name: text for name, text in expected.items() if name not in MOVING_FIELDS}
     (fields,) = await client.hashes([window.meta])
     meta = texts(fields)
@@ -267,14 +270,14 @@ async def compare_keys(
     if not window.placed.computed and AS_OF in meta:
         wrong.append(f"unexpected meta field {AS_OF}")
     for key in (*window.keys_of(window.key), window.meta):
-        left_ms = int(await client.command("PTTL", key))
+        remaining_ms = int(await client.command("PTTL", key))
         ttl_ms = window.ttl_ms(windows.clock)
-        if left_ms == NO_KEY:
+        if remaining_ms == NO_KEY:
             continue
-        if ttl_ms is None and left_ms != NO_EXPIRY:
+        if ttl_ms is None and remaining_ms != NO_EXPIRY:
             wrong.append(f"{key} has an unexpected TTL")
-        elif ttl_ms is not None and left_ms == NO_EXPIRY:
+        elif ttl_ms is not None and remaining_ms == NO_EXPIRY:
             wrong.append(f"{key} has no TTL")
-        elif ttl_ms is not None and abs(left_ms - ttl_ms) > EXPIRY_SLACK_MS:
+        elif ttl_ms is not None and abs(remaining_ms - ttl_ms) > EXPIRY_SLACK_MS:
             wrong.append(f"{key} has a TTL that does not match the window's retention")
     return wrong

@@ -1,16 +1,16 @@
-"""Redis scrubber: compares Redis with SQLite in the background, and repairs what differs.
+"""Redis scrubber: compares Redis with SQLite in the background, and repairs differences.
 
-In each round every window is compared once: its meta, the expiry of its keys, its size, its best
-members, and some random ones. A round takes `projection.patrol_s`, over which the windows are
-spread. The scrubber rests after each window (agent/pace.py), so with very many windows a
-round takes longer. Once a day, at 03:00 UTC, every member is compared. The size of a window with
-many unflushed members is not compared, because counting them is too expensive.
+Each round compares every window once: its metadata, the expiry of its keys, its size, its best
+members, and some random ones. The windows are spread over `projection.patrol_s`. The scrubber
+pauses after each window (agent/pace.py), so a round with very many windows takes longer. Once a
+day, at 03:00 UTC, a scan compares every member. The size of a window with many unflushed members is
+not compared, because counting them is too expensive.
 
-Members and metas that differ are rewritten and compared again; a window with many differences is
-refilled. Each round ends with a sweep that removes keys that belong to no window.
+Members and metadata that differ are rewritten and compared again; a window with many differences is
+rebuilt. Each round ends with a sweep that removes keys that belong to no window.
 
-Only the agent that projects does this, and only while it has caught up (redis_compare.py). Of
-windows that are computed on a timer only the keys are compared.
+Only the projecting agent does this, and only while its projection is current (redis_compare.py).
+For windows that are computed on a timer, only the keys are compared.
 """
 
 from __future__ import annotations
@@ -40,27 +40,30 @@ from agent.store.readers import Readers
 
 logger = structlog.get_logger()
 
-REWRITTEN_MAX = 100  # differing members of a window that are written one by one; else it is filled
-LOGGED_MAX = 20  # differences of one window
-LOGGED_IN_ROUND_MAX = 200  # of all windows; the others are counted
+REWRITTEN_MAX = 100  # a window with more differing members is rebuilt instead
+LOGGED_MAX = 20  # differences per window
+LOGGED_IN_ROUND_MAX = 200  # across all windows; the rest are only counted
 RECENT_MAX = 20  # differences in the report
 BEHIND_MAX_S = 2.0  # nothing is compared while the projection is further behind
 REST_MAX_S = 1.0  # a comparison that took longer was mostly waiting
 PAGE_REST_S = 0.05  # between pages of a scan, which take a tenth of it
-KEYS_AGAIN_S = 0.2  # between two looks at keys that differ: a change may be on its way
-WRITE_S = 10.0  # for the projector to write what was requested
-SCAN_AT_S = 3 * 3_600  # of the day, UTC
+KEYS_RECHECK_S = 0.2  # before rechecking keys that differ, as a change may be in flight
+WRITE_S = 10.0  # timeout for the projector to write what was requested
+SCAN_AT_S = 3 * 3_600  # time of day, UTC
 FAILURES = (RedisError, OSError, StoreError)
 
 
 @dataclass(slots=True)
 class ScrubberCounts:
-    """What was done since the start. The names are those of metrics.
+    """Counters since startup. The field names are those of the metrics.
 
-    rounds: over all windows. scans: of every member. windows, members: compared.
-    differences: found. repaired: members rewritten, and equal afterwards.
-    keys: windows whose meta or expiry was rewritten.
-    refilled: windows refilled.
+    rounds: rounds over all windows.
+    scans: scans of every member.
+    windows, members: how many were compared.
+    differences: differences found.
+    repaired: members that were rewritten, and matched afterwards.
+    keys: windows whose metadata or expiry was rewritten.
+    refilled: windows rebuilt.
     """
 
     rounds: int = 0
@@ -84,11 +87,11 @@ class ScrubberReport:
     )
 
     def lines(self, erased: Erasures) -> list[str]:
-        """The newest differences in words, without names that are erased by now."""
-        return [f"{id_[0]} {id_[1]}: {_words(each, erased)}"[:500] for id_, each in self.recent]
+        """Describe the newest differences, with names redacted that have been erased since."""
+        return [f"{id_[0]} {id_[1]}: {_describe(each, erased)}"[:500] for id_, each in self.recent]
 
 
-def _words(difference: Difference | str, erased: Erasures) -> str:
+def _describe(difference: Difference | str, erased: Erasures) -> str:
     if isinstance(difference, Difference) and erased.closed(difference.member):
         difference = replace(difference, member=REDACTED.encode())
     return str(difference)
@@ -98,11 +101,11 @@ class RedisScrubber:
     """Compares Redis with SQLite, and has differences repaired, until it is cancelled.
 
     Args:
-        readers: of its own.
-        projector: fills Redis, and repairs it.
-        now_ms: the system's clock.
-        round_s: the least time for a round.
-        scan_s: the time between two scans of every member, in step with the clock.
+        readers: dedicated ones.
+        projector: writes the ranks to Redis, including repairs.
+        now_ms: the system clock.
+        round_s: the minimum duration of a round.
+        scan_s: the interval between scans of every member, aligned with the clock.
     """
 
     def __init__(
@@ -121,16 +124,16 @@ class RedisScrubber:
         self._now_ms = now_ms
         self._round_s = round_s
         self._scan_s = scan_s
-        self._random = random.Random(time.time_ns())  # noqa: S311 -- a sample, no secret
+        self._random = random.Random(time.time_ns())  # noqa: S311 -- only for sampling
         self._round: deque[tuple[float, WindowId]] = deque()  # the windows to compare, and when
         self._round_ends = 0.0
-        self._unscanned: deque[WindowId] = deque()  # left of a scan that failed
+        self._unscanned: deque[WindowId] = deque()  # the remainder of a failed scan
         self._differences = 0  # in this round
         self.counts = ScrubberCounts()
         self.report = ScrubberReport()
 
     async def run(self) -> None:
-        """Compare rounds and scans for ever."""
+        """Run rounds and scans until cancelled."""
         rounds = BackgroundLoop(
             "redis_scrubber", self._compare_next, retry_s=REST_MAX_S, survives=FAILURES
         )
@@ -174,7 +177,7 @@ class RedisScrubber:
 
     def _until_scan_s(self) -> float:
         wait_s = (SCAN_AT_S - self._now_ms() / 1_000) % self._scan_s
-        # The last one may have begun a moment before its time.
+        # The previous scan may have started slightly early.
         return wait_s if wait_s > self._scan_s / 100 else wait_s + self._scan_s
 
     async def _scan(self) -> float:
@@ -187,13 +190,13 @@ class RedisScrubber:
         return [] if windows is None else [*windows.ids(), *profiles]
 
     def _complete(self, id_: WindowId) -> MaterialisedWindow | None:
-        """A window as it is now, if it is complete in Redis."""
+        """A window's current state, if it is complete in Redis."""
         windows = self._projector.windows
         window = None if windows is None else windows.find(id_)
         return None if window is None or window.filling is not None else window
 
     def _comparer(self, id_: WindowId) -> WindowComparer | ProfileComparer | None:
-        """What compares a window's members; None where they can't be compared now."""
+        """The comparer for a window's members; None if they cannot be compared now."""
         window, watermark = self._complete(id_), self._projector.watermark
         if id_ == PROFILES_ID and watermark is not None:
             log = watermark.claim.log
@@ -204,15 +207,15 @@ class RedisScrubber:
         return WindowComparer(self._readers, self._client, window.placed, log, rest_s=PAGE_REST_S)
 
     def _must_wait(self) -> bool:
-        """Whether Redis is filled by another agent now, or is too far behind."""
+        """Whether another agent maintains Redis now, or the projection is too far behind."""
         return not self._projector.follows or self._projector.status().behind_s > BEHIND_MAX_S
 
     async def compare(self, id_: WindowId) -> Comparison | None:
-        """Compare a part of a window and repair it; None where that must wait.
+        """Compare a sample of a window and repair it; None if that must wait.
 
         Raises:
-            redis.exceptions.RedisError, OSError: Redis does not answer.
-            StoreError: the file can't be read.
+            redis.exceptions.RedisError, OSError: Redis is unreachable.
+            StoreError: the file cannot be read.
         """
         if self._must_wait():
             return None
@@ -229,22 +232,23 @@ class RedisScrubber:
         return result
 
     async def scan(self) -> None:
-        """Compare every member of every window, with rests, and repair what differs.
+        """Compare every member of every window, with pauses, and repair the differences.
 
-        After an error the next call goes on with the other windows; the one that failed comes last.
+        After an error, the next call continues with the other windows, and retries the failed one
+        last.
 
         Raises:
-            redis.exceptions.RedisError, OSError: Redis does not answer.
-            StoreError: the file can't be read.
+            redis.exceptions.RedisError, OSError: Redis is unreachable.
+            StoreError: the file cannot be read.
         """
-        while self._projector.outage:  # noqa: ASYNC110 -- then no windows are known
+        while self._projector.outage:  # noqa: ASYNC110 -- no windows are known meanwhile
             await asyncio.sleep(REST_MAX_S)
         if not self._unscanned:
             self._unscanned.extend(self._windows())
         while self._unscanned:
             while self._must_wait():
                 if not (self._projector.follows or self._projector.outage):
-                    self._unscanned.clear()  # another agent does, or everything is refilled
+                    self._unscanned.clear()  # another agent scans, or all is being rebuilt
                     return
                 await asyncio.sleep(REST_MAX_S)
             self._unscanned.rotate(-1)
@@ -272,29 +276,29 @@ class RedisScrubber:
             self.counts.refilled += 1
             return
         members = [each.member for each in result.differences]
-        await self._written(self._projector.rebuild_requests.add_members(id_, members))
+        await self._wait_for_write(self._projector.rebuild_requests.add_members(id_, members))
         if await comparer.differ(members):
             self._log(id_, "members still differ after they were rewritten")
         else:
             self.counts.repaired += len(members)
 
-    async def _written(self, written: asyncio.Event) -> None:
+    async def _wait_for_write(self, written: asyncio.Event) -> None:
         if not await is_set_within(written, WRITE_S):
             logger.info("redis_repair_waits", hint="this agent is not writing to Redis")
 
     async def _compare_keys(self, id_: WindowId) -> None:
-        """Compare a window's meta and the expiry of its keys, and repair them."""
+        """Compare a window's metadata and the expiry of its keys, and repair them."""
         wrong = await self._wrong_keys(id_)
         if wrong:
-            await asyncio.sleep(KEYS_AGAIN_S)
-            again = await self._wrong_keys(id_)
-            wrong = [text for text in wrong if text in again]
+            await asyncio.sleep(KEYS_RECHECK_S)
+            rechecked = await self._wrong_keys(id_)
+            wrong = [text for text in wrong if text in rechecked]
         if not wrong:
             return
         self.counts.differences += len(wrong)
         for text in wrong:
             self._log(id_, text)
-        await self._written(self._projector.rebuild_requests.add_keys(id_))
+        await self._wait_for_write(self._projector.rebuild_requests.add_keys(id_))
         if await self._wrong_keys(id_):
             self._log(id_, "its keys still differ after they were rewritten")
         else:
@@ -309,6 +313,6 @@ class RedisScrubber:
     def _log(self, id_: WindowId, difference: Difference | str) -> None:
         self._differences += 1
         if self._differences <= LOGGED_IN_ROUND_MAX:
-            words = _words(difference, self._readers.store.state().erased)
-            logger.error("redis_differs", board=id_[0], window=id_[1], difference=words)
+            description = _describe(difference, self._readers.store.state().erased)
+            logger.error("redis_differs", board=id_[0], window=id_[1], difference=description)
         self.report.recent.append((id_, difference))

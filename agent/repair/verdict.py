@@ -1,4 +1,4 @@
-"""Verdicts on damaged cells: choose what replaces them, from peers or fingerprints. Pure."""
+"""Chooses the replacement of a corrupt cell, from peers or from its fingerprint. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from agent.replica.received import Correction, Mend
 
 
 class Wanted(NamedTuple):
-    """A damaged cell to fetch from peers, with the stamp it has."""
+    """A corrupt cell to fetch from peers, with its stored stamp."""
 
     key: Key
     inc: int
@@ -24,11 +24,11 @@ class Wanted(NamedTuple):
 
 
 class PeerCell(NamedTuple):
-    """What a peer has of a damaged cell.
+    """A peer's version of a corrupt cell.
 
-    covered: the peer's state includes the write whose stamp the damaged cell has, and its own cell
-        is not damaged.
-    row: the peer's cell, if it has one that is not damaged.
+    covered: the peer's state includes the write that stamped the corrupt cell, and the peer's own
+        cell is not corrupt.
+    row: the peer's cell, if it has an intact one.
     """
 
     covered: bool
@@ -36,12 +36,12 @@ class PeerCell(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """The decision about a damaged cell.
+    """The decision about a corrupt cell.
 
-    row: its replacement; None: there is none yet.
-    why: where `row` comes from, or why there is none; for people.
-    lost: no agent has the cell's last value; `row` is the newest that is known.
-    dropped: the cell is deleted: there is no `row`, and there will be none.
+    row: its replacement; None if there is none yet.
+    why: the source of `row`, or the reason why there is none, for operators.
+    lost: no agent has the cell's last value; `row` is the newest known one.
+    dropped: the cell is deleted, because it will never have a replacement.
     """
 
     row: Row | None
@@ -50,15 +50,18 @@ class Verdict(NamedTuple):
     dropped: bool = False
 
 
-def peer_cell(stored: tuple[Row, int] | None, vv: Mapping[int, int], wanted: Wanted) -> PeerCell:
-    """What this agent has of a cell that is damaged at a peer.
+def peer_cell(stored: tuple[Row, int] | None, vv: Mapping[int, int], requested: Wanted) -> PeerCell:
+    """This agent's version of a cell that is corrupt at a peer.
 
     Args:
-        stored: the cell and its fingerprint here; vv: the version vector of the same state.
+        stored: the local cell and its fingerprint.
+        vv: the version vector of the same state.
     """
     if stored is not None and not fits(*stored):
         return PeerCell(covered=False, row=None)
-    return PeerCell(vv.get(wanted.inc, 0) >= wanted.seq, None if stored is None else stored[0])
+    return PeerCell(
+        vv.get(requested.inc, 0) >= requested.seq, None if stored is None else stored[0]
+    )
 
 
 def judge(
@@ -70,16 +73,18 @@ def judge(
     *,
     decide: bool,
 ) -> Verdict:
-    """Decide what replaces a damaged cell.
+    """Decide what replaces a corrupt cell.
 
     Args:
         total, others: the member's stored total, and the total of its other cells.
-        answers: by peer, what it has of the cell.
-        silent: the peers that did not answer.
-        decide: do not wait for the silent peers.
+        answers: each peer's version of the cell.
+        silent: the unreachable peers.
+        decide: do not wait for the unreachable peers.
     """
     rows = {
-        name: cell_there.row for name, cell_there in answers.items() if cell_there.row is not None
+        name: peer_version.row
+        for name, peer_version in answers.items()
+        if peer_version.row is not None
     }
     best = max(rows, key=lambda name: rows[name].value, default=None)
     exact = any(
@@ -93,8 +98,8 @@ def judge(
         if best is not None and rows[best].value > own.value:
             return Verdict(rows[best], f"taken from {best}")
         return Verdict(own, "restored by its fingerprint")
-    if best is None and any(cell_there.covered for cell_there in answers.values()):
-        # Its name has decayed, or it was deleted there with right.
+    if best is None and any(peer_version.covered for peer_version in answers.values()):
+        # Its key is corrupt, or the peer has legitimately deleted the cell.
         return Verdict(None, "deleted: no agent has a cell with this key", dropped=True)
     if silent and not decide:
         return Verdict(None, f"waiting for {', '.join(silent)}, which may have it")
@@ -104,10 +109,10 @@ def judge(
 
 
 def repair_of(cells: Mapping[Key, Row], verdicts: Mapping[Key, Verdict]) -> Mend:
-    """The operation that replaces damaged cells, or deletes them, as the verdicts say.
+    """The operation that replaces or deletes corrupt cells according to the verdicts.
 
     Args:
-        cells: the damaged cells as they are stored.
+        cells: the corrupt cells as they are stored.
     """
     rows = tuple(verdict.row for verdict in verdicts.values() if verdict.row is not None)
     lost = frozenset(cells[key].inc for key, verdict in verdicts.items() if verdict.lost)
@@ -116,16 +121,16 @@ def repair_of(cells: Mapping[Key, Row], verdicts: Mapping[Key, Verdict]) -> Mend
 
 
 def restored(cell: Stored) -> Row | None:
-    """The row of a cell with one changed byte, found by its fingerprint.
+    """Recover a cell with one changed byte by searching for the row that fits its fingerprint.
 
-    A fingerprint has 64 bits, so a wrong value practically never fits it.
+    A fingerprint has 64 bits, so a wrong value practically never matches.
     """
     row, mark = cell.row, cell.mark
     if not is_row(row):
         return None
     if _bytes_apart(fingerprint(row), mark) == 1:
         return row
-    for candidate in _neighbours(row):
+    for candidate in _one_byte_variants(row):
         if fits(candidate, mark):
             return candidate
     return None
@@ -135,19 +140,19 @@ def _bytes_apart(one: int, two: int) -> int:
     return sum(byte != 0 for byte in ((one ^ two) % 2**64).to_bytes(8))
 
 
-def _neighbours(row: Row) -> Iterator[Row]:
+def _one_byte_variants(row: Row) -> Iterator[Row]:
     """All rows that differ from a row in one byte of its value."""
     for shift in range(0, 64, 8):
         for byte in range(1, 256):
             yield row._replace(major=_signed(row.major ^ byte << shift))
             yield row._replace(minor=_signed(row.minor ^ byte << shift))
     body = bytearray(row.body)
-    for at, good in enumerate(row.body):
+    for at, original in enumerate(row.body):
         for byte in range(256):
-            if byte != good:
+            if byte != original:
                 body[at] = byte
                 yield row._replace(body=bytes(body))
-        body[at] = good
+        body[at] = original
 
 
 def _signed(number: int) -> int:
