@@ -31,6 +31,7 @@ from agent.finals.own_part import OwnPart
 from agent.finals.peer_calls import FinalCalls
 from agent.finals.previews import Previews
 from agent.finals.supply import Supply
+from agent.gossip.bridge import Bridges
 from agent.gossip.client import Client
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.frame import Kind
@@ -164,6 +165,7 @@ def assemble(
     client = Client.for_agent(config, tracing)
     stack.push_async_callback(client.close)
     gossip = Gossip(peers, client, limits, SystemRandom())
+    bridges = Bridges(peers, client, limits, partial(_is_projected, projector, 0))
     ranges, cell_scrubber, auditor = _build_repair(stack, peers, client, rank_store, projector)
     shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
     calls, lists, changes = FinalCalls(peers, client), store.lists, FinalChanges()
@@ -199,7 +201,7 @@ def assemble(
     )
     league_reads = _open_readers(stack, store)
     leagues = Leagues(
-        queue, league_reads, shards, supply, board_now_ms, calls.unreachable, late.counts
+        queue, league_reads, shards, supply, board_now_ms, peers, calls.unreachable, late.counts
     )
     collector = Collector(
         queue=queue,
@@ -215,7 +217,7 @@ def assemble(
         awaited_seeds=peers.awaited_seeds,
     )
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)
-    exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, calls)
+    exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, calls, bridges)
     services: Services = Services(
         config=config,
         secrets=secrets,
@@ -271,6 +273,7 @@ def assemble(
         "rank_store": rank_store.run,
         "redis_scrubber": redis_scrubber.run,
         "gossip": gossip.run,
+        "bridges": bridges.run,
         "snapshots": snapshots.run,
         "backups": services.backups.run,
         "archive": archiver.run,
@@ -374,7 +377,7 @@ def _retention_ms(peers: Peers, clock: ManualClock | None) -> int | None:
 
 
 def _build_exchange_server(
-    peers: Peers, limits: ChunkLimits, ranges: Ranges, finals: FinalCalls
+    peers: Peers, limits: ChunkLimits, ranges: Ranges, finals: FinalCalls, bridges: Bridges
 ) -> tuple[ExchangeServer, SnapshotServer]:
     """The server of peers' calls, with a handler for each kind, and that of snapshots."""
     agent = peers.config.agent
@@ -393,6 +396,7 @@ def _build_exchange_server(
             Kind.PART: snapshots.part,
             Kind.RANGE: ranges.answer,
             Kind.FINAL: finals.answer,
+            Kind.BRIDGE: bridges.respond,
         },
     )
     return server, snapshots

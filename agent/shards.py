@@ -8,15 +8,35 @@ the port of shard 0 plus K, on whichever machine of the region it runs.
 from __future__ import annotations
 
 from binascii import crc_hqx
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from agent.config import Config
+from agent.config import SHARDS, Config
 
 NO_SHARD = -1  # in place of a shard's number: a reader has none, and some steps need none
 OF_SHARD = "~"  # not in the name of a ring: what follows it says which shard, of how many
+_SUFFIXES = {(str(shard), str(count)) for count in SHARDS for shard in range(count)}
+
+
+@dataclass(frozen=True, slots=True)
+class ShardId:
+    """One of `count` shards. A ring without shards is shard 0 of 1."""
+
+    shard: int
+    count: int
+
+    @classmethod
+    def of(cls, ring: str) -> ShardId:
+        """The shard whose ring has this name."""
+        shard, _, count = ring.partition(OF_SHARD)[2].partition(".")
+        return cls(int(shard), int(count)) if (shard, count) in _SUFFIXES else cls(0, 1)
+
+    def relatives(self, count: int) -> range:
+        """The shards at a count that have members of this one: its ancestor or descendants."""
+        step = min(self.count, count)
+        return range(self.shard % step, count, step)
 
 
 def shard_of(member: bytes, shards: int) -> int:

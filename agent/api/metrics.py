@@ -318,6 +318,7 @@ METRICS: tuple[Metric[Sources], ...] = (
         gauge,
         rows_behind="Local changes that the peer has not acknowledged.",
         rows_left="Peer changes not yet read.",
+        bridge_lag_ms="Lag of the bridge to a peer with another shard count.",
         rows_per_s="Peer changes read per second.",
         clock_offset_ms="The peer's clock minus this one's.",
         diverged="Consecutive exchanges with identical writes but different data.",

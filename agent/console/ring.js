@@ -3,7 +3,7 @@ import { get, usePolled } from "./api.js";
 import { html } from "./html.js";
 import { ProblemBox, Time } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
-import { isBehind, lagOf, notesOf, summaryOf } from "./summary.js";
+import { isBehind, isSplitting, lagOf, notesOf, summaryOf } from "./summary.js";
 import { span } from "./words.js";
 
 const EVERY_MS = 2_000;
@@ -17,14 +17,14 @@ export function Ring({ caller }) {
   const notes = notesOf(ring, listsPending);
   return html`
     <${Verdict} sentence=${summaryOf(ring)} good=${!problems.length} pending=${pending}
-      seenFrom=${ring.agent} problem=${problem} loadedAt=${loadedAt} />
+      splitting=${isSplitting(ring)} seenFrom=${ring.agent} problem=${problem} loadedAt=${loadedAt} />
     ${problems.map(({ what, do: advice }) => html`<article class="problem" key=${what}>
       <strong>${what}</strong>
       ${advice && html`<p>${advice}</p>`}
     </article>`)}
     ${listsPending && ring.finals.pending > 0 && html`<${Pending} />`}
     <${CatchUp} ring=${ring} />
-    <${Regions} links=${ring.matrix.filter((link) => link.region !== link.of)} />
+    ${!isSplitting(ring) && html`<${Regions} links=${ring.matrix.filter((link) => link.region !== link.of)} />`}
     <${Agents} agents=${ring.members.filter((member) => member.status !== "removed")} />
     <${Backup} backup=${ring.backup} />
     ${notes.length > 0 && html`<article>
@@ -33,9 +33,10 @@ export function Ring({ caller }) {
     </article>`}`;
 }
 
-function Verdict({ sentence, good, pending, seenFrom, problem, loadedAt }) {
-  let advice = pending.length ? `In progress: ${pending.join("; ")}.` : "No action needed.";
-  if (!good) advice = "See the problems and suggested fixes below.";
+function Verdict({ sentence, good, pending, splitting, seenFrom, problem, loadedAt }) {
+  const progress = pending.length ? `In progress: ${pending.join("; ")}.` : "";
+  let advice = progress || "No action needed.";
+  if (!good) advice = `See the problems and suggested fixes below. ${splitting ? progress : ""}`.trim();
   const isGood = good && !pending.length && !problem;
   return html`<section class=${`verdict ${isGood ? "good" : "bad"}`} aria-live="polite">
     <span class="sign" aria-hidden="true">${isGood ? "✓" : "!"}</span>
@@ -168,7 +169,7 @@ function Agents({ agents }) {
         <td>${agent.region}</td>
         <td>${stateOf(agent)}
           ${agent.contact?.state !== "ok" && html` <small>${agent.contact?.last_error}</small>`}</td>
-        <td>${span(agent.lag_ms)}</td>
+        <td>${span((agent.contact?.bridge ?? agent).lag_ms)}</td>
         <td>${agent.version}</td>
       </tr>`)}</tbody>
     </table></div>

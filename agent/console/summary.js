@@ -10,6 +10,8 @@ export const lagOf = ({ lag_ms: lag, age_ms: age }) =>
 export const isBehind = ({ lag_ms: lag, age_ms: age }) =>
   lag === null || lag > BEHIND_MS || age > BEHIND_MS;
 
+export const isSplitting = (ring) => ring.members.some((member) => member.contact?.bridge);
+
 export function summaryOf(ring) {
   const active = ring.members.filter((member) => member.status === "active");
   const regions = new Set(active.map((member) => member.region));
@@ -18,6 +20,7 @@ export function summaryOf(ring) {
   if (regions.size === 1) sentence = many;
   const silent = active.filter((member) => member.contact && member.contact.state !== "ok");
   if (silent.length) sentence = `${many}, but ${names(silent)} cannot be reached`;
+  else if (isSplitting(ring)) sentence = `${many}, split in progress`;
   else if (ring.matrix.some(isBehind)) sentence = `${many}, catching up`;
   return `${sentence}; ${ranksWords(ring.ranks)}.`;
 }

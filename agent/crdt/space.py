@@ -119,6 +119,9 @@ PROFILES_SPACE = own_space("~profiles")
 TIES_SPACE = own_space("~ties")
 """Positions of erased rows in per-shard final standings; only their conversion reads them."""
 
+POLICY_SPACES = (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE)
+"""The spaces that every shard has whole, apart from its own confirmations."""
+
 
 def is_own(space: bytes) -> bool:
     """Whether a space is one of the agents' own collections, not a board's."""

@@ -54,7 +54,7 @@ class FinalCalls:
     def has_heard_all(self) -> bool:
         """Whether every peer responds, so that a chunk that none provides is lost."""
         links = (self._peers.link_of(agent.name) for agent in self._peers.others())
-        return all(link is not None and link.log and link.state == "ok" for link in links)
+        return all(link and link.log and link.state == "ok" and not link.bridge for link in links)
 
     async def fetch(self, space: bytes, hash_: bytes, number: int) -> bytes | None:
         """Fetch a chunk of a final from any peer, unchecked; None where none has it now."""

@@ -64,13 +64,23 @@ class Client:
         """Close the session and its connections."""
         await self._session.close()
 
-    async def call(self, link: PeerConnection, secrets: tuple[bytes, ...], payload: bytes) -> Frame:
-        """Send one call and return its proven reply.
+    async def call(
+        self,
+        link: PeerConnection,
+        secrets: tuple[bytes, ...],
+        payload: bytes,
+        *,
+        shard: int | None = None,
+    ) -> Frame:
+        """Send one call and return its authenticated response.
+
+        Args:
+            shard: the peer's shard at `link.url`; by default the same as this one.
 
         Raises:
             ExchangeRefused: `unreachable`, or as `PeerCall.take`.
         """
-        routes = routes_to(link.url, self._shard)
+        routes = routes_to(link.url, self._shard if shard is None else shard)
         errors: dict[str, ExchangeRefused] = {}
         for url in reversed(routes) if link.url in self._forwarded else routes:
             connect_s = self._settings.connect_timeout_s

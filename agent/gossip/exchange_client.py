@@ -19,11 +19,10 @@ from agent.gossip.zone_check import PERIOD_MS, ZoneReport, zone_report
 from agent.limits import CLOCK_OFF_MS
 from agent.pace import is_busy
 from agent.replica import exchange
-from agent.replica.admission import CopyRuns, Removed, check_process, consequence_of
+from agent.replica.admission import check_process
 from agent.replica.catch_up import awaited_peer, next_chunks, reads_ahead
 from agent.replica.exchange import Chunk, ChunkLimits, PeerView, Reply, Request
 from agent.replica.received import Merge
-from agent.replica.ring_changes import RetireIncarnation
 from agent.store.paced_merge import commit_merge
 
 logger = structlog.get_logger()
@@ -155,7 +154,7 @@ class ExchangeClient:
         try:
             frame = await self._client.call(link, peers.secrets.current(), payload)
         except ExchangeRefused as error:
-            await self._take_consequence(error)
+            await peers.take_consequence(error)
             raise
         reply = await unpacked(wire.unpack_reply, frame, len(frame.payload))
         self._check_sender(link, reply)
@@ -185,16 +184,6 @@ class ExchangeClient:
             expected, link.name, link.log = link.name, sender.agent, 0
             raise ExchangeRefused("refused", f"{link.url} is agent {link.name!r}, not {expected!r}")
         check_process(self._peers.state, sender)
-
-    async def _take_consequence(self, refusal: ExchangeRefused) -> None:
-        peers = self._peers
-        match consequence_of(refusal, peers.state):
-            case RetireIncarnation() as retirement:
-                await peers.queue.submit(retirement)
-            case Removed(detail):
-                peers.was_removed(detail)
-            case CopyRuns(inc, url):
-                peers.met_copy(inc, url)
 
     async def _request(
         self, link: PeerConnection, zones: ZoneReport | None, chunks: int, after: Chunk | None

@@ -22,6 +22,7 @@ from agent.replica.admission import Callers, confirmation, is_copy
 from agent.replica.exchange import NO_BOOT, ChunkLimits
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Fence
+from agent.shards import ShardId, ring_name
 from agent.store.paced_merge import commit_merge
 
 logger = structlog.get_logger()
@@ -57,6 +58,8 @@ class ExchangeServer:
         self._peers = peers
         self._limits = limits
         self._callers = Callers(peers.config.advertise)
+        # Shards of one agent share its name, and would look like copies of it to `_callers`.
+        self._bridge_callers = Callers(peers.config.advertise)
         self._handlers: dict[Kind, Handler] = {
             Kind.EXCHANGE: self._exchange,
             Kind.CONFIRM: self._confirm,
@@ -110,16 +113,26 @@ class ExchangeServer:
     def _admit(self, call: Call) -> None:
         """Refuse a proven call of another ring, of an old process, or that was here before."""
         sender, state, config = call.sender, self._peers.state, self._peers.config
+        now_s = asyncio.get_running_loop().time()
+        is_same_ring = ring_name(call.ring) == ring_name(config.ring.name)
+        if call.kind == Kind.BRIDGE and is_same_ring:
+            self._bridge_callers.admit(state, sender, call.number, now_s)
+            return
         if call.ring != config.ring.name:
-            raise ExchangeRefused(
-                "other_ring",
+            detail = (
                 f"this agent belongs to ring {config.ring.name!r}, but the caller belongs to"
-                f" {call.ring!r}",
+                f" {call.ring!r}"
             )
+            if is_same_ring and (shards := ShardId.of(call.ring).count) != config.ring.shards:
+                detail += (
+                    f"; ring.shards is {config.ring.shards} here and {shards} there. An agent must"
+                    " join with the ring's count, and all regions must finish a split"
+                )
+            raise ExchangeRefused("other_ring", detail)
         # One that only asks whether it may start has not begun, and will be refused.
         if call.kind == Kind.EXCHANGE and is_copy(state, sender):
             self._peers.met_copy(sender.inc, "")
-        now_s, confirms = asyncio.get_running_loop().time(), call.kind == Kind.CONFIRM
+        confirms = call.kind == Kind.CONFIRM
         self._callers.admit(state, sender, call.number, now_s, confirms=confirms)
         if self._callers.alternates(sender):
             self._peers.incidents.note(

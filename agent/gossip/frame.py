@@ -48,6 +48,7 @@ class Kind(IntEnum):
     PART = 5  # a part of its bytes
     ROSTER = 6  # the agents of the ring: agent/gossip/roster.py
     FINAL = 7  # the rows of a certified final: agent/finals/peer_calls.py
+    BRIDGE = 8  # the log, for a shard at another count: agent/gossip/bridge.py
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from agent.errors import ExchangeRefused, TallyringError
+from agent.gossip.bridge_state import Bridge
 from agent.gossip.peer_call import Endpoint
 from agent.gossip.zone_check import ZoneReport
 from agent.replica.catch_up import Progress, Transfer
@@ -60,6 +61,7 @@ class PeerConnection(Endpoint):
     pulled_from, pulls_until: where its last pull of my log began, and until when not to push.
     batches_until: until when to collect rows for the next exchange (`schedule.batching_s`).
     rescheduled: set when its exchange has moved that time, or a request waits for replication.
+    bridge: set while it has another shard count. Responses over the bridge count as contact.
     """
 
     log: int = 0
@@ -83,6 +85,7 @@ class PeerConnection(Endpoint):
     batches_until: float = 0.0
     rescheduled: asyncio.Event = field(default_factory=asyncio.Event)
     due: asyncio.Event = field(default_factory=asyncio.Event)
+    bridge: Bridge | None = None
     began: float = 0.0
     last_success: float | None = None
     last_success_ms: int | None = None
@@ -141,6 +144,12 @@ class PeerConnection(Endpoint):
         """Entries of its log read per second in the last seconds; 0 at its head."""
         return self.receiving.rows_per_s(asyncio.get_running_loop().time())
 
+    @property
+    def bridge_lag_ms(self) -> int | None:
+        """The lag of the bridge; None if it is unknown or there is no bridge."""
+        lag_s = self.bridge.lag_s(asyncio.get_running_loop().time()) if self.bridge else None
+        return None if lag_s is None else round(1_000 * lag_s)
+
     def progress(self) -> tuple[Progress | None, Progress | None]:
         """My catch-up from it, and its catch-up from me; None where there is none."""
         now = asyncio.get_running_loop().time()
@@ -156,6 +165,7 @@ class PeerConnection(Endpoint):
         self.reached(now, now_ms)
         self.failures_in_a_row = 0
         self.not_before = now
+        self.bridge = None
 
     def failed(self, error: TallyringError, now_ms: int) -> None:
         """Note why a call failed: the peer could not be reached, or refused."""

@@ -17,12 +17,12 @@ from cachetools import LRUCache
 from agent.config import Config
 from agent.crdt.cell import Key
 from agent.crdt.member_status import Status
-from agent.errors import Conflict, Forbidden
+from agent.errors import Conflict, ExchangeRefused, Forbidden
 from agent.gossip.incidents import AlarmName, Incidents, Restarts
 from agent.gossip.peer_connection import DOWN_S, Joiner, PeerConnection
 from agent.gossip.ring_secret import Secrets
 from agent.gossip.seeds import Seeds
-from agent.replica.admission import RESEED, gives_way
+from agent.replica.admission import RESEED, CopyRuns, Removed, consequence_of, gives_way
 from agent.replica.exchange import (
     Boot,
     Cursor,
@@ -77,13 +77,15 @@ class Peers:
         dropping: Callable[[], bool],
     ) -> None:
         self.config = config
-        self._local_shards = tuple(local_shards) if config.ring.shards > 1 else ()
+        self._local_shards = tuple(local_shards or config.served) if config.ring.shards > 1 else ()
         self.secrets = secrets
         self.queue = queue
         self.readers = readers
         self.clock = clock
         self.now_ms = clock.now_ms
         self.links: dict[str, PeerConnection] = {}
+        # By incarnation at another shard count, the commit up to which its rows have arrived.
+        self.bridged: dict[int, int] = {}
         self.refused = Counter[str]()
         self.alarms: dict[AlarmName, str] = {}  # what is wrong now, as sentences
         self.region_alarms, self.dropping = region_alarms, dropping
@@ -159,6 +161,16 @@ class Peers:
                 )
             )
 
+    async def take_consequence(self, rejection: ExchangeRefused) -> None:
+        """Act on what a peer's rejection says about this agent."""
+        match consequence_of(rejection, self.state):
+            case RetireIncarnation() as retirement:
+                await self.queue.submit(retirement)
+            case Removed(detail):
+                self.was_removed(detail)
+            case CopyRuns(inc, url):
+                self.met_copy(inc, url)
+
     def was_removed(self, detail: str) -> None:
         """Refuse all writes: the ring has removed this agent."""
         self.alarms["removed"] = detail
@@ -191,6 +203,18 @@ class Peers:
     def link_of(self, name: str) -> PeerConnection | None:
         """The connection to an agent."""
         return next((link for link in self.links.values() if link.name == name), None)
+
+    def at_other_counts(self) -> list[str]:
+        """The peers that have another shard count, because a split is in progress."""
+        return sorted(link.name for link in self.links.values() if link.bridge)
+
+    def has_bridged(self) -> bool:
+        """Whether a split is in progress, and the logs of all peers were read to the end."""
+        bridges = {link.name: link.bridge for link in self.links.values() if link.bridge}
+        read = self.logs_read() | {
+            name for name, each in bridges.items() if each.read_s is not None
+        }
+        return bool(bridges) and all(agent.name in read for agent in self.others())
 
     def view(self, log: int) -> PeerView:
         """What is known of the peer's process that writes a log."""

@@ -79,10 +79,10 @@ def pack_request(request: Request, zones: ZoneReport | None = None) -> list[Any]
     parts = [
         request.digest,
         request.base,
-        None if request.vv is None else _pairs(request.vv),
+        None if request.vv is None else pack_pairs(request.vv),
         request.known,
         request.cursor,
-        None if request.push is None else _chunk(request.push),
+        None if request.push is None else pack_chunk(request.push),
         request.to_boot,
         request.root,
     ]
@@ -104,13 +104,13 @@ def read_request(call: Call) -> Request:
         sender=call.sender,
         digest=octets(digest, "digest", 8),
         base=octets(base, "base", 8),
-        vv=None if vv is None else _read_vv(vv),
+        vv=None if vv is None else read_vv(vv),
         known=octets(known, "known", 8),
-        cursor=_read_cursor(cursor),
-        push=None if push is None else _read_chunk(push, call.sender.log),
+        cursor=read_cursor(cursor),
+        push=None if push is None else read_chunk(push, call.sender.log),
         to_boot=None if to_boot is None else read_boot(array(to_boot, "to_boot", 2)),
         root=integer(root, "root", INT64_MIN),
-        alarms=_read_alarms(call.body[8]) if len(call.body) > 8 else (),
+        alarms=read_alarms(call.body[8]) if len(call.body) > 8 else (),
         chunks=integer(call.body[10], "chunks", 0) if len(call.body) > 10 else 1,
     )
 
@@ -131,14 +131,14 @@ def pack_reply(reply: Reply) -> bytes:
             pack_sender(reply.sender),
             reply.digest,
             reply.base,
-            None if reply.vv is None else _pairs(reply.vv),
-            None if reply.chunk is None else _chunk(reply.chunk),
+            None if reply.vv is None else pack_pairs(reply.vv),
+            None if reply.chunk is None else pack_chunk(reply.chunk),
             reply.cursor,
             reply.now_ms,
             reply.need_vv,
             reply.root,
-            None if reply.behind is None else _pairs(reply.behind),
-            *([[*map(_chunk, reply.more)]] if reply.more else ()),
+            None if reply.behind is None else pack_pairs(reply.behind),
+            *([[*map(pack_chunk, reply.more)]] if reply.more else ()),
         ]
     )
 
@@ -159,14 +159,14 @@ def unpack_reply(parts: Frame) -> Reply:
         sender=who,
         digest=octets(digest, "digest", 8),
         base=octets(base, "base", 8),
-        vv=None if vv is None else _read_vv(vv),
-        chunk=None if chunk is None else _read_chunk(chunk, who.log),
-        cursor=_read_cursor(cursor),
+        vv=None if vv is None else read_vv(vv),
+        chunk=None if chunk is None else read_chunk(chunk, who.log),
+        cursor=read_cursor(cursor),
         now_ms=integer(now_ms, "now_ms", INT64_MIN),
         need_vv=boolean(need_vv, "need_vv"),
         root=integer(root, "root", INT64_MIN),
         behind=None if behind is None else _read_times(behind),
-        more=tuple(_read_chunk(each, who.log) for each in more),
+        more=tuple(read_chunk(each, who.log) for each in more),
     )
 
 
@@ -230,7 +230,7 @@ class Offer:
 
 def pack_offer(offer: Offer) -> bytes:
     """Pack the payload of the reply to a snapshot call."""
-    sender, vv = pack_sender(offer.sender), _pairs(offer.vv)
+    sender, vv = pack_sender(offer.sender), pack_pairs(offer.vv)
     return pack([sender, offer.cells, offer.lsn, vv, offer.id, offer.size])
 
 
@@ -245,7 +245,7 @@ def unpack_offer(parts: Frame) -> Offer:
         read_sender(sender),
         integer(cells, "offer.cells", 0),
         integer(lsn, "offer.lsn", 0),
-        _read_vv(vv),
+        read_vv(vv),
         octets(id_, "offer.id", SNAPSHOT_ID_BYTES),
         integer(size, "offer.bytes", 0),
     )
@@ -261,7 +261,8 @@ def unpack_part(parts: Frame) -> tuple[int, bytes]:
     return integer(size, "part.bytes", 0), octets(data, "part.data", PART_BYTES_MAX)
 
 
-def _pairs(mapping: VersionVector | Times | Mapping[str, int]) -> list[Any]:
+def pack_pairs(mapping: VersionVector | Times | Mapping[str, int]) -> list[Any]:
+    """Pack a mapping as a flat list of keys and values."""
     return [part for pair in sorted(mapping.items()) for part in pair]
 
 
@@ -285,13 +286,15 @@ def pack_rows(rows: Iterable[Row]) -> tuple[list[bytes], list[int], list[tuple[A
     return list(spaces), list(incs), packed
 
 
-def _chunk(chunk: Chunk) -> list[Any]:
-    times = None if chunk.times is None else _pairs(chunk.times)
+def pack_chunk(chunk: Chunk) -> list[Any]:
+    """Pack a chunk, without its log ID."""
+    times = None if chunk.times is None else pack_pairs(chunk.times)
     parts = [chunk.start, chunk.to, chunk.head, *pack_rows(chunk.rows), times]
     return [*parts, chunk.newest] if chunk.newest else parts
 
 
-def _read_chunk(value: Any, log: int) -> Chunk:
+def read_chunk(value: Any, log: int) -> Chunk:
+    """Check and build a chunk of a log."""
     start, to, head, spaces, incs, rows, times = array(value, "chunk", 7)
     start = integer(start, "chunk.start", 0)
     check_tables(spaces, incs)
@@ -340,20 +343,22 @@ def read_row(value: Any, spaces: Sequence[bytes], incs: Sequence[int]) -> Row:
     return Row(spaces[space], member, slot, major, minor, body, incs[inc], seq)
 
 
-def _read_alarms(value: Any) -> tuple[str, ...]:
+def read_alarms(value: Any) -> tuple[str, ...]:
     """Sentences for operators: no exchange fails because of them."""
     alarms = value[:ALARMS_MAX] if type(value) is tuple else ()
     return tuple(alarm[:ALARM_LENGTH_MAX] for alarm in alarms if type(alarm) is str)
 
 
-def _read_cursor(value: Any) -> Cursor | None:
+def read_cursor(value: Any) -> Cursor | None:
+    """Check and build an optional cursor."""
     if value is None:
         return None
     log, lsn = array(value, "cursor", 2)
     return Cursor(integer(log, "cursor.log", 1), integer(lsn, "cursor.lsn", 0))
 
 
-def _read_vv(value: Any) -> VersionVector:
+def read_vv(value: Any) -> VersionVector:
+    """Check and build a version vector."""
     pairs = _read_pairs(value, "vv")
     return {integer(inc, "vv", 1): integer(seq, "vv", 1) for inc, seq in pairs}
 

@@ -76,6 +76,9 @@ class Host(Protocol):
     def unreachable(self) -> Collection[str]:
         """The peers whose writes are not reaching this agent."""
 
+    def has_bridged(self) -> bool:
+        """Whether all peers' rows have arrived during a split, in which no new shard catches up."""
+
     def late_windows(self) -> Collection[bytes]:
         """The certified windows that may have members without a seat."""
 
@@ -216,7 +219,10 @@ class Keeper:
     async def turn(self) -> None:
         """Run all steps if any work is due. Raises the first error after trying every league."""
         state = self._host.state()
-        if not state.caught_up or state.agent not in state.ring.names():
+        if (
+            not (state.caught_up or self._host.has_bridged())
+            or state.agent not in state.ring.names()
+        ):
             return
         agents = {*state.ring.names()} - {*self._host.unreachable()}
         for progress in self._leagues.values():

@@ -14,6 +14,7 @@ from agent.background_loop import BackgroundLoop, is_set_within
 from agent.errors import Unavailable
 from agent.finals.shard_calls import Survey
 from agent.finals.supply import Need, Supply
+from agent.gossip.peers import Peers
 from agent.job import Job, run_job
 from agent.leagues.keeper import Keeper
 from agent.leagues.moves import (
@@ -62,11 +63,13 @@ class Leagues:
         shards: Shards,
         supply: Supply,
         now_ms: Callable[[], int],
+        peers: Peers,
         unreachable: Callable[[], Collection[str]],
         late: Callable[[], Collection[bytes]],
     ) -> None:
         self._queue, self._readers, self._shards, self._supply = queue, readers, shards, supply
         self._now_ms, self._unreachable, self._late = now_ms, unreachable, late
+        self._peers = peers
         self._previewed_s: dict[bytes, float] = {}
         self._next_turn = asyncio.Event()
         self.shard, self.shards = shards.own, shards.count
@@ -135,8 +138,12 @@ class Leagues:
         return time.monotonic()
 
     def unreachable(self) -> Collection[str]:
+        """See `Host`. Peers at another shard count share no progress, so they count too."""
+        return {*self._unreachable(), *self._peers.at_other_counts()}
+
+    def has_bridged(self) -> bool:
         """See `Host`."""
-        return self._unreachable()
+        return self._peers.has_bridged()
 
     def late_windows(self) -> Collection[bytes]:
         """See `Host`. A comparison can lag, and ignores banned members, so previews count too."""

@@ -29,6 +29,7 @@ from agent.reader.forwarding import forward
 from agent.reader.services import ReaderServices
 from agent.reader.shared_metrics import SharedMetrics
 from agent.service.admin.readiness import region_rank_reasons
+from agent.shards import ShardId
 
 PUBLISH_S = 1.0
 NOT_LOADED = "definitions: shard 0 has not responded yet"
@@ -84,7 +85,10 @@ class ReaderSite:
     async def _ready(self, call: RankCall) -> Response:
         services, served = self._services, probes.ready_for(call)
         reasons = [NOT_LOADED] if services.follower.heard_ms is None else []
-        if served == "ranks":
+        watermark, own = services.poller.watermark, services.shards.count
+        if watermark and (shards := ShardId.of(watermark.claim.ring).count) != own:
+            reasons.append(f"ring.shards is {own}, but the region has {shards}; restart the reader")
+        elif served == "ranks":
             reasons += await region_rank_reasons(services)
         return probes.readiness_response(call, reasons)
 

@@ -6,11 +6,13 @@ import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from agent.config import SHARDS
 from agent.entry import rfc3339
 from agent.errors import Malformed, Unavailable
 from agent.limits import INT64_MAX
 from agent.ranks.keys import least_as_of
 from agent.replica.state import State
+from agent.shards import ShardId
 
 AsOf = dict[str, str | None]
 
@@ -38,7 +40,8 @@ class Freshness(NamedTuple):
         raise Unavailable(
             "too_stale",
             f"max_lag_ms: {what} (requested limit: {lag_ms_max} ms)",
-            hint="as_of in GET /v1/ring shows which region is behind",
+            hint="as_of in GET /v1/ring shows which region is behind; during a split, it stops for"
+            " the regions that have another shard count",
         )
 
 
@@ -91,7 +94,8 @@ class FreshnessCache:
         return Freshness(self._shown, lag_ms_of(as_of, self._now_ms()))
 
 
-_POSITION = re.compile(r"(?:([0-9]{1,2}):)?([0-9a-f]{1,16})-([0-9a-f]{1,16})-([0-9a-f]{1,16})")
+_POSITION = re.compile(r"(?:([0-9]{1,2}):)?([0-9a-f]{1,16})-([0-9a-f]{1,16})-([0-9a-f]{1,22})")
+POSITION_PARTS_MAX = 2 * SHARDS[-1]
 
 
 class Position(NamedTuple):
@@ -103,6 +107,16 @@ class Position(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.inc:x}-{self.seq:x}-{self.lsn:x}"
+
+    def text(self, shard: ShardId) -> str:
+        """INC-SEQ-LSN without shards, else SHARD:INC-SEQ-LSN.
+
+        The LSN has one leading zero per doubling of the shard count, which older agents ignore.
+        """
+        if shard.count == 1:
+            return str(self)
+        zeros = "0" * SHARDS.index(shard.count)
+        return f"{shard.shard}:{self.inc:x}-{self.seq:x}-{zeros}{self.lsn:x}"
 
     def covered(self, state: State) -> bool:
         """Whether a state includes this commit, whichever agent made it."""
@@ -116,20 +130,31 @@ def is_position(text: str) -> bool:
     return all(map(_POSITION.fullmatch, text.split(",")))
 
 
-def parse_position(text: str, shards: int = 1) -> dict[int, Position]:
-    """The commits in a write's position, by shard; anything else is Malformed.
+def parse_position(text: str, shards: int = 1) -> dict[int, list[Position]]:
+    """The commits of a comma-separated position, by the shards that may have their members.
 
-    Without shards it is INC-SEQ-LSN. With shards it is a comma-separated list of SHARD:INC-SEQ-LSN.
+    The position may come from another shard count. Raises Malformed for any other text.
     """
-    positions = {}
-    for part in text.split(",", shards):
+    positions: dict[int, list[Position]] = {}
+    for part in text.split(",", POSITION_PARTS_MAX - 1):
         match = _POSITION.fullmatch(part)
         numbers = [int(digits, 16) for digits in match.groups()[1:]] if match else []
-        shard = int(match[1] or 0) if match else shards
-        if not numbers or max(numbers) > INT64_MAX or shard >= shards:
+        writer = match and _writer(match[1], match[4], shards)
+        if writer is None or max(numbers) > INT64_MAX:
             raise Malformed(
                 f"after: {text[:60]!r} is not a valid write position",
                 hint="pass the `position` from a write response unchanged",
             )
-        positions[shard] = Position(*numbers)
+        for shard in writer.relatives(shards):
+            positions.setdefault(shard, []).append(Position(*numbers))
     return positions
+
+
+def _writer(prefix: str | None, lsn: str, shards: int) -> ShardId | None:
+    """The shard that made a position; None if there is no such shard."""
+    if prefix is None:
+        return ShardId(0, 1)
+    shard, zeros = int(prefix), len(lsn) - len(f"{int(lsn, 16):x}")
+    # An older agent states no count.
+    counts = SHARDS[zeros : zeros + 1] if zeros else SHARDS[SHARDS.index(shards) :]
+    return next((ShardId(shard, count) for count in counts if shard < count), None)

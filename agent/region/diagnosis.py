@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 NEW_RING_HINT = "for the first agent of a new ring, run 'tallyring ring init --config FILE'"
 NO_SEED = "no peer has responded at"
 OLD_MS = 30_000  # older ranks are a problem
+STOP_LAG_MS = 5_000  # up to which the next region of a split may stop
 GONE = ("left", "removed")
 
 
@@ -28,7 +29,10 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
     problems = [
         Problem(
             f"{name} is down{disk}",
-            "start the agent or restore connectivity; it catches up automatically. If it is"
+            "a split is in progress: start the agent when 'tallyring ring split' has finished, and"
+            " stop no other region meanwhile"
+            if bridges_of(ring)
+            else "start the agent or restore connectivity; it catches up automatically. If it is"
             f" permanently lost, run 'tallyring ring remove {name}'{_last_error(ring, name)}",
         )
         for name in _peers_in_state(ring, "down")
@@ -135,15 +139,51 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
     waits += [f"{each['name']} has not been reached yet" for each in _peers(ring) if is_new(each)]
     for each in _peers(ring):
         name, contact = each["name"], each["contact"] or {}
+        if contact.get("bridge"):  # its last ordinary exchange is obsolete
+            continue
         if left := contact.get("rows_left"):
             rows = f"{left:,} {'row' if left == 1 else 'rows'}"
             waits.append(f"{rows} left to fetch from {name}{progress_of(contact.get('fetching'))}")
         if contact.get("serving"):
             waits.append(f"{name} is catching up{progress_of(contact['serving'])}")
     waits += [f"{new['name']} is joining" for new in ring["joining"]]
+    if split := split_progress(ring):
+        waits.insert(0, split)
     if not ring["identity"]["complete"] and not waits:
         waits.append("this agent is catching up with its peers")
     return waits
+
+
+def bridges_of(ring: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    """By name, the bridges to the agents that have another shard count."""
+    contacts = {each["name"]: each["contact"] or {} for each in _peers(ring)}
+    return {name: contact["bridge"] for name, contact in contacts.items() if contact.get("bridge")}
+
+
+def split_progress(ring: dict[str, Any]) -> str:
+    """The state of a split, and whether another region may stop; empty without a split."""
+    if not (bridges := bridges_of(ring)):
+        return ""
+    counts = {ring["agent"]: len(ring["shards"])} | {n: b["shards"] for n, b in bridges.items()}
+    lags = [bridge["lag_ms"] for bridge in bridges.values()]
+    lag = "unknown" if None in lags else f"{max(lags) / 1_000:.1f} s"
+    may_stop = (
+        all(_keeps_up(each["contact"]) for each in _peers(ring))
+        and ranks_of(ring)["state"] in ("following", "waiting")
+        and not (ring["refuses"] or ring["unreachable_shards"])
+    )
+    return (
+        f"split in progress (shards: {', '.join(f'{n} {c}' for n, c in sorted(counts.items()))}),"
+        f" bridge lag {lag}; {'the next region may stop' if may_stop else 'stop no region yet'}"
+    )
+
+
+def _keeps_up(contact: dict[str, Any] | None) -> bool:
+    if contact is None or contact["state"] != "ok":
+        return False
+    if bridge := contact.get("bridge"):
+        return bridge["lag_ms"] is not None and bool(bridge["lag_ms"] <= STOP_LAG_MS)
+    return not (contact.get("fetching") or contact.get("serving"))  # new shards report no lag yet
 
 
 def progress_of(catch_up: dict[str, Any] | None) -> str:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from agent.background_loop import BackgroundLoop
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE
+from agent.crdt.space import POLICY_SPACES
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.received import Import
@@ -153,9 +153,11 @@ def _checkpoint(state: State) -> tuple[int, int]:
 
 def _changes(snapshot: SqliteSnapshot, lsn: int) -> tuple[int, list[Row]]:
     """The next changes after an LSN, and the position that they reach."""
-    spaces, rows = (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE), list[Row]()
+    rows = list[Row]()
     for _ in range(READS_MAX):
-        lsn, changes = changes_in(snapshot, spaces, lsn, snapshot.newest_lsn, ROWS_MAX - len(rows))
+        lsn, changes = changes_in(
+            snapshot, POLICY_SPACES, lsn, snapshot.newest_lsn, ROWS_MAX - len(rows)
+        )
         rows += [row for row in changes if row.slot[0] != Kind.ACK]
         if lsn >= snapshot.newest_lsn or len(rows) == ROWS_MAX:
             break

@@ -13,6 +13,7 @@ from agent.region.rank_region import RankRegion
 from agent.region.rate_limit import Rates
 from agent.region.reader_policy import PolicyVersions
 from agent.replica.state import State
+from agent.shards import ShardId
 from agent.store.commit_queue import CommitQueue
 from agent.store.manual_clock import ManualClock
 from agent.store.readers import Readers
@@ -55,5 +56,5 @@ class Region(RankRegion):
 
     def position(self, state: State) -> str:
         """The position of a state of this agent: a read `after` it includes all of the state."""
-        position = str(Position(state.inc, state.seq, state.lsn))
-        return position if self.shards.count == 1 else f"{self.shards.own}:{position}"
+        own = ShardId(self.shards.own, self.shards.count)
+        return Position(state.inc, state.seq, state.lsn).text(own)

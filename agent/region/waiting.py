@@ -40,8 +40,7 @@ def deadline(region: RankRegion) -> float:
 
 async def stored_after(region: Region, after: str, until_s: float) -> None:
     """Wait until this shard's database includes its part of a write, or raise `too_stale`."""
-    position = parse_position(after, region.shards.count).get(region.shards.own)
-    if position is not None:
+    for position in parse_position(after, region.shards.count).get(region.shards.own, ()):
         await _wait_until_stored(region, position, until_s)
 
 
@@ -50,16 +49,13 @@ async def shown_after(
 ) -> BoardWindow:
     """Resolve a window once its ranks include the position `after`, or raise `too_stale`."""
     shards, left_s = region.shards, until_s - asyncio.get_running_loop().time()
-    positions = parse_position(after, shards.count)
-    own_position = positions.pop(shards.own, None)
     waits: list[Awaitable[object]] = [
-        _wait_for_other_shard(region, shard, Awaited(position, board, window, left_s))
-        for shard, position in positions.items()
+        SHARD_AFTER.ask_local(region, shard, awaited)
+        if shard == shards.own
+        else _wait_for_other_shard(region, shard, awaited)
+        for shard, positions in parse_position(after, shards.count).items()
+        for awaited in (Awaited(position, board, window, left_s) for position in positions)
     ]
-    if own_position is not None:
-        waits.append(
-            SHARD_AFTER.ask_local(region, shards.own, Awaited(own_position, board, window, left_s))
-        )
     try:
         await asyncio.gather(*waits)
         return region.window(board, window)
@@ -96,7 +92,10 @@ async def _wait_until_ranked(region: Region, awaited: Awaited) -> bool:
     until_s = clock() + left_s
     await _wait_until_stored(region, position, until_s)
     stamp = (position.inc, position.seq)
-    lsn = position.lsn if position.inc == region.queue.state.inc else None
+    state = region.queue.state
+    lsn = position.lsn if position.inc == state.inc else None
+    if not position.covered(state):  # it came over the bridge, so no vector in Redis covers it
+        lsn = state.lsn
     while True:
         placed = region.window(board, window)  # each time: the board may be reset meanwhile
         left_s = until_s - clock()
@@ -120,10 +119,15 @@ async def _wait_until_stored(region: Region, position: Position, until_s: float)
         with region.peers.waiting():
             async with asyncio.timeout_at(until_s):
                 # Polling, because an event per commit would slow every write for a rare read.
-                while not position.covered(region.queue.state):  # noqa: ASYNC110
+                while not _is_stored(region, position):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
     except TimeoutError:
         raise _too_stale(region, position) from None
+
+
+def _is_stored(region: Region, position: Position) -> bool:
+    is_bridged = position.seq <= region.peers.bridged.get(position.inc, -1)
+    return is_bridged or position.covered(region.queue.state)
 
 
 def _too_stale(region: Region, position: Position) -> Unavailable:

@@ -314,8 +314,11 @@ async def _wait_replicated(region: Region, receipt: Receipt, errors: Sequence[En
     """Wait until another region confirms the locally stored commit, or raise NotReplicated."""
     state, timeout_s = receipt.state, region.config.gossip.replicated_s
     if not await region.peers.replicated(state.inc, state.seq, timeout_s):
+        names = ", ".join(region.peers.at_other_counts())
+        why = f"; a split is in progress, and {names} cannot confirm until it ends" if names else ""
         raise NotReplicated(
-            f"stored in this region, but not confirmed by another region within {timeout_s:g} s",
+            f"stored in this region, but not confirmed by another region within {timeout_s:g} s"
+            + why,
             hint="replication continues in the background; retry only with the same `key` and"
             " `at`, because a retry without a key may count twice",
             errors=tuple(errors),

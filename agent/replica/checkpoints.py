@@ -1,7 +1,7 @@
 """Checkpoints: the progress of local background work, stored with the data and not replicated.
 
-They are kept among the cursors of peers' logs, under negative keys, which no log has. An old copy
-of a file therefore has old checkpoints, and earlier releases ignore them.
+They are kept among the cursors of peers' logs, under small negative keys, which no log has. An old
+copy of a file therefore has old checkpoints, and earlier releases ignore them.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ class Checkpoint(IntEnum):
     JOINING = -5  # 1 while a database that started empty lacks the ring's data
     RESTORED = -6  # when the database was restored from a backup, in ms since 1970
     MERGE_UNTIL = -7  # backups up to this time have yet to be merged: agent/backups/merging.py
+    PARENT_LOG = -8  # the log of the shard that this one was split from
+    PARENT_LSN = -9  # and where it ended
 
     def of(self, state: State) -> int:
         """The stored value; 0 if there is none, or if the file was copied from another agent."""

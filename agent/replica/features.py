@@ -33,6 +33,7 @@ LEAGUES = "leagues"  # the grouping options `tiers` and `lock`
 SEATS = "seats"  # a tier's `size`, vacant seats, and revisions that keep the certified rules
 BAND_TOTALS = "band_totals"  # in the rows of a revision
 REVIEW = "review"  # the board option, and certificates that are held
+BRIDGE = "bridge"  # replication between shard counts
 
 FEATURES = frozenset(
     {
@@ -62,5 +63,6 @@ FEATURES = frozenset(
         SEATS,
         BAND_TOTALS,
         REVIEW,
+        BRIDGE,
     }
 )

@@ -9,12 +9,14 @@ every one that the agent, which may not know of it, could still announce. An inc
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
 import msgspec
 
+from agent.config import SHARDS
 from agent.crdt import body
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.member_status import Status
@@ -23,6 +25,8 @@ from agent.crdt.space import RING_SPACE
 from agent.errors import Conflict, NotFound, RemovedAgent
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.exchange import Boot
+from agent.replica.features import ONE_LIST
+from agent.shards import url_of
 
 REMOVAL_EPOCHS = 2**32
 
@@ -42,6 +46,8 @@ class RingAgent:
     """One agent of the ring. `url`: where its peers reach it; `version`: empty if not known.
 
     shards: all that its machine runs; empty on a ring without shards, and for older versions.
+    shard: the shard that announced it. After a split here, that is an ancestor of this shard until
+        the agent has split too; `url` is then where this shard will be.
     """
 
     name: str
@@ -53,6 +59,7 @@ class RingAgent:
     version: str = ""
     features: frozenset[str] = frozenset()
     shards: tuple[int, ...] = ()
+    shard: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,12 +122,17 @@ class Ring:
 
     agents: by name, in the order of the names.
     agent_of: incarnation -> agent's name.
+
+    Args:
+        shard: whose ring it is; None without shards.
     """
 
-    __slots__ = ("_cells", "agent_of", "agents")
+    __slots__ = ("_cells", "_shard", "agent_of", "agents")
 
-    def __init__(self, cells: Mapping[tuple[bytes, bytes], Value] | None = None) -> None:
-        self._cells = dict(cells or {})
+    def __init__(
+        self, cells: Mapping[tuple[bytes, bytes], Value] | None = None, shard: int | None = None
+    ) -> None:
+        self._cells, self._shard = dict(cells or {}), shard or 0
         documents: dict[str, Value] = {}
         incs: dict[str, list[int]] = {}
         for (encoded, slot), value in sorted(self._cells.items()):
@@ -133,13 +145,13 @@ class Ring:
         self.agents = {
             name: agent
             for name, value in documents.items()
-            if (agent := _agent(name, value, tuple(incs.get(name, ())))) is not None
+            if (agent := _agent(name, value, tuple(incs.get(name, ())), self._shard)) is not None
         }
 
     def with_rows(self, rows: Iterable[Row]) -> Ring:
         """The ring after these changed cells; rows of other spaces are passed over."""
         changed = {(row.member, row.slot): row.value for row in rows if row.space == RING_SPACE}
-        return Ring(self._cells | changed) if changed else self
+        return Ring(self._cells | changed, self._shard) if changed else self
 
     def active(self) -> list[RingAgent]:
         """The agents that are not removed."""
@@ -262,20 +274,34 @@ def pack_agent(
     return body.pack(content, "ring agent", BODY_BYTES_MAX)
 
 
-def _agent(name: str, value: Value, incs: tuple[int, ...]) -> RingAgent | None:
+def _agent(name: str, value: Value, incs: tuple[int, ...], shard: int) -> RingAgent | None:
     try:
         content = msgspec.convert(body.unpack(value[2]), AgentBody)
-        status = Status(value[1])
+        status, announcer = Status(value[1]), _announcer(content, shard)
         return RingAgent(
             name,
             content.region,
-            content.url,
+            _moved(content.url, shard - announcer),
             status,
             value[0],
             incs,
             content.version,
             content.features,
             content.shards,
+            announcer,
         )
     except (msgspec.ValidationError, ValueError):
         return None
+
+
+def _moved(url: str, ports: int) -> str:
+    with suppress(ValueError, KeyError):  # an invalid URL fails when it is called
+        return url_of(url, ports) if ports else url
+    return url
+
+
+def _announcer(content: AgentBody, shard: int) -> int:
+    """The shard that wrote an agent's cell: this one, or else its nearest ancestor."""
+    announced = content.shards or ((0,) if ONE_LIST in content.features else ())  # or is too old
+    ancestors = (shard % count for count in reversed(SHARDS))
+    return next((each for each in ancestors if each in announced), shard)

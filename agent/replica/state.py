@@ -32,6 +32,7 @@ from agent.replica.membership import Retirement, Ring
 
 # A log is renewed with each incident; a reader keeps its place in the newest ones of each agent.
 LOGS_OF_AGENT_MAX = 8
+CHECKPOINT_KEYS = range(-1_000, 0)  # among the cursors: see checkpoints.py
 _OWN = {MARKS_SPACE: "marks", BANS_SPACE: "bans", ERASED_SPACE: "erased"}  # fields of `State`
 ASIDE_KEPT_MAX = 1_000  # impossible values that are named; the others only stored
 
@@ -289,10 +290,16 @@ class Outcome:
 def read_further(
     cursors: Mapping[int, Reading], log: int, reading: Reading
 ) -> Mapping[int, Reading]:
-    """The cursors after a log was read further, it last; of an agent's logs a few are kept."""
-    logs = [known for known, at in cursors.items() if at.agent == reading.agent and known != log]
-    forgotten = set(logs[: max(0, len(logs) + 1 - LOGS_OF_AGENT_MAX)])
-    kept = {known: at for known, at in cursors.items() if known != log and known not in forgotten}
+    """The cursors after a log was read further, with that log last.
+
+    Only an agent's newest logs are kept. The bridge's cursors, whose keys are negated log IDs, are
+    kept until an ordinary exchange with their agent.
+    """
+    logs = (key for key in cursors if key != log and key not in CHECKPOINT_KEYS)
+    known = [key for key in logs if cursors[key].agent == reading.agent]
+    newest = [key for key in known if key > 0][1 - LOGS_OF_AGENT_MAX :]
+    forgotten = {*known} - {*newest} if log > 0 else ()
+    kept = {key: at for key, at in cursors.items() if key != log and key not in forgotten}
     return {**kept, log: reading}
 
 

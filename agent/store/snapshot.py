@@ -596,7 +596,7 @@ def view_of(
         times={},
         cursors={log: Reading(agent, lsn) for log, agent, lsn in cursors},
         catalog=Catalog().with_rows([*intact_rows(db, BOARDS_SPACE)]),
-        ring=Ring().with_rows([*intact_rows(db, RING_SPACE)]),
+        ring=Ring(shard=shard_in(row[13])).with_rows([*intact_rows(db, RING_SPACE)]),
         boot=Boot(row[6], row[7]),
         retired_because=unpack_retirement(row[8]),
         seen=dict(db.execute("SELECT inc, seq FROM seen")),

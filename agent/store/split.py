@@ -22,9 +22,10 @@ from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, PROFILES_SPACE
 from agent.errors import ConfigError, StoreError
+from agent.replica.checkpoints import Checkpoint
+from agent.replica.exchange import Cursor
 from agent.shards import folder_of, shard_of
 from agent.store import manual_clock
-from agent.store.archive import Progress, in_silence
 from agent.store.backup import RESTORE_NOTE, adopt
 from agent.store.identity import Identity
 from agent.store.lists.folder import ListFolder, lists_folder
@@ -98,7 +99,6 @@ def make_shard(
     identity_above: Callable[[int], Identity],
     former_ring: str,
     part: tuple[int, int, int],
-    progress: Progress = in_silence,
 ) -> int:
     """Make a shard's database, in a folder that is there whole or not at all.
 
@@ -106,7 +106,7 @@ def make_shard(
         backup: of the shard that is split.
         former_folder: that shard's folder.
         former_ring: the name of that shard's ring.
-        part: the arguments of `keep_shard`.
+        part: the last arguments of `keep_shard`.
 
     Returns how many cells it has.
 
@@ -118,9 +118,9 @@ def make_shard(
     shutil.rmtree(new, ignore_errors=True)
     try:
         make_folder(new)
-        adopt(backup, new / database.name, identity_above, progress, former_ring)
+        parent = adopt(backup, new / database.name, identity_above, former_ring=former_ring).backup
         with closing(open_writer(new / database.name)) as connection:
-            cells = keep_shard(connection, *part)
+            cells = keep_shard(connection, Cursor(parent.log, parent.lsn), *part)
             connection.execute("VACUUM")  # the names of others are gone from the file as well
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         for name in (manual_clock.FILE, RESTORE_NOTE):
@@ -136,10 +136,13 @@ def make_shard(
     return cells
 
 
-def keep_shard(connection: sqlite3.Connection, shard: int, shards: int, factor: int = 2) -> int:
+def keep_shard(
+    connection: sqlite3.Connection, parent: Cursor, shard: int, shards: int, factor: int = 2
+) -> int:
     """Delete the members of other shards, in one transaction; returns how many cells are left.
 
     Args:
+        parent: the end of the log of the shard that is split.
         shards: the new shard count, which is `factor` times the previous one.
     """
 
@@ -149,6 +152,10 @@ def keep_shard(connection: sqlite3.Connection, shard: int, shards: int, factor: 
     connection.create_function("is_mine", 1, is_mine, deterministic=True)
     connection.execute("BEGIN IMMEDIATE")
     _keep_final_marks(connection, shard, is_first_split=shards == factor)
+    connection.executemany(
+        "REPLACE INTO cursors SELECT ?, agent, ? FROM state",
+        [(Checkpoint.PARENT_LOG, parent.log), (Checkpoint.PARENT_LSN, parent.lsn)],
+    )
     sketch, top = SKETCH_MEMBER, bytes([Kind.TOP])
     connection.execute(
         f"DELETE FROM cells WHERE {_OF_BOARDS} AND CASE WHEN member <> ? THEN NOT is_mine(member)"  # noqa: S608 -- constants

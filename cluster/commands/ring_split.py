@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import json
-import tempfile
-import time
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Iterable
+from contextlib import closing, suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,12 +18,12 @@ from cluster.commands.terminal import (
     file_errors,
     json_option,
     plural,
-    progress_bar,
+    safe,
+    say,
 )
 
 if TYPE_CHECKING:
     from agent.config import Config
-    from agent.store.archive import Progress
 
 
 @click.command(
@@ -40,9 +37,16 @@ if TYPE_CHECKING:
     type=click.Choice([2, 4, 8, 16, 32, 64]),
     help="New number of shards. Default: ring.shards, which must be twice the current number.",
 )
+@click.option(
+    "--jobs",
+    type=click.IntRange(min=1),
+    help="Number of shards to create at once. Default: one per core, if the disk has room.",
+)
 @dry_run_option
 @json_option
-def split(config_file: Path, target: int | None, dry_run: bool, as_json: bool) -> None:
+def split(
+    config_file: Path, target: int | None, jobs: int | None, dry_run: bool, as_json: bool
+) -> None:
     """Increase the number of shards while this machine's agents are stopped.
 
     Each new shard copies its members from its parent shard, on the same machine. With --to, change
@@ -51,21 +55,26 @@ def split(config_file: Path, target: int | None, dry_run: bool, as_json: bool) -
     existing shards are kept, so the command is safe to repeat.
     """
     from agent.config import load
+    from agent.store.split import database_of, with_shards
+    from cluster.commands.split_workers import make_children
 
     with file_errors():
         configured = load(config_file)
         config, current = _plan(configured, target)
         _check_assignment(config, current)
-        shards = config.ring.shards
-        made: dict[int, int] = {}
-        for parent in sorted({shard % current for shard in config.served}):
-            for shard, cells in _split_one(config, parent, current, dry_run=dry_run):
-                if cells is not None:
-                    made[shard] = cells
-                if not as_json:
-                    state = "already exists" if cells is None else f"has {plural(cells, 'cell')}"
-                    click.echo(f"shard {shard} of {shards} {state}")
-    run = config.agent.run
+        before, made = with_shards(config, current), dict[int, int]()
+        children = {
+            parent: missing
+            for parent in sorted({shard % current for shard in config.served})
+            if (missing := _missing_children(before, config, parent))
+        }
+        if children:
+            _warn_of_older_agents(database_of(before, min(children)))
+            made = make_children(before, config, children, jobs, dry_run=dry_run)
+    shards, run = config.ring.shards, config.agent.run
+    for shard in () if as_json else config.served:
+        state = f"has {plural(made[shard], 'cell')}" if shard in made else "already exists"
+        click.echo(f"shard {shard} of {shards} {state}")
     if as_json:
         click.echo(json.dumps({"shards": shards, "cells": made, "dry_run": dry_run, "run": run}))
     elif dry_run and made:
@@ -159,25 +168,12 @@ def _ranges_text(shards: Iterable[int]) -> str:
     )
 
 
-def _split_one(
-    config: Config, parent: int, current: int, *, dry_run: bool
-) -> Iterator[tuple[int, int | None]]:
-    """Create a shard's missing children. Yields each child and its cells; None if it existed."""
-    from agent.shards import config_of
-    from agent.store.backup import write_backup
-    from agent.store.identity import identity_of
-    from agent.store.lock import DATABASE, locked
-    from agent.store.split import (
-        convert_before_split,
-        database_of,
-        lacks_writes,
-        make_shard,
-        with_shards,
-    )
+def _missing_children(before: Config, config: Config, parent: int) -> list[int]:
+    """The children of a shard that are yet to be created. Those that exist must be current."""
+    from agent.store.split import database_of, lacks_writes
 
-    before, shards = with_shards(config, current), config.ring.shards
     database, missing = database_of(before, parent), []
-    for shard in (shard for shard in config.served if shard % current == parent):
+    for shard in (shard for shard in config.served if shard % before.ring.shards == parent):
         child = database_of(config, shard)
         if not child.exists():
             missing.append(shard)
@@ -186,32 +182,27 @@ def _split_one(
                 f"{child.parent} is out of date: it lacks writes stored in {database}",
                 f"move {child.parent} aside and run this command again",
             )
-        else:
-            yield shard, None
-    if not missing:
-        return
-    _check_parent(before, parent, shards)
-    now_ms = time.time_ns() // 1_000_000
-    with (
-        locked(database.parent, "in use by a running agent; stop it first"),
-        tempfile.TemporaryDirectory(prefix="split-", dir=database.parent) as place,
-    ):
-        copy = Path(place) / "split.backup"
-        convert_before_split(database, current, dry_run=dry_run)
-        with _progress(f"shard {parent} of {current}") as report:
-            write_backup(database, copy, now_ms, progress=report, with_lists=False)
-        for shard in missing:
-            with _progress(f"shard {shard} of {shards}") as report:
-                cells = make_shard(
-                    copy,
-                    database.parent,
-                    Path(place, str(shard), DATABASE) if dry_run else database_of(config, shard),
-                    partial(identity_of, config_of(config, shard), now_ms),
-                    config_of(before, parent).ring.name,
-                    (shard, shards, shards // current),
-                    report,
-                )
-            yield shard, cells
+    if missing:
+        _check_parent(before, parent, config.ring.shards)
+    return missing
+
+
+def _warn_of_older_agents(database: Path) -> None:
+    """An agent without the bridge is partitioned from the regions at another count."""
+    import sqlite3
+
+    from agent.replica.features import BRIDGE
+    from agent.store.schema import open_reader
+    from agent.store.snapshot import view_of
+
+    with suppress(sqlite3.Error), closing(open_reader(database)) as connection:
+        state = view_of(connection).state
+        if names := {*state.ring.agents_lacking(BRIDGE)} - {state.agent}:
+            say(
+                f"warning: {safe(', '.join(sorted(names)))} will not replicate with this region"
+                " until the split ends; upgrade first to avoid that",
+                err=True,
+            )
 
 
 def _check_parent(before: Config, parent: int, target: int) -> None:
@@ -231,9 +222,3 @@ def _check_parent(before: Config, parent: int, target: int) -> None:
             f"{database} is out of date: it lacks writes stored in {newer}",
             f"set ring.shards to the number that the agent last ran with, and use --to {target}",
         )
-
-
-@contextmanager
-def _progress(subject: str) -> Iterator[Progress]:
-    with progress_bar() as report:
-        yield lambda stage, done, total: report(f"{subject}: {stage}", done, total)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from agent.region.diagnosis import GONE, is_new, progress_of, ranks_of
+from agent.region.diagnosis import GONE, bridges_of, is_new, progress_of, ranks_of
 from cluster.commands.ring_problems import told, under_way, wrong
 from cluster.commands.terminal import Table, lag_text, plural, safe
 
@@ -58,11 +58,12 @@ def _agents(answer: dict[str, Any], shown: int) -> Table:
         contact = member["contact"] or {}
         me, gone = member["name"] == answer["agent"], member["status"] in GONE
         behind, cursor = contact.get("rows_behind"), member["cursor"]
+        lag_ms = (contact.get("bridge") or member)["lag_ms"]
         cells = (
             safe(member["name"]),
             safe(member["region"]),
             _state(member, contact, me),
-            "" if me or gone else lag_text(member["lag_ms"]),
+            "" if me or gone else lag_text(lag_ms),
             "" if behind is None or gone else f"{behind:,}",
             safe(member.get("version", "")),
             "" if cursor is None else f"{cursor['log'][:4]}:{cursor['lsn']}",
@@ -79,6 +80,8 @@ def _state(member: dict[str, Any], contact: dict[str, Any], me: bool) -> str:
     if status in GONE:
         return str(status)
     seen = "not reached yet" if not contact or is_new(member) else str(contact["state"])
+    if bridge := contact.get("bridge"):
+        seen += f", {plural(bridge['shards'], 'shard')}"
     near = "this agent" if me else seen
     return near if status == "active" else f"{status}, {near}"
 
@@ -86,7 +89,7 @@ def _state(member: dict[str, Any], contact: dict[str, Any], me: bool) -> str:
 def matrix(answer: dict[str, Any], width: int) -> list[str]:
     """The lag of each region (a line) behind the writes of each other one (a column)."""
     cells = {(cell["region"], cell["of"]): cell for cell in answer["matrix"]}
-    if not cells:
+    if not cells or bridges_of(answer):  # between shard counts, only the bridge's lag is known
         return []
     regions = sorted({region for pair in cells for region in pair})
     made = Table("behind \\ of", *(f">{safe(region)}" for region in regions))
@@ -203,6 +206,8 @@ def _of_member(member: dict[str, Any]) -> list[str]:
 def _is_history(contact: dict[str, Any]) -> bool:
     """Whether a contact has worked for so long that its last error no longer matters."""
     well, wrong_at = contact["last_exchange"], contact["last_error_at"]
+    if contact.get("bridge") and contact["state"] == "ok":  # ordinary exchanges fail by design
+        return True
     if contact["state"] != "ok" or well is None or wrong_at is None:
         return False
     passed = datetime.fromisoformat(well) - datetime.fromisoformat(wrong_at)

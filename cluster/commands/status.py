@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from agent.region.diagnosis import GONE, Problem, duration_of, ranks_of
+from agent.region.diagnosis import GONE, Problem, duration_of, ranks_of, split_progress
 from agent.replica.features import REVIEW
 from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, ca_file_option, token_option
 from cluster.commands.review import review_line, reviews_of
@@ -173,6 +173,8 @@ def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) ->
             say(before + problem.what)
             if problem.do:
                 say(f"  {problem.do}")
+        if split := split_progress(answer):
+            say(f"In progress: {safe(split)}")
     elif waits := under_way(answer):
         say(f"In progress: {'; '.join(waits)}")
     else:

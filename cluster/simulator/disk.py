@@ -21,7 +21,8 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import is_own
 from agent.crdt.total import Total
 from agent.errors import StoreError
-from agent.replica.exchange import NO_BOOT, Reading
+from agent.replica.checkpoints import Checkpoint
+from agent.replica.exchange import NO_BOOT, Cursor, Reading
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State
@@ -147,9 +148,13 @@ class Disk(MemoryStore):
         )
         self.token, self.clean = token, False
 
-    def keep_shard(self, shard: int, shards: int) -> None:
+    def keep_shard(self, parent: Cursor, shard: int, shards: int) -> None:
         """Keep one shard's part of a restored backup that has no keys, sketches or profiles."""
-        rows = self.rows()
+        state, rows = self._state, self.rows()
+        ends = {Checkpoint.PARENT_LOG: parent.log, Checkpoint.PARENT_LSN: parent.lsn}
+        cursors = {log: at for log, at in state.cursors.items() if log not in ends}
+        cursors |= {int(key): Reading(state.agent, value) for key, value in ends.items()}
+        self._state = replace(state, cursors=cursors)
         self._rows, self._lsns, self._prints = {}, {}, {}
         for lsn, row in rows:
             is_final_mark = row.space == plain.MARKS and row.slot[:1] in b"dfoZwW"

@@ -70,11 +70,13 @@ def script_of(seed: int, steps: int) -> list[Event]:
     r, at = Random(f"shards {seed}"), START_MS
     events: list[Event] = []
     unsplit: list[str] = []
+    # A slow split meets more faults, and may outlast the script.
+    split_rate, split_pace = (0.05, 0.04) if seed % 4 == 2 else (0.01, 0.3)
     for _ in range(steps):
         at += r.randint(1, 150_000)
-        if not unsplit and r.random() < 0.01:
+        if not unsplit and r.random() < split_rate:
             unsplit = r.sample(REGIONS, len(REGIONS))
-        if unsplit and r.random() < 0.3:
+        if unsplit and r.random() < split_pace:
             events.append(ShardStep(at, "split", unsplit.pop(), chance=r.getrandbits(32)))
         else:
             events.append(step := _step(r, at, LEAGUE_WEIGHTS if has_groups(seed) else WEIGHTS))

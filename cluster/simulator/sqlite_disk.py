@@ -29,7 +29,7 @@ from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored
 from agent.errors import DamagedCell, StoreError
 from agent.repair.recount import recount
-from agent.replica.exchange import Boot
+from agent.replica.exchange import Boot, Cursor
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
@@ -190,11 +190,11 @@ class SqliteDisk(Disk):
         if moved_to is not None:
             moved_to.unlink()
 
-    def keep_shard(self, shard: int, shards: int) -> None:
+    def keep_shard(self, parent: Cursor, shard: int, shards: int) -> None:
         """Keep one shard's part of a restored backup; the next `open` compares the result."""
-        super().keep_shard(shard, shards)
+        super().keep_shard(parent, shard, shards)
         with closing(open_writer(self._path)) as db:
-            split.keep_shard(db, shard, shards)
+            split.keep_shard(db, parent, shard, shards)
         self._files = {}
 
     def note(self, token: Token) -> None:

@@ -3,7 +3,9 @@
 Follows "Mixed versions" in docs/operations/upgrade.md.
 """
 
+import subprocess
 from contextlib import ExitStack, contextmanager
+from functools import partial
 
 import pytest
 
@@ -134,3 +136,17 @@ def test_league_with_a_vacant_seat_waits_until_the_last_agent_is_upgraded(tmp_pa
         for agent in ring:
             wait_for(lambda a=agent: a.api.get(f"{prizes.TIERS}/{ANN}")["tier"], "silver")
             wait_for(lambda a=agent: a.api.get("/v1/ring")["finals"]["trouble"], "")
+
+
+def test_positions_work_in_both_versions_and_a_split_warns_of_the_older(tmp_path):
+    with released_ring(tmp_path, "658ff327", shards=2) as (eu, us):
+        upgrade(eu, MONDAY)
+        for total, (writer, reader) in enumerate([(eu, us), (us, eu)], 1):
+            position = writer.api.send("POST", "/v1/counters/x", {"by": 1})["position"]
+            read = partial(reader.api.get, "/v1/counters/x", after=position)
+            wait_for(lambda read=read: read()["value"], total)
+        eu.stop()
+        split = "-m", "cluster.cli", "ring", "split", "--to", 4, "--config", eu.config
+        process = eu.python(*split, stderr=subprocess.PIPE, text=True)
+        assert "warning: us will not replicate with this region" in process.communicate()[1]
+        assert process.returncode == 0

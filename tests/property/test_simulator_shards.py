@@ -13,6 +13,8 @@ from agent.finals.certifier import Certifier
 from agent.finals.drafting import merged_list
 from agent.finals.expiry import shared_expiry
 from agent.finals.steps import next_action
+from agent.replica import bridge
+from agent.replica.received import Merge
 from agent.retention.cutoff import Cutoff
 from agent.store import split
 from cluster.simulator import certifying, simulate
@@ -243,6 +245,55 @@ def test_split_of_real_files_keeps_every_version(monkeypatch):
     assert world.seen["split with final standings"] == len(REGIONS)
     monkeypatch.setattr(split, "SHARDED_KINDS", {})
     assert "version 0 has disappeared" in str(run(SPLIT, shards=1, sqlite=True).problems)
+
+
+BRIDGED = [
+    *WRITES,
+    step(2, "split", "a"),
+    *(step(3, "write", REGIONS[n % 3], f"m{n}", 2) for n in range(8)),
+    step(3, "ban", "b", "m1"),
+    step(3, "erase", "a", "m2"),
+    step(4, "work", chance=1),
+    step(5, "down", "a", shards=(1, 2), minutes=1),
+    *work(7),
+    *work(61),
+    step(62, "write", "a", "m3", 1),
+    *work(70),
+    step(71, "split", "b"),
+    *work(72),
+]
+
+
+@pytest.mark.parametrize("sqlite", [False, True])
+def test_rows_cross_during_a_split_and_its_deadline_excludes_nobody(sqlite):
+    world = run(BRIDGED, sqlite=sqlite)
+    assert not world.problems
+    assert world.seen["rows bridged to more shards"]
+    assert world.seen["rows bridged to fewer shards"]
+    assert world.seen["shard crashed during a split"]
+    assert world.seen["converged during a split"]
+    assert world.seen["shards certified unanimously"]
+    assert not world.seen["shards certified by deadline"]
+
+
+def skipping_parent(state, log, parent, cursor_on=bridge.cursor_on):
+    """Assume that the whole log of the parent was read."""
+    cursor = cursor_on(state, log, parent)
+    return cursor._replace(lsn=max(cursor.lsn, parent.lsn if parent else 0))
+
+
+BRIDGE_FAULTS = {
+    "ordinary cursor": ("merge_of", lambda peer, chunk: Merge(peer, replace(chunk, start=0), None)),
+    "every row crosses": ("crosses", lambda *_: True),
+    "no policy crosses": ("POLICY_SPACES", ()),
+    "parent is skipped": ("cursor_on", skipping_parent),
+}
+
+
+@pytest.mark.parametrize("fault", BRIDGE_FAULTS)
+def test_fault_of_the_bridge_is_detected(monkeypatch, fault):
+    monkeypatch.setattr(bridge, *BRIDGE_FAULTS[fault])
+    assert run(BRIDGED).problems
 
 
 def test_both_sides_of_a_partition_can_certify_the_same_revision():

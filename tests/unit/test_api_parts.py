@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import resource
+from collections import defaultdict
 from dataclasses import replace
 from typing import Annotated, Any
 
@@ -16,6 +17,7 @@ from agent.api.http.route import Query
 from agent.api.http.router import Router
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition
+from agent.config import SHARDS
 from agent.errors import Malformed, MethodNotAllowed, NotFound, Refused, TooLarge, Unavailable
 from agent.region.consistency import (
     FreshnessCache,
@@ -28,6 +30,7 @@ from agent.repair.audit import AuditState, Report
 from agent.replica.membership import Ring
 from agent.replica.state import State
 from agent.service.admin.audit import answer_of, merge_audits
+from agent.shards import ShardId, shard_of
 
 STATE = State("eu-1", 0xABC, 5, 3, 9, 0, {0xABC: 3, 0x63: 4}, {}, {}, Catalog(), Ring())
 
@@ -52,14 +55,42 @@ def test_an_audit_of_all_shards_keeps_its_time_while_they_end_one_by_one() -> No
 
 def test_a_position_survives_its_text() -> None:
     assert str(Position(0xABC, 3, 9)) == "abc-3-9"
-    assert parse_position("abc-3-9") == {0: Position(0xABC, 3, 9)}
-    parts = {0: Position(0xABC, 3, 9), 2: Position(0xDEF, 1, 10)}
-    assert parse_position("0:abc-3-9,2:def-1-a", 4) == parts
-    assert str(Position(0xABC, 3, 9)) == "abc-3-9"
+    assert parse_position("abc-3-9") == {0: [Position(0xABC, 3, 9)]}
+    parts = {0: [Position(0xABC, 3, 9)], 2: [Position(0xDEF, 1, 10)]}
+    assert parse_position("0:abc-3-9,2:def-1-a", 4) == parts  # of an older agent
+    assert Position(0xABC, 3, 9).text(ShardId(2, 4)) == "2:abc-3-009"
+
+
+@pytest.mark.parametrize("written_at", SHARDS)
+@pytest.mark.parametrize("read_at", SHARDS)
+def test_a_position_names_every_shard_that_may_have_its_member(written_at, read_at):
+    position, shards = Position(0xABC, 3, 0x90), defaultdict(set)
+    for member in (b"m%d" % number for number in range(2_000)):
+        shards[shard_of(member, written_at)].add(shard_of(member, read_at))
+    for shard, expected in shards.items():
+        text = position.text(ShardId(shard, written_at))
+        assert parse_position(text, read_at) == {each: [position] for each in expected}
+
+
+def test_a_position_keeps_all_commits_of_one_shard():
+    assert parse_position("1:a-5-01,1:b-1-02", 2) == {1: [Position(10, 5, 1), Position(11, 1, 2)]}
 
 
 @pytest.mark.parametrize(
-    "text", ["", "abc", "1-2", "1-2-3-4", "-1-2-3", "1-2-G", "ABC-1-2", "f" * 17 + "-1-1"]
+    "text",
+    [
+        "",
+        "abc",
+        "1-2",
+        "1-2-3-4",
+        "-1-2-3",
+        "1-2-G",
+        "ABC-1-2",
+        "f" * 17 + "-1-1",
+        "64:1-1-1",
+        "2:1-1-01",
+        "0:1-1-00000001",
+    ],
 )
 def test_a_bad_position_is_malformed(text: str) -> None:
     with pytest.raises(Malformed, match="after"):

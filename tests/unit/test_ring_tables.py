@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from agent.region.diagnosis import split_progress
 from cluster.commands.ring_problems import wrong
 from cluster.commands.ring_tables import verdict, whole_ring
 
@@ -253,3 +254,38 @@ def test_rejected_writes_and_blocked_certification_are_problems():
     rejected, blocked = wrong(answer(refuses={"removed": "it was removed"}, finals=finals))
     assert "it was removed" in rejected.what
     assert "disk error" in blocked.what
+
+
+def splitting(lag_ms=300, state="ok", **more):
+    contact = {"bridge": {"shards": 4, "lag_ms": lag_ms}, "state": state, "rows_left": 7}
+    peers = member("us", lag_ms=600_000, contact=contact), more.pop("ap", member("ap"))
+    return answer(*peers, unreachable_shards=more.pop("unreachable_shards", []), **more)
+
+
+def test_a_split_shows_the_lag_of_its_bridge():
+    assert verdict(splitting()) == (
+        "3 agents; split in progress (shards: eu 1, us 4), bridge lag 0.3 s;"
+        " the next region may stop"
+    )
+    assert "ok, 4 shards 300 ms" in " ".join(shown(splitting()).split())
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"lag_ms": None},
+        {"lag_ms": 5_001},
+        {"ap": member("ap", contact={"state": "suspect"})},
+        {"ap": member("ap", contact={"serving": {"percent": 40}})},
+        {"unreachable_shards": [1]},
+        {"refuses": {"disk": "the disk is full"}},
+        {"ranks": {"state": "rebuilding", "lag_ms": None, "filled": 0, "to_fill": None}},
+    ],
+)
+def test_no_region_may_stop_while_another_is_behind_or_unavailable(changes):
+    assert split_progress(splitting(**changes)).endswith("stop no region yet")
+
+
+def test_a_region_that_is_down_during_a_split_is_not_to_be_removed():
+    (problem,) = wrong(splitting(60_000, "down"))
+    assert (problem.what, "remove" in problem.do) == ("us is down", False)

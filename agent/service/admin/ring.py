@@ -54,6 +54,18 @@ class CatchUpAnswer(msgspec.Struct):
     waits_for: str
 
 
+class BridgeAnswer(msgspec.Struct):
+    """Replication with a peer that has another shard count, during a split.
+
+    shards: the peer's shard count.
+    lag_ms: the greater lag of the two directions; null until both have caught up, and while the
+        peer cannot serve ranks or accept writes.
+    """
+
+    shards: int
+    lag_ms: int | None
+
+
 class ContactAnswer(msgspec.Struct):
     """This agent's connection to a peer. Times are RFC 3339.
 
@@ -66,6 +78,7 @@ class ContactAnswer(msgspec.Struct):
     secret: the identifier of the shared ring secret; empty before the first response.
     diverged: consecutive exchanges with identical writes but different data; normally 0.
     alarms: the service alarms that the peer last reported for its region.
+    bridge: null unless the peer has another shard count.
     """
 
     state: str
@@ -87,6 +100,7 @@ class ContactAnswer(msgspec.Struct):
     secret: str
     diverged: int
     alarms: list[str]
+    bridge: BridgeAnswer | None = None
 
 
 class RingAgentAnswer(msgspec.Struct):
@@ -367,6 +381,10 @@ def _of_shards(name: str, asked: str, shards: Sequence[RingAnswer | None]) -> Ri
     own = next((part for part in parts if part.agent == name), None)
     if contact is None and name != asked and own is not None:
         contact = _answered(worst, own.identity.secrets[0])
+    bridges = [each.contact.bridge for each in seen if each.contact]
+    if contact is not None and (bridge := next(filter(None, bridges), None)):
+        lag_ms = _worst([each.lag_ms if each else None for each in bridges])
+        contact = msgspec.structs.replace(contact, bridge=BridgeAnswer(bridge.shards, lag_ms))
     regions = ({each.region for each in part.members} if part else () for part in shards)
     if any(each.lag_ms is None for each in seen) or any(worst.region not in met for met in regions):
         worst = msgspec.structs.replace(worst, as_of=None, lag_ms=None)
@@ -467,6 +485,7 @@ def contact_of(contact: PeerConnection) -> ContactAnswer:
     return answer_from(
         ContactAnswer,
         contact,
+        bridge=contact.bridge and BridgeAnswer(contact.bridge.shards, contact.bridge_lag_ms),
         fetching=fetching and CatchUpAnswer(*fetching),
         serving=serving and CatchUpAnswer(*serving),
         last_exchange=time_text(contact.last_success_ms),

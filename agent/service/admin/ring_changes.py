@@ -260,6 +260,7 @@ async def readdress(context: Context, request: Readdress) -> AgentChangeAnswer:
         if answers != name:
             raise Conflict("ring_conflict", f"agent {answers!r} responds at {url}, not {name!r}")
         says = [f"agent {name!r} responds at {url}"]
+    offset = agent.shard - services.shards.own  # the stored URL is that of the announcing shard
     if agent.url == url:
         says.append("peers already use this URL; nothing changes")
     else:
@@ -267,7 +268,7 @@ async def readdress(context: Context, request: Readdress) -> AgentChangeAnswer:
             f"peers will use this URL instead of {agent.url}",
             "also update ring.advertise on that agent, which announces it at every start",
         ]
-    change = ChangeAgent(name, url=url)
+    change = ChangeAgent(name, url=url_of(url, offset) if offset else url)
     return await _change(services, change, options.dry_run, agent.url != url, says)
 
 

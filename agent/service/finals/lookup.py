@@ -265,6 +265,13 @@ async def not_certified(services: Services, requested: RequestedFinal) -> NotFou
         )
     check_converted(services, requested.space)
     (others,) = await other_parts(services.shards, [PartQuery(requested.space)])
+    splitting = ", ".join(services.peers.at_other_counts())
+    if splitting and requested.final.override is None:
+        return NotFound(
+            "not_certified",
+            f"{requested.window} is {stage}; nothing is certified while a split is in progress",
+            hint=f"finish the split: the shard count of {splitting} differs from this agent's",
+        )
     seeds = sorted({*services.peers.awaited_seeds()}.union(*(part.seeds for part in others)))
     if seeds and requested.final.override is None:
         return NotFound(

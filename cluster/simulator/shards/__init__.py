@@ -4,6 +4,7 @@
     region.py    the calls from shard 0 to the other shards of its region
     world.py     plays the events, and heals the ring
     judge.py     what must hold of the served versions, by oracle.py
+    bridge_checks.py   what must have crossed between shard counts
     leagues.py   the same with a league, in some seeds
 
 The events are drawn in ../shard_events.py. Agents, disks and certification steps are those of the

@@ -91,7 +91,10 @@ class _Process:
         return self._ring.now_ms / 1000
 
     def unreachable(self) -> Collection[str]:
-        return self._ring.unreachable(self._node)
+        return self._ring.not_exchanging(self._node)
+
+    def has_bridged(self) -> bool:
+        return self._ring.has_bridged(self._node)
 
     def late_windows(self) -> Collection[bytes]:
         disk = self.agent.disk
@@ -180,7 +183,7 @@ class LeagueWorld(ShardedWorld):
         for number, member in enumerate(MEMBERS):  # still under the last faults
             self._play(ShardStep(self._ring.now_ms, "write", REGIONS[number % 3], member, 1))
         self._play(ShardStep(self._ring.now_ms, "tier", REGIONS[0], MEMBERS[-1], len(TIERS)))
-        self._ring.heal()
+        self._heal()
         self._converge()
         self._fail(self._live_problems(self._replayed()))
         self._exclude_a_region()

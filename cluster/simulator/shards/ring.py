@@ -9,12 +9,12 @@ from random import Random
 
 from agent.crdt import incarnation
 from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE
-from agent.replica import exchange
-from agent.replica.exchange import ChunkLimits
+from agent.crdt.space import POLICY_SPACES
+from agent.replica import bridge, exchange
+from agent.replica.exchange import ChunkLimits, Cursor
 from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import Announce, CaughtUp
-from agent.shards import name_of_shard
+from agent.shards import ShardId, name_of_shard
 from agent.store.identity import Identity
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.certifying import Shard
@@ -25,7 +25,6 @@ from cluster.simulator.script import Settings
 from cluster.simulator.shard_events import MINUTE_MS, REGIONS, SHARDS_MAX, Layout
 
 RING = "sim"
-POLICY_SPACES = (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE)
 
 
 @dataclass(slots=True, eq=False)
@@ -41,6 +40,11 @@ class Node:
     def name(self) -> str:
         """The name of the agent that runs it."""
         return self.disk.identity.agent
+
+    @property
+    def id(self) -> ShardId:
+        """Its number and its region's shard count."""
+        return ShardId.of(self.disk.identity.ring)
 
     def __str__(self) -> str:
         return f"shard {self.shard} of {self.name}"
@@ -77,6 +81,11 @@ class ShardedRing:
         identity = Identity(ring, name, region, inc, self._random.getrandbits(62) + 1)
         return Node(region, shard, self._make_disk(identity, f"{name} {ring}"))
 
+    @property
+    def is_splitting(self) -> bool:
+        """Whether the regions have different shard counts."""
+        return len({*map(len, self.regions.values())}) > 1
+
     def _newest_inc(self) -> int:
         return max((node.disk.identity.inc for node in self), default=0)
 
@@ -88,8 +97,12 @@ class ShardedRing:
         self.advance(self.now_ms)
 
     def heal(self) -> None:
-        """End all faults, and finish a split."""
+        """End all faults."""
         self._faults = []
+        self.advance(self.now_ms)
+
+    def finish_split(self) -> None:
+        """Split the remaining regions, which must be up."""
         shards = max(map(len, self.regions.values()))
         for region in REGIONS:
             if len(self.regions[region]) < shards:
@@ -113,6 +126,7 @@ class ShardedRing:
                 node.disk.died(self._random.getrandbits(32))
                 node.agent.closed, node.agent = "failed", None
                 self._seen["shard crashed"] += 1
+                self._seen["shard crashed during a split"] += self.is_splitting
             elif not is_down and node.agent is None:
                 self._start(node)
 
@@ -140,7 +154,7 @@ class ShardedRing:
             child = self._new_node(region, parent.name, shard, 2 * count)
             backup = parent.disk.backup(with_lists=not shard)
             child.disk.restore(backup, child.disk.identity, parent.disk.identity.ring)
-            child.disk.keep_shard(shard, 2 * count)
+            child.disk.keep_shard(Cursor(backup.state.log, backup.state.lsn), shard, 2 * count)
             children.append(child)
         self.regions[region] = children
         for child in children:
@@ -151,20 +165,41 @@ class ShardedRing:
 
     # --- links -----------------------------------------------------------------------------
 
+    def _relatives(self, node: Node) -> list[Node]:
+        """The shards of the other regions that have members of a node."""
+        others = (nodes for region, nodes in self.regions.items() if region != node.region)
+        return [nodes[shard] for nodes in others for shard in node.id.relatives(len(nodes))]
+
+    def _reaches(self, node: Node, peer: Node) -> bool:
+        return peer.agent is not None and not (
+            self.has("isolate", node) or self.has("isolate", peer)
+        )
+
     def peers(self, node: Node) -> list[Node]:
         """The same shard in the other regions, where a node can reach it."""
-        if self.has("isolate", node):
-            return []
-        count = len(self.regions[node.region])
-        same = (nodes[node.shard] for nodes in self.regions.values() if len(nodes) == count)
-        return [
-            peer
-            for peer in same
-            if peer is not node and peer.agent is not None and not self.has("isolate", peer)
-        ]
+        same = (peer for peer in self._relatives(node) if peer.id == node.id)
+        return [peer for peer in same if self._reaches(node, peer)]
+
+    def bridged(self, node: Node) -> list[Node]:
+        """The related shards at other counts that a node can reach."""
+        others = (peer for peer in self._relatives(node) if peer.id != node.id)
+        return [peer for peer in others if self._reaches(node, peer)]
 
     def unreachable(self, node: Node) -> set[str]:
-        """The agents of a node's ring that it cannot reach."""
+        """The agents of a node's ring that it cannot reach, also not over the bridge."""
+        lost = {peer.name for peer in self._relatives(node) if not self._reaches(node, peer)}
+        return self.not_exchanging(node) - ({peer.name for peer in self.bridged(node)} - lost)
+
+    def has_bridged(self, node: Node) -> bool:
+        """Whether a split is in progress, and a node's process has read all related logs."""
+        heads = node.agent.heads if node.agent else ()
+        return self.is_splitting and all(
+            (peer.name if peer.id == node.id else f"{peer.name} {peer.id}") in heads
+            for peer in self._relatives(node)
+        )
+
+    def not_exchanging(self, node: Node) -> set[str]:
+        """The agents of a node's ring with which it has no ordinary exchanges."""
         reached = {node.name, *(peer.name for peer in self.peers(node))}
         return {*node.disk.state().ring.names()} - reached
 
@@ -196,6 +231,23 @@ class ShardedRing:
         agent.heads.add(peer.name)
         if agent.state.has_caught_up(agent.heads, founds_ring=False):
             agent.run([CaughtUp()], self.now_ms)
+
+    def pull_over_bridge(self, node: Node, peer: Node, limits: ChunkLimits) -> bool:
+        """Let a node read the next chunk of a shard at another count; True at its end."""
+        agent, theirs = node.agent, peer.disk.state()
+        if agent is None or self.has("lag", node):
+            return False
+        cursor = bridge.cursor_on(agent.state, theirs.log, bridge.parent_of(theirs))
+        chunk = bridge.chunk_for(peer.disk.snapshot(), node.id, cursor, agent.state.vv, limits)
+        if chunk.to > chunk.start:
+            agent.run([bridge.merge_of(peer.name, chunk)], self.now_ms)
+            self.exchanges += 1
+        direction = "more" if node.id.count > peer.id.count else "fewer"
+        self._seen[f"rows bridged to {direction} shards"] += len(chunk.rows)
+        self._seen["bridge transfer cut"] += not chunk.head
+        if chunk.head:
+            agent.heads.add(f"{peer.name} {peer.id}")
+        return chunk.head
 
     def copy_policy(self, node: Node) -> None:
         """Let a shard copy the definitions, bans and erasures of its shard 0."""

@@ -32,6 +32,7 @@ from cluster.simulator.events import HOUR_MS, Event, ShardStep, told
 from cluster.simulator.faults import MakeDisk
 from cluster.simulator.script import Settings
 from cluster.simulator.shard_events import BOARD, FAULTS, REGIONS, layout_of
+from cluster.simulator.shards.bridge_checks import bridge_problems, score_problems
 from cluster.simulator.shards.dry_runs import dry_run, dry_run_problems
 from cluster.simulator.shards.judge import Judge, end_ms
 from cluster.simulator.shards.oracle import Oracle, Result
@@ -197,6 +198,9 @@ class ShardedWorld:
         for peer in ring.peers(node):
             rows_max = ALL_CELLS if r is None else r.choice((1, 3, ALL_CELLS, ALL_CELLS))
             yield partial(ring.pull, node, peer, ChunkLimits(rows_max=rows_max))
+        for peer in ring.bridged(node):
+            rows_max = ALL_CELLS if r is None else r.choice((1, 3, ALL_CELLS, ALL_CELLS))
+            yield partial(self._bridge, node, peer, ChunkLimits(rows_max=rows_max))
         if r is None:
             yield agent.certifying.wait_out_cutoff
         yield partial(self._keep, node, agent)
@@ -205,6 +209,10 @@ class ShardedWorld:
         elif agent.state.shard is not None:
             yield lambda: agent.certifying.run_survey(self._around(node))
         yield partial(self._certify, node, agent, MOVES_MAX if r is None else r.choice((1, 4, 12)))
+
+    def _bridge(self, node: Node, peer: Node, limits: ChunkLimits) -> None:
+        if self._ring.pull_over_bridge(node, peer, limits):
+            self._fail(bridge_problems(node, peer))
 
     def _keep(self, node: Node, agent: SimulatedAgent) -> None:
         """Run the collector if its input has changed; doing so in every round is slow."""
@@ -240,10 +248,19 @@ class ShardedWorld:
                 return
         self._fail([f"no convergence in {ROUNDS_MAX} rounds"])
 
+    def _heal(self) -> None:
+        """End all faults. During a split, check the scores before finishing it."""
+        self._ring.heal()
+        if self._ring.is_splitting:
+            self._converge()
+            self._fail(score_problems(self._ring, self._oracle, self._layout.definition))
+            self.seen["converged during a split"] += 1
+            self._ring.finish_split()
+
     def _end(self) -> None:
         """Heal, revise the windows that are kept, and let them expire."""
         ring, spaces = self._ring, sorted(self._oracle.results)
-        ring.heal()
+        self._heal()
         self._advance(max([ring.now_ms, *map(end_ms, spaces)]))
         self._converge()
         self._fail(self._unfinished())
@@ -276,10 +293,13 @@ class ShardedWorld:
         self.seen.update(f"dry run: a member {change}" for change in compared.counts)
 
     def _unfinished(self) -> Iterator[str]:
-        """Every region serves every version, lists what came late, and has no erased name."""
+        """Regions have equal cells and versions, list what came late, and have no erased name."""
         for node in self._ring:
             assert node.agent is not None
             yield from final_rows.name_problems(node.agent, node.disk.values())
+            first = self._ring.regions[REGIONS[0]][node.shard]
+            if differing := node.disk.values().items() ^ first.disk.values().items():
+                yield f"{node} and {first} differ in {min(differing)[0]}"
         for space in sorted(self._oracle.results):
             name, firsts = plain.split(space)[1], [node for node in self._ring if not node.shard]
             for node in firsts:

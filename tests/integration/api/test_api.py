@@ -239,7 +239,7 @@ async def test_an_entry_about_entries(api: Api) -> None:
 async def test_positions_and_staleness(api: Api) -> None:
     written = await api.post("/v1/counters/fresh", {"by": 1})
     position = written.body["position"]
-    assert str(parse_position(position)[0]) == position
+    assert str(parse_position(position)[0][0]) == position
     read = await api.get(f"/v1/counters/fresh?after={position}&max_lag_ms=0")
     assert read.body["value"] == 1
     space = api.queue.state.catalog.board("counters").space

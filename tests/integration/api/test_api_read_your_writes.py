@@ -44,7 +44,7 @@ async def sent_before(api: Api, learn: Any, monkeypatch: pytest.MonkeyPatch, *ca
     """The answers to requests that wait already when the agent learns of a write."""
     asked = 0
 
-    def parsed(text: str, shards: int) -> dict[int, Position]:
+    def parsed(text: str, shards: int) -> dict[int, list[Position]]:
         nonlocal asked
         asked += 1
         return parse_position(text, shards)

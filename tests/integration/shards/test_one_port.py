@@ -161,3 +161,21 @@ async def test_all_shards_replicate_behind_the_shipped_proxy(program, tmp_path):
             await rig.write("us")
             await rig.converged()
             assert await by_shard(rig, "us", "shard_up") == {0: 1, 1: 1}
+
+
+async def test_the_bridge_needs_only_the_base_port(tmp_path):
+    async with one_port_ring(tmp_path, ("eu", "us"), shards=4) as rig:
+        for name in ("eu", "us"):
+            rig.enable_tls(name, mutual=True)
+            rig.ring.change(name, "ring", "seeds", [rig.url("eu")])
+            rig.ring.change(name, "ring", "shards", 2)
+        await rig.start("eu", "us")
+        await rig.define("eu")
+        for name in ("eu", "us"):
+            await rig.ring.stop(name)
+            rig.ring.change(name, "ring", "shards", 4)
+            await Cli().says("ring", "split", "--config", rig.ring[name].config)
+            await rig.start(name)
+            await rig.write("eu")
+            await rig.write("us")
+            await rig.converged()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 
 import aiohttp
 
@@ -166,3 +167,29 @@ async def test_split_names_the_shards_of_each_machine(tmp_path):
         await eventually(reasons, equals=[f"ranks: shard {n} is not in Redis" for n in (1, 3)])
         await asyncio.gather(first, machines.start("eu-2"))
         await machines.succeeds("eu-2", "GET", f"{BOARD}/entries?max_lag_ms=60000", total=40)
+
+
+async def test_regions_of_two_machines_replicate_during_a_split(tmp_path):
+    async with divided_regions(tmp_path, "eu", "us") as machines:
+        ring, names = machines.ring, members(0, 8) + members(1, 8)
+        await machines.play_a_day()  # so that every machine knows all others
+        for name, run in (("eu-1", "0,2"), ("eu-2", "1,3")):
+            await ring.stop(name)
+            ring.change(name, "ring", "shards", 4)
+            ring.change(name, "agent", "run", run)
+            await Cli().says("ring", "split", "--config", ring[name].config)
+        await machines.start("eu-1", "eu-2")
+        await machines.set_clocks()
+        body = {"entries": [{"member": member, "add": 1} for member in names]}
+        for name in ("eu-2", "us-1"):
+            _, written = await machines.ask(name, "POST", f"{BOARD}/entries", body)
+            assert "refused" not in written, written
+
+        async def state(name):
+            _, page = await machines.ask(name, "GET", f"{BOARD}/entries?limit=100")
+            _, status = await machines.ask(name, "GET", "/v1/ring")
+            scores = {row["member"]: row["score"] for row in page.get("entries", ())}
+            return scores, status["problems"], "may stop" in str(status["pending"])
+
+        for name in machines.running:
+            await eventually(partial(state, name), equals=(dict.fromkeys(names, 2), [], True))

@@ -91,9 +91,10 @@ async def split(ring: LocalRing, name: str, shards: int) -> None:
     """Stop a region, split it, and start it again."""
     agent = ring[name]
     await ring.stop(name)
+    to = () if shards == 2 * agent.shards else ("--to", str(shards))
     ring.change(name, "ring", "shards", shards)
     ring.change(name, "ring", "machines", [agent.url])
-    line = ("ring", "split", "--config", str(agent.config))
+    line = ("ring", "split", "--config", str(agent.config), *to)
     assert "Nothing was changed." in (await Cli().call(*line, "--dry-run")).output
     said = (await Cli().call(*line)).output
     assert f"shard {shards - 1} of {shards} has" in said, said

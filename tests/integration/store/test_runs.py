@@ -21,6 +21,7 @@ from agent.crdt.total import total_of
 from agent.errors import DamagedCell, StoreError
 from agent.repair.recount import Recounting, recount
 from agent.replica.collection import DropSpaces
+from agent.replica.exchange import Cursor
 from agent.store.backup import opened, write_backup
 from agent.store.identity import Identity
 from agent.store.schema import open_reader, open_writer
@@ -225,7 +226,7 @@ def test_a_split_keeps_the_keys_of_its_members(bench):
     rows = write_runs(bench)
     bench.close()
     with closing(open_writer(bench.path)) as db:
-        assert 0 < keep_shard(db, 0, 2) < 20
+        assert 0 < keep_shard(db, Cursor(1, 0), 0, 2) < 20
     bench.open()
     plain = {row.key: row for row in rows if row.key in cells(bench.path)}
     check_snapshot(bench.snapshot(), plain)
