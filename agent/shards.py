@@ -8,6 +8,7 @@ the port of shard 0 plus K, on whichever machine of the region it runs.
 from __future__ import annotations
 
 from binascii import crc_hqx
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
@@ -80,6 +81,13 @@ def url_of(machine: str, shard: int) -> str:
     port = (parts.port or {"http": 80, "https": 443}[parts.scheme]) + shard
     host = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
     return parts._replace(netloc=f"{host}:{port}").geturl()
+
+
+def moved_url(url: str, ports: int) -> str:
+    """As `url_of`, for a URL from a peer. An invalid one is kept, and fails when it is called."""
+    with suppress(ValueError, KeyError):
+        return url_of(url, ports) if ports else url
+    return url
 
 
 def files_of(config: Config, file: Path) -> list[tuple[Config, Path]]:

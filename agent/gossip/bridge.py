@@ -16,7 +16,7 @@ from typing import NamedTuple
 import structlog
 
 from agent.config import SHARDS
-from agent.errors import ExchangeRefused, TallyringError
+from agent.errors import DamagedCell, ExchangeRefused, TallyringError
 from agent.gossip import wire
 from agent.gossip.bridge_state import Bridge
 from agent.gossip.client import Client
@@ -38,7 +38,7 @@ from agent.gossip.peers import Peers
 from agent.gossip.unpacking import unpacked
 from agent.replica import bridge
 from agent.replica.exchange import Chunk, ChunkLimits, Cursor, LogSnapshot, Sender
-from agent.shards import ShardId, url_of
+from agent.shards import ShardId, moved_url
 from agent.store.paced_merge import commit_merge
 
 logger = structlog.get_logger()
@@ -109,7 +109,7 @@ class Bridges:
     async def _follow(self, name: str, url: str, shard: int) -> None:
         """Read one shard's log until cancelled."""
         peers, clock, logged = self._peers, asyncio.get_running_loop().time, ""
-        connection = PeerConnection(url_of(url, shard - self._own.shard), name)
+        connection = PeerConnection(moved_url(url, shard - self._own.shard), name)
         cursor: Cursor | None = None
         while True:
             try:
@@ -120,6 +120,8 @@ class Bridges:
                 cursor = bridge.cursor_on(peers.state, response.sender.log, response.parent)
             except TallyringError as error:
                 has_more = False
+                if isinstance(error, DamagedCell):
+                    peers.found_damage(error.key)
                 if (link := peers.links.get(url)) and link.bridge and str(error) != logged:
                     logger.warning("bridge_failed", peer=name, shard=shard, error=str(error))
                     logged = str(error)

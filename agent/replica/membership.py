@@ -9,7 +9,6 @@ every one that the agent, which may not know of it, could still announce. An inc
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
@@ -26,7 +25,7 @@ from agent.errors import Conflict, NotFound, RemovedAgent
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.exchange import Boot
 from agent.replica.features import ONE_LIST
-from agent.shards import url_of
+from agent.shards import moved_url
 
 REMOVAL_EPOCHS = 2**32
 
@@ -281,7 +280,7 @@ def _agent(name: str, value: Value, incs: tuple[int, ...], shard: int) -> RingAg
         return RingAgent(
             name,
             content.region,
-            _moved(content.url, shard - announcer),
+            moved_url(content.url, shard - announcer),
             status,
             value[0],
             incs,
@@ -292,12 +291,6 @@ def _agent(name: str, value: Value, incs: tuple[int, ...], shard: int) -> RingAg
         )
     except (msgspec.ValidationError, ValueError):
         return None
-
-
-def _moved(url: str, ports: int) -> str:
-    with suppress(ValueError, KeyError):  # an invalid URL fails when it is called
-        return url_of(url, ports) if ports else url
-    return url
 
 
 def _announcer(content: AgentBody, shard: int) -> int:

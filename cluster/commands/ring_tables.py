@@ -64,7 +64,7 @@ def _agents(answer: dict[str, Any], shown: int) -> Table:
             safe(member["region"]),
             _state(member, contact, me),
             "" if me or gone else lag_text(lag_ms),
-            "" if behind is None or gone else f"{behind:,}",
+            "" if behind is None or gone or contact.get("bridge") else f"{behind:,}",
             safe(member.get("version", "")),
             "" if cursor is None else f"{cursor['log'][:4]}:{cursor['lsn']}",
             str(len(member["incarnations"])),

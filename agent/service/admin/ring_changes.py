@@ -28,7 +28,7 @@ from agent.replica.ring_changes import ChangeAgent
 from agent.service.admin.ring import stamps_of_agents, unconfirmed
 from agent.service.dispatch import Context, Merged, Missing, Request, action
 from agent.service.services import Services
-from agent.shards import url_of
+from agent.shards import moved_url, url_of
 
 URL_CHARACTERS_MAX = 500
 
@@ -268,7 +268,7 @@ async def readdress(context: Context, request: Readdress) -> AgentChangeAnswer:
             f"peers will use this URL instead of {agent.url}",
             "also update ring.advertise on that agent, which announces it at every start",
         ]
-    change = ChangeAgent(name, url=url_of(url, offset) if offset else url)
+    change = ChangeAgent(name, url=moved_url(url, offset))
     return await _change(services, change, options.dry_run, agent.url != url, says)
 
 
