@@ -159,7 +159,8 @@ class Import:
                 positions.append(response["position"])
                 self.progress("Validating" if dry_run else "Importing", summary.rows, total)
         except CommandError as error:
-            hint = f"{error.hint}; {outcome}" if error.hint else outcome
+            option = "choose one with --window" * (error.document.get("code") == "unknown_window")
+            hint = "; ".join(filter(None, (error.hint, option, outcome)))
             raise CommandError(error.message, hint, error.document | {"hint": hint}) from None
         if dry_run and self._repeats_live:
             raise CommandError(

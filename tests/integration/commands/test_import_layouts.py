@@ -224,6 +224,16 @@ async def test_error_lists_the_fields_of_keyed_rows(importer, text):
     assert await importer(text, re.search(r"--\w+-column", error)[0], "xp") == BOTH
 
 
+async def test_weekly_board_names_the_option_for_its_window(game, cli, file):
+    await game.define("weekly", rule="sum", windows=["week"])
+    file.write_text('{"ann": 110}')
+    error = await cli.fails("board", "import", "weekly", file)
+    assert "its windows: week; choose one with --window" in " ".join(error.split())
+    assert "imported 1 of 1" in await cli.says(
+        "board", "import", "weekly", file, "--window", "week"
+    )
+
+
 async def test_array_of_arrays_is_not_mistaken_for_csv(importer):
     assert "not a JSON object" in await importer('[["ann", "5"]]')
 
