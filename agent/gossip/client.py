@@ -31,7 +31,7 @@ CONNECTIONS_MAX = 16  # per peer: probes overlap while earlier ones wait for the
 
 
 class Client:
-    """Calls peers. One session for all of them; close it when done."""
+    """Calls peers. All calls share one session, which the caller must close."""
 
     def __init__(
         self,
@@ -126,8 +126,8 @@ class Client:
                     timeout=timeout,
                 ) as response:
                     body = await _read(response)
-        # ValueError: an address that no resolver takes, say `http://eu..example`. It came from a
-        # peer by way of the ring, so it must not end this agent.
+        # ValueError: an invalid address such as `http://eu..example`. It came from a peer through
+        # the ring's membership, so it must not crash this agent.
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
             if isinstance(error, aiohttp.ClientConnectorSSLError):
                 self._upgraded.pop(route, None)  # the agent may have turned TLS off again
@@ -142,10 +142,10 @@ class Client:
 async def call_peer(
     peers: Peers, client: Client, link: PeerConnection, kind: Kind, body: list[Any], parts: int
 ) -> tuple[Any, ...]:
-    """Call a peer; returns the parts of its reply behind the sender, of which there are `parts`.
+    """Call a peer and return the `parts` response fields that follow the sender.
 
     Raises:
-        ExchangeRefused: the peer could not be reached, or one of the two refused.
+        ExchangeRefused: the peer is unreachable, or either side rejected the other's message.
     """
     call = Call(kind, peers.config.ring.name, peers.next_number(), peers.me(), body)
     frame = await client.call(link, peers.secrets.current(), pack_call(call))
@@ -166,7 +166,7 @@ async def _read(response: aiohttp.ClientResponse) -> bytes:
 
 
 def why_unreachable(error: Exception, url: str) -> str:
-    """Why a peer can't be reached, without what the library adds (`ssl:default`, always)."""
+    """Describe why a peer is unreachable, without the `ssl:default` that aiohttp always adds."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return describe(error.certificate_error)
     if isinstance(error, aiohttp.ClientConnectorError):

@@ -29,12 +29,12 @@ logger = structlog.get_logger()
 
 
 class ExchangeClient:
-    """Makes exchanges with peers.
+    """Runs exchanges with peers.
 
     Args:
-        peers: what this agent knows of its peers.
+        peers: the shared peer state.
         client: sends the calls.
-        limits: of a chunk.
+        limits: the size limits of a chunk.
     """
 
     def __init__(self, peers: Peers, client: Client, limits: ChunkLimits) -> None:
@@ -43,36 +43,36 @@ class ExchangeClient:
         self._limits = limits
 
     async def exchange(self, link: PeerConnection) -> bool:
-        """Exchange until both are at the other's head, or time is up.
+        """Exchange until each side has reached the other's log head, or the time budget expires.
 
         Returns whether there is more to do.
 
         Raises:
-            ExchangeRefused: the peer could not be reached, or one of the two refused.
+            ExchangeRefused: the peer is unreachable, or either side rejected the other's message.
             Refused: the writer is busy or the agent is stopping.
         """
         loop = asyncio.get_running_loop()
-        ends = loop.time() + self._peers.config.gossip.exchange_budget_s
+        deadline_s = loop.time() + self._peers.config.gossip.exchange_budget_s
         while True:
             before = self._progress(link)
             request, reply = await self._round(link)
             pushed = request.push is not None and request.push.head
             if reply.head and pushed:
-                self._compare(link, request, reply)
+                self._track_divergence(link, request, reply)
                 return False
             pulled = reply.head or bool(reply.chunks and self._awaited(link))
             if pulled and not link.ahead and (pushed or loop.time() < link.pulls_until):
                 return False
-            if loop.time() > ends:
+            if loop.time() > deadline_s:
                 return True
             if not link.ahead and self._progress(link) == before:
-                return False  # no progress: the push was ignored, say
+                return False  # no progress: for example, the push was ignored
 
     async def probe(self, link: PeerConnection) -> None:
-        """Test the connection with a request that moves no rows.
+        """Test the connection with a request that transfers no rows.
 
         Raises:
-            ExchangeRefused: the peer could not be reached, or refused.
+            ExchangeRefused: the peer is unreachable or rejected the request.
         """
         peers = self._peers
         request = exchange.build_probe(peers.me(), peers.view(link.log))
@@ -81,11 +81,11 @@ class ExchangeClient:
         await self._client.call(link, peers.secrets.current(), pack_call(call))
 
     async def _round(self, link: PeerConnection) -> tuple[Request, Reply]:
-        """Send one request. Its reply is merged now, or within a backlog during the next round."""
+        """Send one request. Merge its reply now or, within a backlog, during the next round."""
         peers, waits_for = self._peers, self._awaited(link)
-        began_s, poke_s = asyncio.get_running_loop().time(), peers.config.gossip.poke_s
+        start_s, poke_s = asyncio.get_running_loop().time(), peers.config.gossip.poke_s
         request, reply = await self._ask_while_merging(link, 0 if waits_for else link.chunks)
-        link.batches_until = began_s + schedule.batching_s(request, reply, poke_s, peers.me().agent)
+        link.batches_until = start_s + schedule.batching_s(request, reply, poke_s, peers.me().agent)
         link.exchanges += 1
         view = peers.heard_reply(link, request, reply)
         await peers.check_reader(link.name, reply.cursor)
@@ -124,7 +124,7 @@ class ExchangeClient:
     async def _merge(
         self, link: PeerConnection, merges: Sequence[Merge], waits_for: str = ""
     ) -> None:
-        """Commit chunks in order, one at a time, so that local writes get their turns between."""
+        """Commit chunks in order, one at a time, so that local writes can run between them."""
         for merge in merges:
             can_wait = link.receiving.can_wait(asyncio.get_running_loop().time())
             if not await commit_merge(self._peers.queue, merge, can_wait=can_wait):
@@ -137,20 +137,20 @@ class ExchangeClient:
                         other.due.set()
 
     def _read_to(self, link: PeerConnection) -> int | None:
-        reading = self._peers.state.cursors.get(link.log)
-        return None if reading is None else reading.lsn
+        cursor = self._peers.state.cursors.get(link.log)
+        return None if cursor is None else cursor.lsn
 
     def _progress(self, link: PeerConnection) -> tuple[int | None, int | None, PeerView]:
-        """What a round can change: what is read and unread of the peer's log, and its view."""
+        """What a round can change: the cursor and backlog in the peer's log, and its view."""
         return self._read_to(link), link.rows_left, self._peers.view(link.log)
 
     async def _ask(
         self, link: PeerConnection, chunks: int, after: Chunk | None
     ) -> tuple[Request, Reply]:
-        """Send one request; its reply is of the expected agent."""
+        """Send one request, and verify that the reply comes from the expected agent."""
         peers, zones = self._peers, self._unsent_zones(link)
-        began_ms = peers.clock.monotonic_ms()
-        request, payload = await self._request(link, zones, chunks, after)
+        start_ms = peers.clock.monotonic_ms()
+        request, payload = await self._build_request(link, zones, chunks, after)
         try:
             frame = await self._client.call(link, peers.secrets.current(), payload)
         except ExchangeRefused as error:
@@ -158,16 +158,16 @@ class ExchangeClient:
             raise
         reply = await unpacked(wire.unpack_reply, frame, len(frame.payload))
         self._check_sender(link, reply)
-        took_ms = peers.clock.monotonic_ms() - began_ms
+        elapsed_ms = peers.clock.monotonic_ms() - start_ms
         if zones is not None or link.boot != reply.sender.boot:
             link.boot, link.zones_sent = reply.sender.boot, zones
         link.name = link.name or reply.sender.agent
-        offset_ms = peers.heard_clock(reply.sender.agent, reply.now_ms, took_ms)
+        offset_ms = peers.heard_clock(reply.sender.agent, reply.now_ms, elapsed_ms)
         if abs(offset_ms) > CLOCK_OFF_MS >= abs(link.clock_offset_ms or 0):
             logger.warning("peer_clock_differs", peer=link.name, peer_minus_agent_ms=offset_ms)
         link.clock_offset_ms = offset_ms
         timeout_s = peers.config.gossip.request_timeout_s
-        link.chunks = next_chunks(request, reply, took_ms / 1_000, timeout_s)
+        link.chunks = next_chunks(request, reply, elapsed_ms / 1_000, timeout_s)
         if is_busy() and link.receiving.can_wait(asyncio.get_running_loop().time()):
             link.chunks = 1  # merging is paced anyway, and decoding several would delay requests
         return request, reply
@@ -177,15 +177,15 @@ class ExchangeClient:
         return None if report == link.zones_sent else report
 
     def _check_sender(self, link: PeerConnection, reply: Reply) -> None:
-        """Refuse the reply of an agent that is not the expected one, or of an older process."""
+        """Reject a reply from an unexpected agent or from a superseded process."""
         sender = reply.sender
         if link.name and sender.agent != link.name:
-            # Cursor and view are another agent's: this round is dropped, the next one is right.
+            # The cursor and view were another agent's. Drop this round; the next one is correct.
             expected, link.name, link.log = link.name, sender.agent, 0
             raise ExchangeRefused("refused", f"{link.url} is agent {link.name!r}, not {expected!r}")
         check_process(self._peers.state, sender)
 
-    async def _request(
+    async def _build_request(
         self, link: PeerConnection, zones: ZoneReport | None, chunks: int, after: Chunk | None
     ) -> tuple[Request, bytes]:
         peers = self._peers
@@ -205,16 +205,16 @@ class ExchangeClient:
 
         try:
             return await peers.readers.read_log(build)
-        except DamagedCell as error:  # it is not sent; what the peer has is read all the same
+        except DamagedCell as error:  # skip the push, but still pull the peer's rows
             peers.found_damage(error.key)
             return await peers.readers.read(
                 lambda snapshot: build(snapshot, replace(view, vv=None))
             )
 
-    def _compare(self, link: PeerConnection, request: Request, reply: Reply) -> None:
-        """Count exchanges after which both claim the same writes and hold other cells."""
-        quiet = not exchange.rows_in(request.push) and not any(each.rows for each in reply.chunks)
-        if quiet and exchange.diverged(request, reply):
+    def _track_divergence(self, link: PeerConnection, request: Request, reply: Reply) -> None:
+        """Count exchanges after which both sides report the same writes but different cells."""
+        no_rows = not exchange.rows_in(request.push) and not any(each.rows for each in reply.chunks)
+        if no_rows and exchange.diverged(request, reply):
             link.diverged += 1
-        elif quiet or request.digest == reply.digest:
+        elif no_rows or request.digest == reply.digest:
             link.diverged = 0

@@ -1,4 +1,4 @@
-"""Exchange server: authenticates peers' calls and answers them."""
+"""Exchange server: authenticates peers' calls and responds to them."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ Handler = Callable[[Call], Awaitable[bytes]]
 
 
 class ExchangeServer:
-    """Answers the calls of peers.
+    """Handles calls from peers.
 
     Args:
-        peers: what this agent knows of its peers.
-        limits: of a chunk.
-        handlers: answer the other kinds of calls.
+        peers: the shared peer state.
+        limits: the size limits of a chunk.
+        handlers: the handlers for the other kinds of calls.
     """
 
     def __init__(
@@ -67,9 +67,10 @@ class ExchangeServer:
         }
 
     async def answer(self, message: bytes) -> tuple[int, str, bytes]:
-        """Answer one call: (HTTP status, content type, body). Never raises for bad messages.
+        """Handle one call and return (HTTP status, content type, body).
 
-        A reply to an agent that has proven the secret is proven as well, also a refusal.
+        Never raises for invalid messages. Every response to an authenticated caller is
+        authenticated too, including a rejection.
         """
         try:
             parts = frame.unframe(message)
@@ -96,7 +97,7 @@ class ExchangeServer:
         return int(status), CONTENT_TYPE, sealed
 
     def _problem(self, status: int, code: str, detail: str) -> tuple[int, str, bytes]:
-        """The refusal of a caller that has not proven the secret."""
+        """Build the rejection for an unauthenticated caller."""
         problem = {
             "type": f"urn:tallyring:problem:{code}",
             "title": HTTPStatus(status).phrase,
@@ -111,7 +112,7 @@ class ExchangeServer:
         return int(status), "application/problem+json", json.dumps(problem).encode()
 
     def _admit(self, call: Call) -> None:
-        """Refuse a proven call of another ring, of an old process, or that was here before."""
+        """Reject an authenticated call from another ring or a superseded process, or a replay."""
         sender, state, config = call.sender, self._peers.state, self._peers.config
         now_s = asyncio.get_running_loop().time()
         is_same_ring = ring_name(call.ring) == ring_name(config.ring.name)
@@ -129,7 +130,7 @@ class ExchangeServer:
                     " join with the ring's count, and all regions must finish a split"
                 )
             raise ExchangeRefused("other_ring", detail)
-        # One that only asks whether it may start has not begun, and will be refused.
+        # A copy that only requests confirmation has not started yet, and will be rejected.
         if call.kind == Kind.EXCHANGE and is_copy(state, sender):
             self._peers.met_copy(sender.inc, "")
         confirms = call.kind == Kind.CONFIRM
@@ -145,7 +146,7 @@ class ExchangeServer:
         peers = self._peers
         request = await unpacked(wire.read_request, call, call.size)
         name = request.sender.agent
-        peers.joining.pop(name, None)  # it has read its snapshot
+        peers.joining.pop(name, None)  # it has finished downloading its snapshot
         view = peers.heard_request(request)
         if (report := wire.read_zones(call)) is not None:
             zones = await asyncio.to_thread(differing_zones, report)
@@ -189,11 +190,13 @@ class ExchangeServer:
         return payload
 
     async def _confirm(self, call: Call) -> bytes:
-        """Confirm what is known of the caller, after fencing off its older processes (ID4)."""
+        """Return what is known about the caller, after fencing off its older processes (ID4)."""
         peers, sender = self._peers, call.sender
-        before = peers.state.fences.get(sender.inc, NO_BOOT)
+        previous_fence = peers.state.fences.get(sender.inc, NO_BOOT)
         await peers.queue.submit(Fence(sender.inc, sender.boot))
         now_s, machine_ms = asyncio.get_running_loop().time(), peers.clock.machine_ms()
         copy_runs = bool(self._callers.copies_heard(sender, now_s))
-        known = confirmation(peers.state, sender, before, copy_runs=copy_runs, now_ms=machine_ms)
-        return wire.pack_confirmation(peers.me(), known)
+        confirmed = confirmation(
+            peers.state, sender, previous_fence, copy_runs=copy_runs, now_ms=machine_ms
+        )
+        return wire.pack_confirmation(peers.me(), confirmed)

@@ -1,14 +1,14 @@
-"""Frames every message between agents: header, proof, compressed payload. Wire version 2, frozen.
+"""Frames all peer messages: header, HMAC, compressed payload. Wire version 2, frozen.
 
-    message = "TR" | version: 1 byte | flags: 1 byte | proof: 16 bytes | payload
-    flags   = 1: the payload is compressed (zstd); 2: the answer is a refusal
-    call    = [kind, ring, n, sender, body]          the body is the kind's own
-    refusal = [code, detail, agent, inc, url]        the agent that it is about, where known
+    message = "TR" | version: 1 byte | flags: 1 byte | HMAC: 16 bytes | payload
+    flags   = 1: the payload is compressed (zstd); 2: the response is a rejection (`refusal`)
+    call    = [kind, ring, n, sender, body]          the body's format depends on the kind
+    refusal = [code, detail, agent, inc, url]        the agent that it concerns, if known
     sender  = [agent, inc, log, boot number, boot nonce]
 
-The payload is msgpack. Everything is checked before anything is used: a message is refused as a
-whole, and never half applied. An array may have more parts than this version knows: they are passed
-over, so that newer agents can say more.
+The payload is msgpack. A message is validated completely before it is used, so it is rejected as a
+whole and never partially applied. Unknown trailing elements of an array are ignored, so that newer
+agents can add fields.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ FLAG_ZSTD = 1
 FLAG_REFUSED = 2
 PROOF_BYTES = 16
 HEADER_BYTES = len(MAGIC) + 2 + PROOF_BYTES
-COMPRESS_FROM_BYTES = 200  # below, zstd's own frame costs more than it saves
+COMPRESS_FROM_BYTES = 200  # below this size, zstd's frame overhead costs more than it saves
 ZSTD_LEVEL = 1
 ARRAY_LENGTH_MAX = 65_536  # of any array; bounds what a nested header can make msgpack allocate
 DETAIL_BYTES_MAX = 2_000
@@ -42,18 +42,18 @@ class Kind(IntEnum):
     """The kind of a call."""
 
     EXCHANGE = 1  # send changes and get the peer's: agent/gossip/wire.py
-    CONFIRM = 2  # what does the peer know of the caller? agent/gossip/wire.py
+    CONFIRM = 2  # get the peer's record of the caller: agent/gossip/wire.py
     RANGE = 3  # compare a range of cells: agent/repair/page_compare.py
     SNAPSHOT = 4  # a snapshot of all cells, for a new agent: agent/gossip/wire.py
-    PART = 5  # a part of its bytes
+    PART = 5  # a byte range of a snapshot
     ROSTER = 6  # the agents of the ring: agent/gossip/roster.py
-    FINAL = 7  # the rows of a certified final: agent/finals/peer_calls.py
-    BRIDGE = 8  # the log, for a shard at another count: agent/gossip/bridge.py
+    FINAL = 7  # the rows of certified final standings: agent/finals/peer_calls.py
+    BRIDGE = 8  # the log, for a different shard count: agent/gossip/bridge.py
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call of a peer. `number` rises with every call of a process.
+    """One call between peers. `number` increases with every call that a process makes.
 
     size: the payload's bytes on the wire, if the call was received.
     """
@@ -68,7 +68,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A message taken apart. `head`: the version and the flags, for the proof."""
+    """A parsed message. `head` holds the magic, version and flags, which the HMAC covers."""
 
     head: bytes
     proof: bytes
@@ -76,12 +76,12 @@ class Frame:
 
     @property
     def refused(self) -> bool:
-        """Whether the payload is a refusal."""
+        """Whether the payload is a rejection."""
         return bool(self.head[3] & FLAG_REFUSED)
 
 
 def frame(payload: bytes, flags: int = 0) -> tuple[bytes, bytes]:
-    """Build (head, payload as sent); the payload is compressed where that makes it smaller."""
+    """Build (head, payload as sent); the payload is compressed if that makes it smaller."""
     if len(payload) >= COMPRESS_FROM_BYTES:
         packed = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compress(payload)
         if len(packed) < len(payload):
@@ -90,7 +90,7 @@ def frame(payload: bytes, flags: int = 0) -> tuple[bytes, bytes]:
 
 
 def unframe(message: bytes) -> Frame:
-    """Take a message apart; its payload is neither proven nor unpacked yet.
+    """Split a message into its fields, without authenticating or unpacking the payload.
 
     Raises:
         ExchangeRefused: truncated, too_large, malformed, or of an unknown wire version.
@@ -146,7 +146,7 @@ def pack_call(call: Call) -> bytes:
 
 
 def unpack_call(parts: Frame) -> Call:
-    """The call in a frame; its body is not checked yet.
+    """The call in a frame; its body is not validated yet.
 
     Raises:
         ExchangeRefused: malformed, truncated or too_large; the field is named.
@@ -165,12 +165,12 @@ def unpack_call(parts: Frame) -> Call:
 
 
 def pack_refusal(refusal: ExchangeRefused) -> bytes:
-    """The payload of a refusal."""
+    """The payload of a rejection."""
     return pack([refusal.reason, refusal.detail, *refusal.about])
 
 
 def unpack_refusal(parts: Frame) -> ExchangeRefused:
-    """The refusal in a frame that its sender has proven.
+    """Unpack the rejection in an authenticated frame.
 
     Raises:
         ExchangeRefused: malformed, truncated or too_large.
@@ -190,12 +190,12 @@ def pack(value: Any) -> bytes:
 
 
 def pack_sender(sender: Sender) -> list[Any]:
-    """The parts of a sender, as they are packed."""
+    """The fields of a sender, in wire order."""
     return [sender.agent, sender.inc, sender.log, *sender.boot]
 
 
 def read_sender(value: Any) -> Sender:
-    """Check and build a sender."""
+    """Validate and build a sender."""
     agent, inc, log, number, nonce = array(value, "sender", 5)
     return Sender(
         agent=text(agent, "sender.agent"),
@@ -206,40 +206,40 @@ def read_sender(value: Any) -> Sender:
 
 
 def read_boot(value: Sequence[Any]) -> Boot:
-    """Check and build a boot."""
+    """Validate and build a boot."""
     return Boot(integer(value[0], "boot number", 0), integer(value[1], "boot nonce", 0))
 
 
 def array(value: Any, field: str, length: int | None = None) -> tuple[Any, ...]:
-    """Check an array of at least `length` parts; parts of newer versions are cut off."""
+    """Validate an array of at least `length` elements, and drop any that newer versions add."""
     if type(value) is not tuple or (length is not None and len(value) < length):
         refuse("malformed", f"{field}: must be an array" + (f" of {length}" if length else ""))
     return value if length is None else value[:length]
 
 
 def integer(value: Any, field: str, least: int) -> int:
-    """Check an integer from `least` to 2**63-1."""
+    """Validate an integer from `least` to 2**63-1."""
     if type(value) is not int or not least <= value <= INT64_MAX:
         refuse("malformed", f"{field}: must be an integer from {least} to 2**63-1")
     return value
 
 
 def boolean(value: Any, field: str) -> bool:
-    """Check a boolean."""
+    """Validate a boolean."""
     if type(value) is not bool:
         refuse("malformed", f"{field}: must be a boolean")
     return value
 
 
 def octets(value: Any, field: str, length_max: int) -> bytes:
-    """Check bytes of a bounded length."""
+    """Validate bytes of a bounded length."""
     if type(value) is not bytes or len(value) > length_max:
         refuse("malformed", f"{field}: must be binary data of at most {length_max} bytes")
     return value
 
 
 def text(value: Any, field: str) -> str:
-    """Check a short text that is not empty."""
+    """Validate a short, non-empty string."""
     if (
         type(value) is not str
         or not 0 < len(value.encode(errors="replace")) <= AGENT_NAME_BYTES_MAX
@@ -249,5 +249,5 @@ def text(value: Any, field: str) -> str:
 
 
 def refuse(reason: str, detail: str) -> NoReturn:
-    """Refuse the message that is being read."""
+    """Reject the message that is being read."""
     raise ExchangeRefused(reason, detail)

@@ -35,9 +35,9 @@ class Gossip:
     """Exchanges state with peers until it is cancelled.
 
     Args:
-        peers: what this agent knows of its peers.
+        peers: the shared peer state.
         client: sends the calls.
-        limits: of a chunk.
+        limits: the size limits of a chunk.
         random: for jitter and fan-out only.
     """
 
@@ -48,13 +48,13 @@ class Gossip:
         self._now_ms = peers.now_ms
         self._random = random
         self._seeds = peers.seeds
-        # Peers that fail must not take the places of those that answer.
+        # Failing peers must not occupy the slots of responsive ones.
         self._in_flight = asyncio.Semaphore(self._settings.in_flight_max)
         self._failing_in_flight = asyncio.Semaphore(max(1, self._settings.in_flight_max // 4))
         self._poke_at: asyncio.TimerHandle | None = None
         self._new_links = asyncio.Event()
         self._ring: Ring | None = None  # as of the newest commit
-        self._calling = ExchangeClient(peers, client, limits)
+        self._exchange_client = ExchangeClient(peers, client, limits)
 
     async def run(self) -> None:
         """Exchange with peers until cancelled."""
@@ -74,7 +74,7 @@ class Gossip:
                 await is_set_within(self._new_links, pause_s)
 
     async def _check_own_state(self) -> None:
-        """Note when this agent has caught up, and correct its membership record."""
+        """Record when this agent has caught up, and correct its membership record."""
         state, peers = self._queue.state, self._peers
         try:
             if state.has_caught_up(
@@ -96,42 +96,42 @@ class Gossip:
             elif link is not None and (link.failures or link.exchanges):
                 logger.warning("own_address_corrected", former_url=me.url)
                 await self._queue.submit(peers.announcement())
-        except (Refused, Indefinite) as error:  # the writer is busy or fails: the next look does it
+        except (Refused, Indefinite) as error:  # writer busy or failing; the next check retries
             logger.warning("own_state_not_stored", error=str(error))
 
     def _refresh_links(self) -> None:
-        """Keep one connection for each peer's URL, and for the seeds that may know of more.
+        """Keep one connection for each peer's URL, and for the seeds that may know other agents.
 
-        A seed is tried until it was reached, also where peers answer: agents that share a seed
-        which is down for now find each other, and would stay a ring of their own. Later all seeds
-        are tried again while no peer answers.
+        A seed is retried until it has been reached, even if peers respond. Otherwise, agents that
+        share a temporarily unreachable seed could find each other and remain a separate ring. After
+        that, all seeds are retried whenever no peer responds.
         """
         state = self._queue.state
         names = {peer.url: peer.name for peer in state.ring.peers_of(state.agent)}
         now = asyncio.get_running_loop().time()
-        alone = not any(
+        isolated = not any(
             link.last_success is not None and now - link.last_success < DOWN_S
             for link in self._peers.links.values()
             if link.url in names
         )
-        met = set() if alone else self._seeds.reached.keys() | self._seeds.without_shard
-        for url in self._seeds.urls - state.ring.former_urls() - met:
+        settled = set() if isolated else self._seeds.reached.keys() | self._seeds.without_shard
+        for url in self._seeds.urls - state.ring.former_urls() - settled:
             names.setdefault(url, "")
         me = state.ring.agents.get(state.agent)
-        if me is not None:  # another agent may answer there: see _check_own_state
+        if me is not None:  # another agent may respond at that URL: see _check_own_state
             names.setdefault(me.url, "")
-        # A name for several agents, a load balancer's say, leads elsewhere at the next call.
-        for url in {self._peers.config.advertise} if alone else self._seeds.own_urls:
+        # A hostname shared by agents, such as a load balancer's, may reach another one next time.
+        for url in {self._peers.config.advertise} if isolated else self._seeds.own_urls:
             names.pop(url, None)
         self._peers.links = {
             url: self._peers.links.get(url) or PeerConnection(url, name, began=now)
             for url, name in names.items()
         }
-        for url, name in names.items():  # a name that the agent there has told stands
+        for url, name in names.items():  # a name that the peer itself reported wins
             self._peers.links[url].name = self._peers.links[url].name or name
 
     def _make_due(self) -> None:
-        """Let the chosen connections exchange now, but those in backoff."""
+        """Mark the chosen connections as due for an exchange, except those in backoff."""
         now = asyncio.get_running_loop().time()
         ready = [link for link in self._peers.links.values() if link.not_before <= now]
         ready.sort(key=lambda link: link.last_success or 0.0)
@@ -139,17 +139,17 @@ class Gossip:
             link.due.set()
 
     def committed(self, commit: Commit) -> None:
-        """Called after each commit: exchanges soon, once for all commits until then.
+        """Called after each commit. Schedules one early exchange for all commits until it starts.
 
-        Rows of peers do that only where not all peers are in each round; else they travel at the
-        interval, or from the agent that wrote them.
+        Rows received from peers trigger it only if a round does not include every peer. Otherwise
+        they are sent at the regular interval, or by the agent that wrote them.
         """
         if commit.state.ring is not self._ring:
             self._ring = commit.state.ring
             self._ring_changed(commit.state)
         links = self._peers.links.values()
-        is_news = commit.own or (commit.rows and len(links) > self._settings.fanout_all_max)
-        if not is_news or self._poke_at is not None or all(link.due.is_set() for link in links):
+        is_urgent = commit.own or (commit.rows and len(links) > self._settings.fanout_all_max)
+        if not is_urgent or self._poke_at is not None or all(link.due.is_set() for link in links):
             return
         self._poke_at = asyncio.get_running_loop().call_later(self._settings.poke_s, self._poke)
 
@@ -170,18 +170,18 @@ class Gossip:
             await link.due.wait()
             await self._collect_rows(link)
             link.due.clear()
-            turns = self._failing_in_flight if link.failures_in_a_row else self._in_flight
+            semaphore = self._failing_in_flight if link.failures_in_a_row else self._in_flight
             try:
-                async with turns:
-                    more = await self._calling.exchange(link)
+                async with semaphore:
+                    has_more = await self._exchange_client.exchange(link)
                 if link.logged_error:
                     logger.warning("exchange_works_again", peer=link.name or link.url)
                     link.logged_error = ""
                 link.succeeded(loop.time(), self._now_ms())
                 if link.url in self._seeds.urls and link.name in self._queue.state.ring.agents:
                     self._seeds.reached[link.url] = link.name
-                if more:
-                    link.due.set()  # after others had their turn
+                if has_more:
+                    link.due.set()  # requeue behind the other peers
             except ExchangeRefused as error:
                 if error.reason == "self" and error.proven:
                     await self._seeds.reached_self(link.url)
@@ -191,7 +191,7 @@ class Gossip:
             except DamagedCell as error:
                 self._peers.found_damage(error.key)
                 self._failed(link, error)
-            except Refused as error:  # by this agent's own writer: the peer has answered
+            except Refused as error:  # rejected by the local writer; the peer did respond
                 self._failed(link, error, answered=True)
             except TallyringError as error:
                 self._failed(link, error)
@@ -203,13 +203,13 @@ class Gossip:
         interval, because only a caller learns clock offsets and acknowledgements.
         """
         clock = asyncio.get_running_loop().time
-        latest_s = clock() + self._settings.interval_s
+        deadline_s = clock() + self._settings.interval_s
         while not self._peers.waiters:
-            left_s = min(link.batches_until, latest_s) - clock()
-            if left_s < TIMER_RESOLUTION_S:
+            remaining_s = min(link.batches_until, deadline_s) - clock()
+            if remaining_s < TIMER_RESOLUTION_S:
                 return
             link.rescheduled.clear()
-            await is_set_within(link.rescheduled, left_s)
+            await is_set_within(link.rescheduled, remaining_s)
 
     async def _wait_until_reachable(self, link: PeerConnection) -> None:
         """Probe a peer until it responds or calls. A probe does not wait for the previous one.
@@ -217,11 +217,13 @@ class Gossip:
         After an outage, exchanges resume at once. If only they fail, their backoff continues.
         """
         failures = link.failures
-        every_s = min(schedule.PROBE_S, self._settings.backoff_max_s)
+        period_s = min(schedule.PROBE_S, self._settings.backoff_max_s)
         probes: set[asyncio.Task[None]] = set()
         link.reachable.clear()
         async with asyncio.TaskGroup() as tasks:
-            while not await is_set_within(link.reachable, schedule.jittered(every_s, self._random)):
+            while not await is_set_within(
+                link.reachable, schedule.jittered(period_s, self._random)
+            ):
                 probes.add(probe := tasks.create_task(self._probe(link)))
                 probe.add_done_callback(probes.discard)
             was_hanging = len(probes) > 1
@@ -231,7 +233,7 @@ class Gossip:
         if link.failures > failures or was_hanging:
             link.failures_in_a_row, link.not_before = min(link.failures_in_a_row, 1), now
             # The peer is about to pull: a push would duplicate its first chunk.
-            link.pulls_until = max(link.pulls_until, now + min(every_s, self._settings.interval_s))
+            link.pulls_until = max(link.pulls_until, now + min(period_s, self._settings.interval_s))
         if link.not_before <= now:
             link.due.set()
         else:
@@ -239,7 +241,7 @@ class Gossip:
 
     async def _probe(self, link: PeerConnection) -> None:
         try:
-            await self._calling.probe(link)
+            await self._exchange_client.probe(link)
         except ExchangeRefused as error:
             if error.reason in schedule.PROBED_ERRORS:
                 self._failed(link, error)
@@ -250,12 +252,12 @@ class Gossip:
         self, link: PeerConnection, error: TallyringError, *, answered: bool = False
     ) -> None:
         link.failed(error, self._now_ms())
-        longest_s = self._settings.backoff_max_s
-        if answered:  # this agent stores nothing now: the contact is kept, and not called lost
+        backoff_max_s = self._settings.backoff_max_s
+        if answered:  # only local writes are failing, so do not report the peer as unreachable
             link.reached(asyncio.get_running_loop().time(), self._now_ms())
-            longest_s = min(longest_s, SUSPECT_S / 2)
-        pause = schedule.backoff_s(link.failures_in_a_row, longest_s, self._random)
-        link.not_before = asyncio.get_running_loop().time() + pause
+            backoff_max_s = min(backoff_max_s, SUSPECT_S / 2)
+        backoff_s = schedule.backoff_s(link.failures_in_a_row, backoff_max_s, self._random)
+        link.not_before = asyncio.get_running_loop().time() + backoff_s
         if link.last_error != link.logged_error:
             logger.warning("exchange_failed", peer=link.name or link.url, error=link.last_error)
             link.logged_error = link.last_error

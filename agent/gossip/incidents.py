@@ -1,4 +1,4 @@
-"""Incidents: alarms about what happened once, reported to operators for a day."""
+"""Incidents: alarms about one-time events, reported to operators for a day."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from agent.replica.exchange import Boot, Sender
 from agent.store.token import STARTS_KEPT
 
 REPORTED_S = 86_400.0
-RESTARTS_MAX = STARTS_KEPT - 1  # in HOUR_S: one more is reported
+RESTARTS_MAX = STARTS_KEPT - 1  # allowed per HOUR_S; one more raises an incident
 HOUR_S = 3_600.0
 
 AlarmName: TypeAlias = Literal[
@@ -62,9 +62,9 @@ AlarmName: TypeAlias = Literal[
 
 
 class Incidents:
-    """Incidents, each with a sentence; dropped a day after it happened last.
+    """Incidents and their messages. Each expires a day after its last occurrence.
 
-    `twin` recurs for as long as the copy runs, so it is dropped after COPY_SILENT_S.
+    `twin` recurs for as long as the copy runs, so it expires after COPY_SILENT_S.
 
     Args:
         now_s: a monotonic clock.
@@ -72,27 +72,27 @@ class Incidents:
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
-        self._noted: dict[tuple[AlarmName, str], tuple[float, str]] = {}
+        self._recorded: dict[tuple[AlarmName, str], tuple[float, str]] = {}
 
     def note(self, name: AlarmName, sentence: str, *, subject: str = "") -> None:
-        """Report an incident that has happened now, perhaps again.
+        """Record a new or repeated occurrence of an incident.
 
         Args:
-            subject: the agent that it is about, where several can have the same incident.
+            subject: the agent that it concerns, if several can have the same incident.
         """
-        self._noted[name, subject] = (self._now_s(), sentence)
+        self._recorded[name, subject] = (self._now_s(), sentence)
 
     def recent(self) -> list[tuple[AlarmName, str]]:
-        """The incidents still reported, as (name, sentence with its age)."""
+        """The incidents still reported, as (name, message with its age)."""
         now_s = self._now_s()
-        self._noted = {
+        self._recorded = {
             (name, subject): (at_s, sentence)
-            for (name, subject), (at_s, sentence) in self._noted.items()
+            for (name, subject), (at_s, sentence) in self._recorded.items()
             if now_s - at_s < (COPY_SILENT_S if name == "twin" else REPORTED_S)
         }
         return [
             (name, f"{sentence} ({_age(now_s - at_s)} ago)")
-            for (name, _), (at_s, sentence) in self._noted.items()
+            for (name, _), (at_s, sentence) in self._recorded.items()
         ]
 
 
@@ -102,7 +102,7 @@ def _age(seconds: float) -> str:
 
 
 class Restarts:
-    """Reports agents that start too often: this one, and its peers by their messages.
+    """Reports agents that restart too often: this one, and peers based on their messages.
 
     Args:
         incidents: where they are reported.
@@ -110,20 +110,20 @@ class Restarts:
 
     def __init__(self, incidents: Incidents) -> None:
         self._incidents = incidents
-        self._heard: dict[str, deque[tuple[float, Boot]]] = {}
+        self._boots: dict[str, deque[tuple[float, Boot]]] = {}
 
     def heard(self, sender: Sender, now_s: float) -> None:
-        """Note which process sent a message; an agent's first is no restart."""
-        heard = self._heard.get(sender.agent)
-        if heard is None:
+        """Record which process sent a message. An agent's first process is not a restart."""
+        boots = self._boots.get(sender.agent)
+        if boots is None:
             first = (float("-inf"), sender.boot)
-            self._heard[sender.agent] = deque([first], maxlen=STARTS_KEPT)
-        elif heard[-1][1] != sender.boot:
-            heard.append((now_s, sender.boot))
-            self.check(sender.agent, [at_s for at_s, _ in heard])
+            self._boots[sender.agent] = deque([first], maxlen=STARTS_KEPT)
+        elif boots[-1][1] != sender.boot:
+            boots.append((now_s, sender.boot))
+            self.check(sender.agent, [at_s for at_s, _ in boots])
 
     def check(self, agent: str, starts_s: Sequence[float]) -> None:
-        """Report an agent whose newest starts, oldest first, lie within an hour."""
+        """Report an agent with too many starts within an hour. `starts_s` is oldest first."""
         if len(starts_s) > RESTARTS_MAX and starts_s[-1] - starts_s[0] <= HOUR_S:
             self._incidents.note(
                 "restarts",

@@ -1,4 +1,4 @@
-"""Protocol of one call to a peer: what to send, and what the answers mean. No I/O.
+"""Protocol of one call to a peer: what to send, and what the responses mean. No I/O.
 
 A call is an HTTP POST. Agents send it with `client.py`, commands with http.client.
 """
@@ -18,16 +18,16 @@ from agent.limits import PEER_MESSAGE_BYTES_MAX
 
 PATH = "/v1/peer"
 CONTENT_TYPE = "application/x-tallyring"
-# A peer's error is a small problem document; whatever else comes is cut here.
+# A peer's error is a small problem document; any larger error response is rejected.
 ERROR_BYTES_MAX = 8 * 1024
 
 
 @dataclass(slots=True)
 class Endpoint:
-    """The agent at one URL, as calls know it.
+    """Call state for the agent at one URL.
 
-    challenge: of its process; 0 before it has answered.
-    secret: the name of the secret that it proves itself with.
+    challenge: the challenge of its process; 0 until it has responded.
+    secret: the name of the secret that it authenticates with.
     """
 
     url: str
@@ -37,7 +37,7 @@ class Endpoint:
 
 
 class Answer(NamedTuple):
-    """An HTTP answer to a call."""
+    """An HTTP response to a call."""
 
     status: int
     content_type: str
@@ -45,9 +45,10 @@ class Answer(NamedTuple):
 
 
 class PeerCall:
-    """One call: its `message` is sent until `take` returns the reply to it.
+    """One call. The caller sends `message` repeatedly until `take` returns the reply.
 
-    It is signed with the first secret that the peer accepts; `Endpoint.secret` names it then.
+    The call is signed with the first secret that the peer accepts, whose name is then stored in
+    `Endpoint.secret`.
     """
 
     def __init__(self, peer: Endpoint, secrets: tuple[bytes, ...], payload: bytes) -> None:
@@ -64,11 +65,12 @@ class PeerCall:
         self.message = proof.seal(self._secrets[number], context, self._payload)
 
     def take(self, answer: Answer) -> Frame | None:
-        """The peer's proven reply; None if there is another message to send.
+        """Return the peer's authenticated reply, or None if a new `message` must be sent.
 
         Raises:
-            ExchangeRefused: the peer's own reason where it has proven it (`proven`), `refused` with
-                its words where not, or what is wrong with the reply.
+            ExchangeRefused: the peer's own reason if the rejection is authenticated (`proven`);
+                otherwise `refused` or `unauthorized` with the peer's message, `challenge` if its
+                challenge changed twice, or the reason why the reply is invalid.
         """
         secret = self._secrets[self._number]
         try:
@@ -87,7 +89,7 @@ class PeerCall:
 
     def _read(self, secret: bytes, answer: Answer) -> Frame:
         if answer.content_type != CONTENT_TYPE:
-            _raise_refusal(self._peer, self._challenge, answer)
+            _raise_rejection(self._peer, self._challenge, answer)
         frame = unframe(answer.body)
         proof.check((secret,), proof.reply_context(self.message[4:HEADER_BYTES]), frame)
         if frame.refused:
@@ -96,7 +98,7 @@ class PeerCall:
 
 
 def check_size(status: int, size: int) -> None:
-    """Refuse an answer's body that is too large, however much of it has come.
+    """Reject a response body that is too large, even if it is only partially received.
 
     Raises:
         ExchangeRefused: too_large.
@@ -106,7 +108,7 @@ def check_size(status: int, size: int) -> None:
         raise ExchangeRefused("too_large", f"response exceeds {limit} bytes")
 
 
-def _raise_refusal(peer: Endpoint, signed_for: int, answer: Answer) -> None:
+def _raise_rejection(peer: Endpoint, signed_challenge: int, answer: Answer) -> None:
     """Turn a peer's problem document into an error; learn its challenge from a 401."""
     status = answer.status
     try:
@@ -116,7 +118,7 @@ def _raise_refusal(peer: Endpoint, signed_for: int, answer: Answer) -> None:
     except (ValueError, AttributeError, TypeError, RecursionError):
         raise ExchangeRefused("refused", f"HTTP status {status} without a reason") from None
     if status == HTTPStatus.UNAUTHORIZED and 0 < challenge < 2**63:
-        if challenge != signed_for:  # another call may have learned it meanwhile
+        if challenge != signed_challenge:  # another call may have learned it meanwhile
             peer.challenge = challenge
             raise ExchangeRefused("challenge", "the peer was restarted")
         raise ExchangeRefused("unauthorized", f"HTTP status {status}: {detail}")

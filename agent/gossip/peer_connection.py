@@ -1,4 +1,4 @@
-"""State of the contact with one peer: errors, backoff, progress. In memory only."""
+"""Connection state for one peer: errors, backoff, progress. In memory only."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from agent.replica.received import Merge
 
 SUSPECT_S = 5.0
 DOWN_S = 30.0
-DIVERGED_TIMES = 3  # in a row: a write in flight can make states differ once
+DIVERGED_TIMES = 3  # consecutive, because a write in flight can make states differ once
 PULLING_S = 5.0  # how long a peer that pulls a backlog is expected to continue
 
 
 @dataclass(frozen=True, slots=True)
 class Joiner:
-    """A new agent that fetches a snapshot of this one.
+    """A new agent that is downloading a snapshot from this one.
 
-    rows_left: how many cells it has not got yet.
-    rows_per_s: how many of them it gets in a second.
-    heard: when it was last heard of, by the event loop's clock.
+    rows_left: the number of cells that it has not received yet.
+    rows_per_s: the number of cells that it receives per second.
+    heard: the time of its last request, on the event loop's clock.
     """
 
     name: str
@@ -37,29 +37,30 @@ class Joiner:
 
 @dataclass(slots=True)
 class PeerConnection(Endpoint):
-    """Contact with the agent at one URL, by this agent's and its own exchanges.
+    """Connection state for the agent at one URL, updated by exchanges in both directions.
 
-    Times in ms are since 1970, others those of the event loop's clock.
+    Times in ms are Unix times; other times are on the event loop's clock.
 
-    log: its log, as it last said; 0 before it answered.
-    times, behind: how far its state reached when it last told, and by how many entries of its log
-        others lag.
-    told_ms: when it told that.
-    alarms: what is wrong with the service of its region, as its last request told.
+    log: the log ID that the peer last reported; 0 until it has responded.
+    times, behind: as last reported, the time up to which it has each agent's writes, and how many
+        entries of its log each other agent lacks.
+    told_ms: when it reported them.
+    alarms: the service alarms of its region, from its last request.
     boot, zones_sent: its process that last replied, and the zone report that this process has.
-    diverged: how often in a row it claimed the same writes as I and had other cells.
-    logged_error: why calls fail, as it was logged last; empty once one succeeded again.
-    knows_removal: whether it has refused this agent as a removed one.
-    log_read: the log that I have read to the end since this process began.
-    rows_behind: how many of my log entries it has not confirmed; None if unknown.
-    cursor: how far I have read its log; None before its first chunk. Both are as of the last
-        `Peers.status`.
-    clock_offset_ms: its clock minus mine, by the last exchange.
-    receiving, sending: my progress through its log, and its progress through mine.
+    diverged: consecutive exchanges in which it had the same writes as this agent but other cells.
+    logged_error: the call error that was last logged; cleared when a call succeeds.
+    knows_removal: whether it has rejected this agent as removed.
+    log_read: the log that this agent has read to the end since this process started.
+    rows_behind: how many entries of the local log it has not acknowledged; None if unknown.
+    cursor: how far this agent has read its log; None before its first chunk. This and `rows_behind`
+        are as of the last `Peers.status`.
+    clock_offset_ms: its clock minus the local clock, as of the last exchange.
+    receiving, sending: this agent's progress through its log, and the reverse.
     chunks, ahead: how many chunks to request next, and those to merge during that request.
     reachable: set when it calls, or responds to a probe.
-    pulled_from, pulls_until: where its last pull of my log began, and until when not to push.
-    batches_until: until when to collect rows for the next exchange (`schedule.batching_s`).
+    pulled_from, pulls_until: where its last pull of the local log started, and the time until which
+        pushes are suspended.
+    batches_until: when to stop batching rows for the next exchange (`schedule.batching_s`).
     rescheduled: set when its exchange has moved that time, or a request waits for replication.
     bridge: set while it has another shard count. Responses over the bridge count as contact.
     """
@@ -104,23 +105,23 @@ class PeerConnection(Endpoint):
 
     @property
     def has_diverged(self) -> bool:
-        """Whether it has other cells for the same writes: then a fast scrub begins."""
+        """Whether the peer has different cells for the same writes, which starts a fast scrub."""
         return self.diverged >= DIVERGED_TIMES
 
     @property
     def has_read(self) -> bool:
-        """Whether I have read its log to the end since this process began."""
+        """Whether this agent has read the peer's log to the end since this process started."""
         return bool(self.log) and self.log_read == self.log
 
     @property
     def state(self) -> str:
         """ "ok"; "suspect" after 5 s, and "down" after 30 s without a successful exchange."""
         now = asyncio.get_running_loop().time()
-        silent_s = now - (self.began if self.last_success is None else self.last_success)
-        return "down" if silent_s > DOWN_S else "suspect" if silent_s > SUSPECT_S else "ok"
+        idle_s = now - (self.began if self.last_success is None else self.last_success)
+        return "down" if idle_s > DOWN_S else "suspect" if idle_s > SUSPECT_S else "ok"
 
     def pulled(self, request: Request, reply: Reply, now: float) -> None:
-        """Note the chunks of my log that it has pulled.
+        """Record the chunks of the local log that the peer has pulled.
 
         While it advances through a backlog, or reads that from another agent first, a push would
         only send each chunk a second time.
@@ -151,24 +152,24 @@ class PeerConnection(Endpoint):
         return None if lag_s is None else round(1_000 * lag_s)
 
     def progress(self) -> tuple[Progress | None, Progress | None]:
-        """My catch-up from it, and its catch-up from me; None where there is none."""
+        """Catch-up progress as (from the peer, to the peer); None where none is running."""
         now = asyncio.get_running_loop().time()
         return self.receiving.progress(now), self.sending.progress(now)
 
     def reached(self, now: float, now_ms: int) -> None:
-        """Note that the peer has answered."""
+        """Record that the peer has responded."""
         self.last_success = now
         self.last_success_ms = now_ms
 
     def succeeded(self, now: float, now_ms: int) -> None:
-        """End the peer's backoff: an exchange was completed, in either direction."""
+        """Reset the peer's backoff after a completed exchange in either direction."""
         self.reached(now, now_ms)
         self.failures_in_a_row = 0
         self.not_before = now
         self.bridge = None
 
     def failed(self, error: TallyringError, now_ms: int) -> None:
-        """Note why a call failed: the peer could not be reached, or refused."""
+        """Record why a call failed, for example an unreachable peer or a rejection."""
         self.last_error_code = error.reason if isinstance(error, ExchangeRefused) else ""
         if self.last_error_code == "removed":
             self.knows_removal = True

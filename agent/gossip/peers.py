@@ -1,4 +1,4 @@
-"""State of all peers, shared by the parts that call and answer them.
+"""State of all peers, shared by the exchange client and server.
 
 All of it is in memory only and owned by the event loop.
 """
@@ -45,9 +45,9 @@ from agent.store.readers import Readers
 from agent.store.token import read_token
 
 VERSION = version("tallyring")  # read once, because that parses the package metadata
-FIRST_NUMBER = 1_000_000  # of a call: above those that were made before this agent began
-DAMAGED_MAX = 10_000  # cells remembered; a scrub finds the others again
-VIEWS_MAX = 512  # processes remembered; each has proven the secret
+FIRST_NUMBER = 1_000_000  # first call number; above those of the calls made during startup
+DAMAGED_MAX = 10_000  # corrupt cells tracked; a scrub finds the others again
+VIEWS_MAX = 512  # peer processes tracked; all of them are authenticated
 JOINING = "joining"  # the cause for which clients are rejected until `Peers.joined` is set
 
 
@@ -87,7 +87,7 @@ class Peers:
         # By incarnation at another shard count, the commit up to which its rows have arrived.
         self.bridged: dict[int, int] = {}
         self.refused = Counter[str]()
-        self.alarms: dict[AlarmName, str] = {}  # what is wrong now, as sentences
+        self.alarms: dict[AlarmName, str] = {}  # active alarms and their messages
         self.region_alarms, self.dropping = region_alarms, dropping
         self.incidents = Incidents()
         self._restarts = Restarts(self.incidents)
@@ -102,9 +102,9 @@ class Peers:
         self.differing_zones: dict[str, tuple[Boot, list[str]]] = {}
         self._views: LRUCache[int, PeerView] = LRUCache(VIEWS_MAX)
         self._number = FIRST_NUMBER
-        self._heard = asyncio.Event()
+        self._view_updated = asyncio.Event()
         self.waiters = 0  # see `waiting`
-        # Damaged cells until they are repaired, with why the last try failed.
+        # Corrupt cells awaiting repair, each with the error of the last attempt.
         self.damaged: dict[Key, str] = {}
         self.damage_found: Callable[[], None] = lambda: None
 
@@ -116,7 +116,7 @@ class Peers:
         return self.queue.state
 
     def me(self) -> Sender:
-        """This process, as it names itself in messages."""
+        """This process, as it identifies itself in messages."""
         state = self.queue.state
         return Sender(state.agent, state.inc, state.log, state.boot)
 
@@ -136,22 +136,22 @@ class Peers:
         return Announce(region, url, VERSION, shards=self._local_shards)
 
     def next_number(self) -> int:
-        """Number a call: greater than all before."""
+        """Return a call number greater than all previous ones."""
         self._number += 1
         return self._number
 
     def found_damage(self, key: Key) -> None:
-        """Note a damaged cell, which is repaired soon."""
+        """Record a corrupt cell and trigger its repair."""
         if len(self.damaged) < DAMAGED_MAX:
             self.damaged.setdefault(key, "")
         self.damage_found()
 
     async def check_reader(self, name: str, cursor: Cursor | None) -> None:
-        """Retire the incarnation if a peer has read further in this log than it goes."""
+        """Retire the incarnation if a peer has read past the end of this agent's log."""
         me = self.me()
         if not beyond(cursor, me, self.state.lsn):
             return
-        # What it read may be durable and not published here yet: the file decides.
+        # What it read may be durable but not yet published here, so check the database.
         if beyond(cursor, me, await self.readers.read(lambda snapshot: snapshot.newest_lsn)):
             await self.queue.submit(
                 RetireIncarnation(
@@ -172,14 +172,14 @@ class Peers:
                 self.met_copy(inc, url)
 
     def was_removed(self, detail: str) -> None:
-        """Refuse all writes: the ring has removed this agent."""
+        """Reject all writes, because the ring has removed this agent."""
         self.alarms["removed"] = detail
         self.queue.refusing_clients["removed"] = partial(
             Forbidden, detail, code="removed", hint=RESEED
         )
 
     def met_copy(self, inc: int, url: str) -> None:
-        """Report a running copy of this agent; the younger one takes no more writes."""
+        """Report a running copy of this agent; the newer incarnation stops accepting writes."""
         state = self.queue.state
         where = f" at {url}" if url else ""
         detail = (
@@ -196,7 +196,7 @@ class Peers:
     # --- what peers have -------------------------------------------------------------------
 
     def others(self) -> list[RingAgent]:
-        """The ring's agents that are not removed, but this one."""
+        """The ring's agents that are not removed, excluding this one."""
         state = self.queue.state
         return state.ring.peers_of(state.agent)
 
@@ -226,57 +226,59 @@ class Peers:
         return PeerView() if link is None else self.view(link.log)
 
     def heard_request(self, request: Request) -> PeerView:
-        """Note what a request tells of its sender."""
-        self._met(request.sender)
+        """Update the view of a request's sender."""
+        self._record_sender(request.sender)
         link = self.link_of(request.sender.agent)
         if link is not None:
             link.alarms = request.alarms
-        return self._keep(request.sender.log, heard_request(self.view(request.sender.log), request))
+        return self._store_view(
+            request.sender.log, heard_request(self.view(request.sender.log), request)
+        )
 
     def answered(self, request: Request, reply: Reply) -> None:
-        """Note what a reply to a peer contained."""
+        """Record what a reply to a peer contained."""
         log = request.sender.log
-        self._keep(log, answered(self.view(log), reply))
+        self._store_view(log, answered(self.view(log), reply))
 
     def heard_reply(self, link: PeerConnection, request: Request, reply: Reply) -> PeerView:
-        """Note what a reply tells of its sender."""
-        self._met(reply.sender)
+        """Update the view of a reply's sender."""
+        self._record_sender(reply.sender)
         log = reply.sender.log
         link.log = log
         if reply.head:
             link.times, link.behind = reply.chunks[-1].times or {}, reply.behind or {}
             link.told_ms = self.now_ms()
-        return self._keep(log, heard_reply(self.view(log), request, reply))
+        return self._store_view(log, heard_reply(self.view(log), request, reply))
 
-    def _met(self, sender: Sender) -> None:
+    def _record_sender(self, sender: Sender) -> None:
         zones = self.differing_zones.get(sender.agent)
         if zones is not None and zones[0] != sender.boot:  # restarted, possibly with other tzdata
             del self.differing_zones[sender.agent]
         if sender.agent in self.queue.state.ring.agents:
             self._restarts.heard(sender, asyncio.get_running_loop().time())
 
-    def _keep(self, log: int, view: PeerView) -> PeerView:
+    def _store_view(self, log: int, view: PeerView) -> PeerView:
         self._views[log] = view
-        self._heard.set()
-        self._heard = asyncio.Event()
+        self._view_updated.set()
+        self._view_updated = asyncio.Event()
         return view
 
     # --- what peers have of this agent -----------------------------------------------------
 
     def rows_behind(self, name: str) -> int | None:
-        """How many entries of this log a peer has not confirmed; None if unknown."""
+        """How many entries of this log a peer has not acknowledged; None if unknown."""
         state = self.queue.state
         return self.view_of(name).behind(state.log, state.lsn)
 
     def behind(self) -> dict[str, int]:
-        """By peer, how many entries of this log it has not confirmed."""
-        known = {
+        """By peer, how many entries of this log it has not acknowledged."""
+        backlogs = {
             link.name: self.rows_behind(link.name) for link in self.links.values() if link.name
         }
-        return {name: rows for name, rows in known.items() if rows is not None}
+        return {name: rows for name, rows in backlogs.items() if rows is not None}
 
     def holds(self, name: str, inc: int, seq: int) -> bool:
-        """Whether a peer has confirmed that it durably has a commit."""
+        """Whether a peer has acknowledged that it stored a commit durably."""
         return self.view_of(name).covers({inc: seq})
 
     @contextmanager
@@ -291,7 +293,7 @@ class Peers:
             self.waiters -= 1
 
     async def replicated(self, inc: int, seq: int, timeout_s: float) -> bool:
-        """Wait until an agent of another region has a commit durably; returns whether one has."""
+        """Wait until an agent in another region has stored a commit durably; False on timeout."""
         region = self.config.agent.region
         try:
             with self.waiting():
@@ -301,15 +303,15 @@ class Peers:
                         for agent in self.others()
                         if agent.region != region and agent.status == Status.ACTIVE
                     ):
-                        await self._heard.wait()
+                        await self._view_updated.wait()
         except TimeoutError:
             return False
         return True
 
     def unread(self) -> list[str]:
-        """The peers whose logs were not read to the end since this process began.
+        """The peers whose logs were not read to the end since this process started.
 
-        Where that is none, the seeds that have not answered yet.
+        If there are none, the seeds that have not responded yet.
         """
         read = self.logs_read()
         names = [agent.name for agent in self.others() if agent.name not in read]
@@ -320,33 +322,33 @@ class Peers:
         return self.seeds.awaited(self.state.ring)
 
     def logs_read(self) -> set[str]:
-        """The agents whose logs were read to the end since this process began."""
+        """The agents whose logs were read to the end since this process started."""
         return {link.name for link in self.links.values() if link.has_read}
 
     def heard_clock(self, agent: str, its_ms: int, took_ms: int) -> int:
-        """Note what a peer's clock showed; returns how far it is ahead of this machine's."""
-        return self.clock.hear(agent, its_ms, took_ms, self._names())
+        """Record a peer's clock reading, and return how far it is ahead of this machine's."""
+        return self.clock.hear(agent, its_ms, took_ms, self._peer_names())
 
     def confirmed_ms(self) -> int | None:
-        """The time where it is confirmed, else None: see agent/ring_clock.py."""
-        return self.clock.confirmed_ms(self._names())
+        """The time if it is confirmed, otherwise None; see agent/ring_clock.py."""
+        return self.clock.confirmed_ms(self._peer_names())
 
-    def _names(self) -> list[str]:
+    def _peer_names(self) -> list[str]:
         return [agent.name for agent in self.others()]
 
-    # --- showing ---------------------------------------------------------------------------
+    # --- status ----------------------------------------------------------------------------
 
     def status(self) -> list[PeerConnection]:
-        """The contact with every peer, by name."""
+        """The connection state of every peer, sorted by name."""
         cursors = self.queue.state.cursors
         for link in self.links.values():
-            reading = cursors.get(link.log)
-            link.cursor = None if reading is None else Cursor(link.log, reading.lsn)
+            cursor = cursors.get(link.log)
+            link.cursor = None if cursor is None else Cursor(link.log, cursor.lsn)
             link.rows_behind = self.rows_behind(link.name)
         return sorted(self.links.values(), key=lambda link: (link.name, link.url))
 
     def joiners(self) -> list[Joiner]:
-        """The new agents that fetch a snapshot of this one, by name."""
-        ends = asyncio.get_running_loop().time() - DOWN_S
-        self.joining = {name: each for name, each in self.joining.items() if each.heard > ends}
+        """The new agents that are downloading a snapshot from this one, sorted by name."""
+        cutoff_s = asyncio.get_running_loop().time() - DOWN_S
+        self.joining = {name: each for name, each in self.joining.items() if each.heard > cutoff_s}
         return [self.joining[name] for name in sorted(self.joining)]

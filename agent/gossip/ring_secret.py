@@ -1,9 +1,9 @@
-"""Reads the ring's secrets from their file, and again when it changes.
+"""Reads the ring's secrets from their file, and reloads them when it changes.
 
-Each line is a secret: the first one signs, each is accepted.
+Each line is a secret. The first one signs messages, and all are accepted.
 
-So a secret is rotated without a stop: the new one is added as a second line at every agent, then
-made the first, then the old one is taken out.
+This allows rotation without downtime: add the new secret as a second line on every agent, then move
+it to the first line, then remove the old one.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pathlib import Path
 from agent.errors import ConfigError
 from agent.text_files import TextFileError, decode_text
 
-LOOK_AGAIN_S = 1.0  # at the file of the secrets
+RECHECK_S = 1.0  # minimum interval between checks of the secret file
 SECRET_BYTES_MIN = 16
 SECRETS_MAX = 4  # in the file
 
@@ -31,13 +31,13 @@ def name_of_secret(secret: bytes) -> str:
 
 @lru_cache(256)  # both ends need it for every call between shards
 def shard_token(secret: bytes, region: str, ring: str) -> str:
-    """By which a shard knows requests of the region's others that are meant for it.
+    """The token that authenticates requests to a shard from the region's other shards.
 
     Args:
-        ring: the name of that shard's ring.
+        ring: the name of the target shard's ring.
     """
-    meant_for = f"tallyring shards\0{region}\0{ring}".encode()
-    return hmac.new(secret, meant_for, hashlib.sha256).hexdigest()
+    audience = f"tallyring shards\0{region}\0{ring}".encode()
+    return hmac.new(secret, audience, hashlib.sha256).hexdigest()
 
 
 def read_secrets(path: Path) -> tuple[bytes, ...]:
@@ -93,10 +93,10 @@ def _resembles_comment(line: bytes) -> bool:
 
 
 class Secrets:
-    """The secrets in a file; while it can't be read, those that were read before.
+    """The secrets in a file. While it is unreadable or invalid, the previous ones stay in use.
 
     Raises:
-        ConfigError: the file can't be used at the start.
+        ConfigError: the file is unreadable or invalid at startup.
     """
 
     def __init__(self, path: Path, monotonic_s: Callable[[], float]) -> None:
@@ -104,14 +104,14 @@ class Secrets:
         self._monotonic_s = monotonic_s
         self._secrets = read_secrets(path)
         self._mtime_ns = path.stat().st_mtime_ns
-        self._looked_s = monotonic_s()
+        self._checked_s = monotonic_s()
 
     def current(self) -> tuple[bytes, ...]:
-        """The secrets now; the first one signs."""
+        """The current secrets; the first one signs."""
         now_s = self._monotonic_s()
-        if now_s - self._looked_s < LOOK_AGAIN_S:
+        if now_s - self._checked_s < RECHECK_S:
             return self._secrets
-        self._looked_s = now_s
+        self._checked_s = now_s
         from structlog import get_logger  # noqa: PLC0415 -- commands read secrets, and log nothing
 
         logger = get_logger()

@@ -2,8 +2,9 @@
 
     roster = []         reply = [sender, cells, [[name, region, url, status, contact], ...]]
 
-`contact` is whether the answering agent reaches that one: self, ok, suspect, down or unmet. The
-command asks before it writes a new agent's configuration, and before an agent moves.
+`contact` is the responding agent's connection state for that agent: self, ok, suspect, down or
+unmet. The command requests the roster before it writes a new agent's configuration, and before an
+agent moves.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from agent.gossip.frame import (
 )
 from agent.replica.exchange import Sender
 
-if TYPE_CHECKING:  # the store, which the command does without
+if TYPE_CHECKING:  # imports the store, which the command does not need
     from agent.gossip.peers import Peers
 
 CONTACTS = ("self", "ok", "suspect", "down", "unmet")
@@ -59,7 +60,7 @@ class Roster:
 def roster_handler(peers: Peers) -> Callable[[Call], Awaitable[bytes]]:
     """Build the handler of calls of Kind.ROSTER."""
 
-    async def answer(_call: Call) -> bytes:
+    async def handle(_call: Call) -> bytes:
         state = peers.state
         contacts = {status.name: status.state for status in peers.status()}
         seats = [
@@ -74,7 +75,7 @@ def roster_handler(peers: Peers) -> Callable[[Call], Awaitable[bytes]]:
         ]
         return pack([pack_sender(peers.me()), peers.queue.cells, seats])
 
-    return answer
+    return handle
 
 
 def roster_call(ring: str, number: int, me: Sender) -> bytes:

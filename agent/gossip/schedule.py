@@ -1,4 +1,4 @@
-"""Schedules exchanges: which peers next, and when a peer that failed is called again. Pure."""
+"""Schedules exchanges: which peers to call next, and when to retry a failed peer. No I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ JITTER = 0.2
 BACKOFF_FIRST_S = 1.0
 PROBE_S = 0.8  # with jitter, less than a second
 # Failures of the network, or of a proxy in front of the peer. After the others the peer is known to
-# be reachable, so a probe would tell nothing.
+# be reachable, so a probe would add no information.
 PROBED_ERRORS = frozenset({"unreachable", "refused"})
 PARTIAL_FANOUT_STALEST = 1
 PARTIAL_FANOUT_RANDOM = 2
@@ -24,12 +24,12 @@ LATER_NAME_FACTOR = 1.4
 
 
 def chosen(stalest_first: Sequence[Peer], all_max: int, random: Random) -> list[Peer]:
-    """The peers of one round: all, or the stalest and two at random.
+    """Choose the peers for one round.
 
-    All of them up to `all_max`.
+    Returns all of them if there are at most `all_max`, otherwise the stalest and two at random.
 
     Args:
-        stalest_first: every peer that may be tried now, the longest without success first.
+        stalest_first: every peer that may be tried now, least recently successful first.
     """
     if len(stalest_first) <= all_max:
         return list(stalest_first)
@@ -55,12 +55,12 @@ def batching_s(request: Request, reply: Reply, poke_s: float, agent: str) -> flo
 
 
 def jittered(interval_s: float, random: Random) -> float:
-    """The interval +-20 %, so that agents started together do not stay in step."""
+    """The interval +-20 %, so that agents started together do not stay synchronized."""
     return interval_s * random.uniform(1 - JITTER, 1 + JITTER)
 
 
 def backoff_s(failures: int, max_s: float, random: Random) -> float:
-    """How long to wait after `failures` >= 1 in a row: exponential, with full jitter.
+    """How long to wait after `failures` >= 1 consecutive failures: exponential, with full jitter.
 
     Brooker: Exponential backoff and jitter (AWS Architecture Blog, 2015).
     """

@@ -52,12 +52,12 @@ class Seeds:
 
     def founds_ring(self, ring: Ring) -> bool:
         """Whether nothing suggests that another agent runs this shard."""
-        return not (self.urls - self.without_shard or self._in_unmet_regions(ring))
+        return not (self.urls - self.without_shard or self._in_unknown_regions(ring))
 
     def unreached(self, ring: Ring) -> set[str]:
         """The URLs that may lead to an agent of this shard, and have not responded."""
         settled = {*self.reached, *self.own_urls, *self.without_shard, *ring.former_urls()}
-        return (self.urls - settled) | self._in_unmet_regions(ring)
+        return (self.urls - settled) | self._in_unknown_regions(ring)
 
     def awaited(self, ring: Ring) -> list[str]:
         """Return the seeds that may be agents missing from `ring`; certification waits for them.
@@ -67,7 +67,7 @@ class Seeds:
         """
         peer_urls = {agent.url for agent in ring.agents.values() if agent.name != self._config.name}
         urls = self.unreached(ring) if peer_urls else self.urls - self.without_shard
-        return sorted((urls - peer_urls) | self._in_unmet_regions(ring))
+        return sorted((urls - peer_urls) | self._in_unknown_regions(ring))
 
     async def note_report(self, shard: int, report: ShardReport) -> None:
         """Record another shard's report. A seed that it no longer identifies keeps its entry."""
@@ -83,7 +83,7 @@ class Seeds:
         claims = {claim for report in self._reports.values() for claim in report.runs_shard.items()}
         return {url for url, runs in claims if not runs and (url, True) not in claims}
 
-    def _in_unmet_regions(self, ring: Ring) -> set[str]:
+    def _in_unknown_regions(self, ring: Ring) -> set[str]:
         """The machines of the regions that only other shards know."""
         known = {self._config.agent.region, *(agent.region for agent in ring.agents.values())}
         return {
@@ -108,10 +108,10 @@ def _read_reports(file: Path) -> dict[int, ShardReport]:
 
 
 def _write_reports(file: Path, content: bytes) -> None:
-    draft = file.with_suffix(".new")
+    temp_file = file.with_suffix(".new")
     with suppress(OSError):  # without the file, a restarted shard waits for the reports again
-        draft.write_bytes(content)
-        draft.replace(file)
+        temp_file.write_bytes(content)
+        temp_file.replace(file)
 
 
 def _is_local(url: str, port: int) -> bool:

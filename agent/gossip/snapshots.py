@@ -1,6 +1,6 @@
 """Snapshot server: gives new agents a copy of all cells, in parts.
 
-A snapshot is a backup (agent/store/archive.py) that is made for new agents, which ask until it is.
+A snapshot is a backup (agent/store/archive.py) created on demand. New agents poll until it exists.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from agent.store.backup import write_backup
 logger = structlog.get_logger()
 
 FOLDER = "snapshots"
-KEPT_S = 600.0  # a snapshot is offered for so long, and kept for so long after it was last read
-READING_S = 30.0  # since a part was read: its reader is still there
-RETRY_S = 30.0  # after one could not be made
-ROOM_FACTOR = 2  # an uncompressed copy is there for a moment as well
+KEPT_S = 600.0  # how long a snapshot is offered, and how long it is kept after its last read
+READING_S = 30.0  # a reader counts as active for this long after its last request
+RETRY_S = 30.0  # delay after a failure to create a snapshot
+ROOM_FACTOR = 2  # an uncompressed copy also exists briefly
 
 
 @dataclass(slots=True)
 class _Snapshot:
     """A snapshot that new agents read. Times are the event loop's.
 
-    began: by new agent, when and from which byte on it began to read.
+    began: by new agent, the time and byte offset at which its download started.
     """
 
     id: bytes
@@ -48,16 +48,16 @@ class _Snapshot:
 
 
 class SnapshotServer:
-    """Makes a snapshot when a new agent asks, and keeps it for a while.
+    """Creates a snapshot when a new agent requests one, and keeps it for a while.
 
-    One snapshot at a time, made on a thread, in the data folder; what a former process left there
-    is removed at the start.
+    Snapshots are created one at a time, on a thread, in the data directory. Files left there by a
+    previous process are removed at startup.
 
     Args:
-        peers: this agent.
-        database: its file.
+        peers: the state of this agent and its peers.
+        database: the path of the agent's database.
         now_ms: the agent's clock.
-        room: how much must stay free on the disk, in bytes.
+        room: the disk space that must remain free, in bytes.
     """
 
     def __init__(self, peers: Peers, database: Path, now_ms: Callable[[], int], room: int) -> None:
@@ -65,51 +65,51 @@ class SnapshotServer:
         self._database = database
         self._folder = database.parent / FOLDER
         self._now_ms = now_ms
-        self._room = room
+        self._reserve_bytes = room
         self._snapshot: _Snapshot | None = None
-        self._is_wanted = False
+        self._is_requested = False
         self._loop = BackgroundLoop(
-            "snapshots", self._turn, retry_s=RETRY_S, survives=(StoreError, OSError)
+            "snapshots", self._run_once, retry_s=RETRY_S, survives=(StoreError, OSError)
         )
         self._stopping = False
-        self._made = 0
-        self._steps = 0  # of all snapshots so far: new agents see progress by it
+        self._created_count = 0
+        self._steps = 0  # total over all snapshots; new agents use it to detect progress
 
     async def run(self) -> None:
-        """Make and remove snapshots until cancelled."""
+        """Create and remove snapshots until cancelled."""
         await asyncio.to_thread(shutil.rmtree, self._folder, True)
         try:
             await self._loop.run()
         finally:
             await asyncio.to_thread(shutil.rmtree, self._folder, True)
 
-    async def _turn(self) -> float:
-        if not self._is_wanted:
+    async def _run_once(self) -> float:
+        if not self._is_requested:
             await self._expire()
             return KEPT_S / 10
         try:
-            await self._make()
+            await self._create()
         finally:
-            self._is_wanted = False
+            self._is_requested = False
         return KEPT_S / 10
 
     async def offer(self, call: Call) -> bytes:
-        """Answer a snapshot call.
+        """Handle a snapshot call.
 
         Raises:
             ExchangeRefused: malformed.
-            Unavailable: (`busy`) no snapshot can be made.
+            Unavailable: (`busy`) no snapshot can be created.
         """
         self._peers.check_joined()
-        want, has = array(tuple(call.body), "snapshot", 2)
+        want, partial_id = array(tuple(call.body), "snapshot", 2)
         integer(want, "snapshot.want", LOOK)
-        has = octets(has, "snapshot.id", SNAPSHOT_ID_BYTES)
+        partial_id = octets(partial_id, "snapshot.id", SNAPSHOT_ID_BYTES)
         state = self._peers.state
         id_, size = b"", 0
         if want:
-            snapshot = self._current(has)
+            snapshot = self._current(partial_id)
             if snapshot is None:
-                self._want()
+                self._request_snapshot()
                 size = self._steps
             else:
                 id_, size = snapshot.id, snapshot.size
@@ -119,7 +119,7 @@ class SnapshotServer:
         )
 
     async def part(self, call: Call) -> bytes:
-        """Answer a part call.
+        """Handle a part call.
 
         Raises:
             ExchangeRefused: malformed.
@@ -134,60 +134,65 @@ class SnapshotServer:
         snapshot.read_s = asyncio.get_running_loop().time()
         data = await asyncio.to_thread(_read_at, snapshot.path, offset, min(length, PART_BYTES_MAX))
         if data is None:
-            if not snapshot.path.exists():  # the caller asks for another one, which is made then
+            if not snapshot.path.exists():  # the caller's next request creates a new snapshot
                 self._snapshot = None
             return pack([0, b""])
-        self._note(call.sender.agent, snapshot, offset + len(data))
+        self._record_progress(call.sender.agent, snapshot, offset + len(data))
         return pack([snapshot.size, data])
 
-    def _note(self, name: str, snapshot: _Snapshot, offset: int) -> None:
-        """Note how far a new agent has read the snapshot."""
+    def _record_progress(self, name: str, snapshot: _Snapshot, offset: int) -> None:
+        """Record how far a new agent has read the snapshot."""
         now = snapshot.read_s
-        began_s, began_at = snapshot.began.setdefault(name, (now, offset))
-        share = self._peers.queue.cells / snapshot.size
-        left = round(max(0, snapshot.size - offset) * share)
-        rate = max(0, offset - began_at) * share / (now - began_s) if now > began_s else 0.0
-        self._peers.joining[name] = Joiner(name, left, rate, now)
+        started_s, start_offset = snapshot.began.setdefault(name, (now, offset))
+        cells_per_byte = self._peers.queue.cells / snapshot.size
+        rows_left = round(max(0, snapshot.size - offset) * cells_per_byte)
+        rate = (
+            max(0, offset - start_offset) * cells_per_byte / (now - started_s)
+            if now > started_s
+            else 0.0
+        )
+        self._peers.joining[name] = Joiner(name, rows_left, rate, now)
 
-    def _current(self, has: bytes) -> _Snapshot | None:
-        """The snapshot to offer to a new agent that has begun to read `has`."""
+    def _current(self, partial_id: bytes) -> _Snapshot | None:
+        """The snapshot to offer to a new agent that has partially downloaded `partial_id`."""
         snapshot = self._snapshot
         now = asyncio.get_running_loop().time()
         if snapshot is None:
             return None
-        is_read = now - snapshot.read_s < READING_S  # another one would take it from its reader
-        if snapshot.id != has and not is_read and now - snapshot.made_s > KEPT_S:
+        # Replacing the snapshot would interrupt an active download.
+        has_reader = now - snapshot.read_s < READING_S
+        if snapshot.id != partial_id and not has_reader and now - snapshot.made_s > KEPT_S:
             return None
         snapshot.read_s = now
         return snapshot
 
-    def _want(self) -> None:
+    def _request_snapshot(self) -> None:
         if self._loop.error:
             raise Unavailable("busy", f"cannot create a snapshot: {self._loop.error}")
-        self._is_wanted = True
+        self._is_requested = True
         self._loop.wake()
 
-    async def _make(self) -> None:
+    async def _create(self) -> None:
         loop = asyncio.get_running_loop()
-        making = loop.run_in_executor(None, self._write)
+        creation = loop.run_in_executor(None, self._write)
         try:
-            path, id_, size = await asyncio.shield(making)
+            path, id_, size = await asyncio.shield(creation)
         except asyncio.CancelledError:
-            self._stopping = True  # the thread gives up at its next step
-            await asyncio.wait([making])
+            self._stopping = True  # the thread aborts at its next step
+            await asyncio.wait([creation])
             raise
-        former, now = self._snapshot, loop.time()
+        previous, now = self._snapshot, loop.time()
         self._snapshot = _Snapshot(id_, path, size, made_s=now, read_s=now)
-        if former is not None:
-            await asyncio.to_thread(former.path.unlink, missing_ok=True)
+        if previous is not None:
+            await asyncio.to_thread(previous.path.unlink, missing_ok=True)
         logger.info("snapshot_made", bytes=size, cells=self._peers.queue.cells)
 
     def _write(self) -> tuple[Path, bytes, int]:
-        """Write a snapshot, on a thread; the one before is kept until it is complete."""
+        """Write a snapshot, on a thread; the previous one is kept until it is complete."""
         self._folder.mkdir(exist_ok=True)
-        self._made += 1
-        path = self._folder / f"snapshot-{self._made}"
-        needed = ROOM_FACTOR * self._database.stat().st_size + self._room
+        self._created_count += 1
+        path = self._folder / f"snapshot-{self._created_count}"
+        needed = ROOM_FACTOR * self._database.stat().st_size + self._reserve_bytes
         if shutil.disk_usage(self._folder).free < needed:
             raise StoreError(f"{needed} bytes of free disk space are required")
 
@@ -215,7 +220,7 @@ class SnapshotServer:
 
 
 def _read_at(path: Path, offset: int, length: int) -> bytes | None:
-    """Read bytes of a file; None where the file is missing, or no file is so large."""
+    """Read bytes of a file; None on an I/O error, such as a missing file or an invalid offset."""
     try:
         handle = os.open(path, os.O_RDONLY)
         try:

@@ -1,30 +1,30 @@
-"""Packs and checks the messages of exchanges, confirmations and snapshots.
+"""Packs and validates the messages of exchanges, confirmations and snapshots.
 
     confirm      = []
     confirmation = [sender, seen, boot number, boot nonce, newest inc, read to, status, other url,
                     now_ms]
     request = [digest, base, vv, known, cursor, push, to_boot, root]
-              | alarms     at the end, where there are some: [sentence, ...]
+              | alarms     at the end, if there are any: [message, ...]
               | zones      after alarms, when new to the peer: [period, [[zone, checksum], ...]]
               | chunks     after zones or nil, unless it is 1
     reply   = [sender, digest, base, vv, chunk, cursor, now_ms, need_vv, root, behind]
-              | more       at the end, where the request allowed it: [chunk, ...]
+              | more       at the end, if the request allowed it: [chunk, ...]
     vv      = [inc, seq, inc, seq, ...]: with a base only what is new since it
     cursor  = [log, lsn]     to_boot = [number, nonce]
     times   = [agent, ms, agent, ms, ...]            behind = [agent, rows, agent, rows, ...]
     chunk   = [start, to, head, spaces, incs, rows, times]      (its log is the sender's)
-              | newest     at the end, where there is more
+              | newest     at the end, if the log has more entries
     row     = [index of space, member, slot, major, minor, body, index of inc, seq]
 
     snapshot = [want, id]             offer = [sender, cells, lsn, vv, id, bytes]
-    part     = [id, offset, length]   reply = [bytes in all, bytes of the part]
+    part     = [id, offset, length]   reply = [total size, bytes of the part]
 
-`want` 0 asks how much an agent has; 1 asks for a snapshot, and is asked again until the offer has
-an id: the snapshot's SHA-256. `vv` is given for `want` 0. The parts may be asked for from any byte
-on; 0 bytes in all: that snapshot was removed.
+`want` 0 requests the amount of data that an agent has. `want` 1 requests a snapshot, and is
+repeated until the offer has an id, which is the snapshot's SHA-256. `vv` is set only for `want` 0.
+A part may start at any byte offset. A total size of 0 means that the snapshot was removed.
 
-What can't be understood but is well formed (an unknown kind of cell, an unreadable space or body)
-is no error: it is stored and forwarded (rule D).
+Well-formed data that this version cannot interpret (an unknown kind of cell, an unreadable space or
+body) is not an error: it is stored and forwarded (rule D).
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def pack_request(request: Request, zones: ZoneReport | None = None) -> list[Any]
 
 
 def read_request(call: Call) -> Request:
-    """Check and build the request in an exchange's call.
+    """Validate and build the request in an exchange's call.
 
     Raises:
         ExchangeRefused: malformed or too_large; the field is named.
@@ -144,7 +144,7 @@ def pack_reply(reply: Reply) -> bytes:
 
 
 def unpack_reply(parts: Frame) -> Reply:
-    """Check and build the reply in a frame.
+    """Validate and build the reply in a frame.
 
     Raises:
         ExchangeRefused: malformed, truncated or too_large; the field is named.
@@ -154,19 +154,19 @@ def unpack_reply(parts: Frame) -> Reply:
         fields, "reply", 10
     )
     more = fields[10] if len(fields) > 10 and type(fields[10]) is tuple else ()
-    who = read_sender(sender)
+    sender_info = read_sender(sender)
     return Reply(
-        sender=who,
+        sender=sender_info,
         digest=octets(digest, "digest", 8),
         base=octets(base, "base", 8),
         vv=None if vv is None else read_vv(vv),
-        chunk=None if chunk is None else read_chunk(chunk, who.log),
+        chunk=None if chunk is None else read_chunk(chunk, sender_info.log),
         cursor=read_cursor(cursor),
         now_ms=integer(now_ms, "now_ms", INT64_MIN),
         need_vv=boolean(need_vv, "need_vv"),
         root=integer(root, "root", INT64_MIN),
         behind=None if behind is None else _read_times(behind),
-        more=tuple(read_chunk(each, who.log) for each in more),
+        more=tuple(read_chunk(each, sender_info.log) for each in more),
     )
 
 
@@ -213,10 +213,10 @@ def unpack_confirmation(parts: Frame) -> tuple[Sender, Confirmation]:
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """How much a seed has, and its snapshot if one is made.
+    """The amount of data that a seed has, and its snapshot if one exists.
 
-    id: of the snapshot; empty while there is none.
-    size: of the snapshot, in bytes. Until it exists, a number that changes with each step of its
+    id: the snapshot's ID; empty until it exists.
+    size: the snapshot's size in bytes. Until it exists, a number that changes with each step of its
         creation; older agents send 0.
     """
 
@@ -252,7 +252,7 @@ def unpack_offer(parts: Frame) -> Offer:
 
 
 def unpack_part(parts: Frame) -> tuple[int, bytes]:
-    """Unpack the reply to a part call: (bytes in all, the part's bytes).
+    """Unpack the reply to a part call: (total size, the part's bytes).
 
     Raises:
         ExchangeRefused: malformed, truncated or too_large; the field is named.
@@ -267,7 +267,7 @@ def pack_pairs(mapping: VersionVector | Times | Mapping[str, int]) -> list[Any]:
 
 
 def pack_rows(rows: Iterable[Row]) -> tuple[list[bytes], list[int], list[tuple[Any, ...]]]:
-    """(spaces, incarnations, rows that have indexes of these)."""
+    """Return (spaces, incarnations, rows), where the rows hold indexes into the first two."""
     spaces: dict[bytes, int] = {}
     incs: dict[int, int] = {}
     packed = [
@@ -294,7 +294,7 @@ def pack_chunk(chunk: Chunk) -> list[Any]:
 
 
 def read_chunk(value: Any, log: int) -> Chunk:
-    """Check and build a chunk of a log."""
+    """Validate and build a chunk of a log."""
     start, to, head, spaces, incs, rows, times = array(value, "chunk", 7)
     start = integer(start, "chunk.start", 0)
     check_tables(spaces, incs)
@@ -310,7 +310,7 @@ def read_chunk(value: Any, log: int) -> Chunk:
 
 
 def check_tables(spaces: Any, incs: Any) -> None:
-    """Check the spaces and the incarnations that rows have indexes of."""
+    """Validate the tables of spaces and incarnations that rows refer to by index."""
     for space in array(spaces, "spaces"):
         octets(space, "spaces", SPACE_BYTES_MAX)
     for inc in array(incs, "incs"):
@@ -318,7 +318,7 @@ def check_tables(spaces: Any, incs: Any) -> None:
 
 
 def read_row(value: Any, spaces: Sequence[bytes], incs: Sequence[int]) -> Row:
-    """Check and build a row; its space and incarnation are indexes of these tables."""
+    """Validate and build a row; its space and incarnation are indexes into these tables."""
     if type(value) is not tuple or len(value) < 8:
         refuse("malformed", "row: must be an array of 8")
     space, member, slot, major, minor, body, inc, seq = value[:8]
@@ -344,13 +344,13 @@ def read_row(value: Any, spaces: Sequence[bytes], incs: Sequence[int]) -> Row:
 
 
 def read_alarms(value: Any) -> tuple[str, ...]:
-    """Sentences for operators: no exchange fails because of them."""
+    """Read alarm messages for operators. Invalid ones are dropped and never fail an exchange."""
     alarms = value[:ALARMS_MAX] if type(value) is tuple else ()
     return tuple(alarm[:ALARM_LENGTH_MAX] for alarm in alarms if type(alarm) is str)
 
 
 def read_cursor(value: Any) -> Cursor | None:
-    """Check and build an optional cursor."""
+    """Validate and build an optional cursor."""
     if value is None:
         return None
     log, lsn = array(value, "cursor", 2)
@@ -358,7 +358,7 @@ def read_cursor(value: Any) -> Cursor | None:
 
 
 def read_vv(value: Any) -> VersionVector:
-    """Check and build a version vector."""
+    """Validate and build a version vector."""
     pairs = _read_pairs(value, "vv")
     return {integer(inc, "vv", 1): integer(seq, "vv", 1) for inc, seq in pairs}
 
