@@ -55,22 +55,12 @@ def split(
     existing shards are kept, so the command is safe to repeat.
     """
     from agent.config import load
-    from agent.store.split import database_of, with_shards
-    from cluster.commands.split_workers import make_children
 
     with file_errors():
         configured = load(config_file)
         config, current = _plan(configured, target)
         _check_assignment(config, current)
-        before, made = with_shards(config, current), dict[int, int]()
-        children = {
-            parent: missing
-            for parent in sorted({shard % current for shard in config.served})
-            if (missing := _missing_children(before, config, parent))
-        }
-        if children:
-            _warn_of_older_agents(database_of(before, min(children)))
-            made = make_children(before, config, children, jobs, dry_run=dry_run)
+        made = _make_missing(config, current, jobs, dry_run=dry_run)
     shards, run = config.ring.shards, config.agent.run
     for shard in () if as_json else config.served:
         state = f"has {plural(made[shard], 'cell')}" if shard in made else "already exists"
@@ -166,6 +156,25 @@ def _ranges_text(shards: Iterable[int]) -> str:
         str(first) if first == last else f"{first}-{last}"
         for first, last in zip(firsts, lasts, strict=True)
     )
+
+
+def _make_missing(
+    config: Config, current: int, jobs: int | None, *, dry_run: bool
+) -> dict[int, int]:
+    """Create this machine's shards that do not exist yet. Returns the cells of each."""
+    from agent.store.split import database_of, with_shards
+    from cluster.commands.split_workers import make_children
+
+    before = with_shards(config, current)
+    children = {
+        parent: missing
+        for parent in sorted({shard % current for shard in config.served})
+        if (missing := _missing_children(before, config, parent))
+    }
+    if not children:
+        return {}
+    _warn_of_older_agents(database_of(before, min(children)))
+    return make_children(before, config, children, jobs, dry_run=dry_run)
 
 
 def _missing_children(before: Config, config: Config, parent: int) -> list[int]:
