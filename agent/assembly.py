@@ -64,12 +64,12 @@ from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
 from agent.service.services import Services
 from agent.startup.joining import finish_joining
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.disk_reserve import missing_bytes
 from agent.store.lock import DATABASE
 from agent.store.manual_clock import ManualClock
-from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
 
 if TYPE_CHECKING:  # optional at run time
@@ -138,7 +138,7 @@ def assemble(
         local_shards: all shards of this machine.
     """
     store, committer, rank_store, secrets, ring_clock = resources
-    readers, counting = _open_readers(stack, store), _open_readers(stack, store)
+    async_store, counting = _open_readers(stack, store), _open_readers(stack, store)
     listeners: list[Callable[[Commit], None]] = []
     board_now_ms = (manual_clock or ring_clock).now_ms
     # The lambdas refer to components that are built later, and that depend on the one built here.
@@ -154,7 +154,7 @@ def assemble(
         config,
         secrets,
         queue,
-        readers,
+        async_store,
         ring_clock,
         local_shards,
         region_alarms=lambda: [*region_alarms(services).values()],
@@ -205,7 +205,7 @@ def assemble(
     )
     collector = Collector(
         queue=queue,
-        readers=_open_readers(stack, store),
+        async_store=_open_readers(stack, store),
         confirmed_ms=partial(_retention_ms, peers, manual_clock),
         interval_s=config.keeping.interval_s,
         shown=partial(_is_projected, projector),
@@ -222,9 +222,9 @@ def assemble(
         config=config,
         secrets=secrets,
         queue=queue,
-        readers=readers,
+        async_store=async_store,
         ranks=ranks,
-        standings=Standings(readers, shards),
+        standings=Standings(async_store, shards),
         projector=projector,
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,
@@ -243,10 +243,10 @@ def assemble(
         leagues=leagues,
         redis_scrubber=redis_scrubber,
         backups=BackupSchedule(
-            config, queue, readers, ring_clock.now_ms, peers.joined, len(shards.local)
+            config, queue, async_store, ring_clock.now_ms, peers.joined, len(shards.local)
         ),
         archiver=archiver,
-        profiles=ProfileLookup(rank_store.reads, readers, shards, ranks.sets.owners),
+        profiles=ProfileLookup(rank_store.reads, async_store, shards, ranks.sets.owners),
         clock=manual_clock,
         shards=shards,
     )
@@ -267,7 +267,7 @@ def assemble(
     ]
     loops: dict[str, Loop] = {
         "writer": queue.watch,
-        "readers": readers.watch,
+        "readers": async_store.watch,
         "samples": partial(take_samples, services),
         "projector": partial(_project_once_joined, peers, projector),
         "rank_store": rank_store.run,
@@ -289,8 +289,10 @@ def assemble(
         "regions": partial(share_regions, services),
         "silent_shards": shards.silent.run,
         "rank_health": ranks.sets.health.run,
-        "disk_room": partial(services.disk.watch, readers, committer, free_min_bytes, disk_users),
-        "flush": readers.flush_when_quiet,
+        "disk_room": partial(
+            services.disk.watch, async_store, committer, free_min_bytes, disk_users
+        ),
+        "flush": async_store.flush_when_quiet,
     }
     assembly = Assembly(services, ranges, loops)
     loops["announcer"] = assembly.retry_announcement
@@ -313,7 +315,7 @@ def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | N
     queue = peers.queue
     return Projector(
         config=peers.config,
-        readers=peers.readers,
+        async_store=peers.async_store,
         state=lambda: queue.state,
         client=rank_store.writes,
         now_ms=peers.now_ms,
@@ -331,7 +333,7 @@ def _build_ranks(
     """The region's shards, and the rank reads over all of them."""
     shards = Shards(peers.config, peers.secrets.current, local_shards)
     stack.push_async_callback(shards.close)
-    own = OwnShard(peers.readers, projector)
+    own = OwnShard(peers.async_store, projector)
     return shards, region_ranks(shards, peers.config, rank_store, own, projector)
 
 
@@ -343,9 +345,9 @@ def _build_repair(
     projector: Projector,
 ) -> tuple[Ranges, CellScrubber, Auditor]:
     """The comparison of cells with peers, and the two that use it: scrubber and audit."""
-    readers = _open_readers(stack, peers.readers.store)
-    ranges = Ranges(peers, client, readers)
-    cell_scrubber = CellScrubber(peers, ranges, readers)
+    async_store = _open_readers(stack, peers.async_store.store)
+    ranges = Ranges(peers, client, async_store)
+    cell_scrubber = CellScrubber(peers, ranges, async_store)
     return ranges, cell_scrubber, Auditor(peers, cell_scrubber, rank_store.reads, projector)
 
 
@@ -355,7 +357,7 @@ def _build_redis_scrubber(
     """The scrubber that compares the region's Redis with SQLite."""
     config = peers.config
     return RedisScrubber(
-        readers=_open_readers(stack, peers.readers.store),
+        async_store=_open_readers(stack, peers.async_store.store),
         client=rank_store.reads,
         projector=projector,
         now_ms=peers.now_ms,
@@ -407,8 +409,8 @@ def _confirmed_time(peers: Peers, clock: ManualClock | None) -> Callable[[], int
     return peers.confirmed_ms if clock is None else clock.now_ms
 
 
-def _open_readers(stack: AsyncExitStack, store: SqliteStore) -> Readers:
+def _open_readers(stack: AsyncExitStack, store: SqliteStore) -> AsyncStore:
     """Open readers for one component, so that its scans block no other."""
-    readers = Readers(store)
-    stack.callback(readers.close)
-    return readers
+    async_store = AsyncStore(store)
+    stack.callback(async_store.close)
+    return async_store

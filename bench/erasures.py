@@ -25,10 +25,10 @@ from agent.replica.received import Import
 from agent.replica.ring_changes import Announce, CaughtUp
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
-from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
 from bench.figures import Aim, Figure
 from bench.scale import Scale
@@ -46,9 +46,12 @@ def _now_ms() -> int:
 class _Agent:
     """The parts of an agent that carry out erasures."""
 
-    def __init__(self, store: SqliteStore, readers: Readers) -> None:
+    def __init__(self, store: SqliteStore, async_store: AsyncStore) -> None:
         committer = Committer(store, lambda *_: (store.state().inc, 1))
-        self.queue, self._readers = CommitQueue(committer, _now_ms, self._committed), readers
+        self.queue, self._async_store = (
+            CommitQueue(committer, _now_ms, self._committed),
+            async_store,
+        )
         self._collector: Collector | None = None
 
     def _committed(self, commit: Commit) -> None:
@@ -60,7 +63,7 @@ class _Agent:
         queue = self.queue
         self._collector = collector = Collector(
             queue,
-            self._readers,
+            self._async_store,
             _now_ms,
             0.05,
             missing_bytes=lambda _: 0,
@@ -89,15 +92,15 @@ class _Agent:
             await self.queue.submit(Import(part))
         stages = Checkpoint.CONFIRMED, Checkpoint.ATTESTED
         await self.queue.submit(SetCheckpoints(dict.fromkeys(stages, self.queue.state.lsn)))
-        await self._readers.flush()
+        await self._async_store.flush()
 
 
 @asynccontextmanager
 async def _agent(path: Path) -> AsyncIterator[_Agent]:
     identity = Identity("r", "eu", "eu", new_incarnation(_now_ms(), 1), 1)
-    with closing(SqliteStore(path, identity)) as store, closing(Readers(store)) as readers:
+    with closing(SqliteStore(path, identity)) as store, closing(AsyncStore(store)) as async_store:
         store.begin(1)
-        agent = _Agent(store, readers)
+        agent = _Agent(store, async_store)
         agent.queue.start()
         try:
             await agent.queue.submit(Announce("eu", "http://127.0.0.1:1"))

@@ -12,7 +12,7 @@ from typing import Any
 
 import aiohttp
 
-from agent.store.readers import FLUSH_QUIET_S
+from agent.store.async_store import FLUSH_QUIET_S
 from bench import requests
 from bench.direct_reader import direct_reader
 from bench.figures import Aim, Figure

@@ -125,16 +125,18 @@ class Archiver:
 def _accepted(write: Write, written: Written) -> Iterator[Accepted]:
     """Retries are included, because a crash may have kept the first attempt out of the spool."""
     rejected = {error.index for error in written.refused}
-    for group, notes in zip(write.groups, written.notes, strict=True):
+    for board_entries, notes in zip(write.by_board, written.notes, strict=True):
         entries: list[object] = []
         counted_ms: dict[int, int] = {}
-        for position, entry in enumerate(group.entries):
+        for position, entry in enumerate(board_entries.entries):
             note = notes.get(position)
-            if (rejected and group.indexes[position] in rejected) or (note and note.skipped):
+            if (rejected and board_entries.indexes[position] in rejected) or (
+                note and note.skipped
+            ):
                 continue
             if note and note.counted_ms is not None:
                 counted_ms[len(entries)] = note.counted_ms
             data = entry.data
             entries.append(entry if data is None else replace(entry, data=data.value("data")))
         if entries:
-            yield Accepted(group.board, write.token, entries, counted_ms)
+            yield Accepted(board_entries.board, write.token, entries, counted_ms)

@@ -14,7 +14,7 @@ from agent.archive.coverage import Coverage, coverage_keys, read_coverage
 from agent.archive.objects import HOUR_MS, Result, hour_folders, may_contain, read_member
 from agent.backups.bucket import Bucket
 from agent.entry import rfc3339
-from agent.store.archive import Progress, in_silence
+from agent.store.backup_format import Progress, in_silence
 
 DOWNLOADS = 8
 

@@ -1,6 +1,6 @@
 """Names the objects of scheduled backups, and finds the complete backups among them.
 
-    RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.backup   shard K (agent/store/archive.py), no lists
+    RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.backup   shard K (see backup_format.py), no lists
     RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.json     its manifest, written last
     RING/REGION/finals/NAME.SHA256                    a list of final standings
 
@@ -24,7 +24,7 @@ from agent.backups.object_store import Stored
 from agent.config import NAME
 from agent.entry import rfc3339
 from agent.errors import StoreError
-from agent.store.archive import AsOf
+from agent.store.backup_format import AsOf
 from agent.store.lists.folder import FILE_NAME
 
 FORMAT = 1

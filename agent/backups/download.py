@@ -12,7 +12,7 @@ from agent.backups.catalog import Part, Scheduled, read_manifest
 from agent.entry import time_ms
 from agent.errors import Malformed, OutOfRange, StoreError
 from agent.limits import TIME_MS_MAX
-from agent.store.archive import Progress, in_silence, pack, unpack, verify
+from agent.store.backup_format import Progress, in_silence, pack, unpack, verify
 from agent.store.lock import make_folder
 
 LATEST = "latest"

@@ -30,8 +30,8 @@ from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.exchange import ChunkLimits, build_chunk
 from agent.replica.received import Merge
 from agent.shards import ring_name
-from agent.store.archive import Backup, unpack, verify
 from agent.store.backup import SCHEDULED_FOLDER
+from agent.store.backup_format import Backup, unpack, verify
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import UNFINISHED, ListFolder, RestoredLists
 from agent.store.schema import open_writer

@@ -17,8 +17,8 @@ from agent.config import Config
 from agent.entry import rfc3339
 from agent.errors import StoreError
 from agent.shards import ring_name
-from agent.store.archive import Progress
 from agent.store.backup import RESTORE_NOTE, Adopted, adopt
+from agent.store.backup_format import Progress
 from agent.store.identity import identity_of
 from agent.store.lock import DATABASE, give, sync_file, sync_folder
 

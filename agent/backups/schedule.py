@@ -21,11 +21,11 @@ from agent.crdt.incarnation import began_ms
 from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint
 from agent.shards import ring_name
-from agent.store.archive import AsOf
+from agent.store.async_store import AsyncStore
 from agent.store.backup import SCHEDULED_FOLDER
+from agent.store.backup_format import AsOf
 from agent.store.commit_queue import CommitQueue
 from agent.store.lock import DATABASE
-from agent.store.readers import Readers
 
 RETRY_S = 60.0
 CLOCK_CHECK_S = 60.0  # the clock may be set during a pause
@@ -65,15 +65,15 @@ class BackupSchedule:
         self,
         config: Config,
         queue: CommitQueue,
-        readers: Readers,
+        async_store: AsyncStore,
         now_ms: Callable[[], int],
         joined: asyncio.Event,
         local_shards: int,
     ) -> None:
-        self._queue, self._readers = queue, readers
+        self._queue, self._async_store = queue, async_store
         self._config, self._now_ms, self._joined = config, now_ms, joined
         self._local_shards = local_shards
-        self._merge = BackupMerge(config, queue, readers.store.lists)
+        self._merge = BackupMerge(config, queue, async_store.store.lists)
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
         self._stored_erasures = Erasures()
@@ -142,7 +142,7 @@ class BackupSchedule:
         config, erasures = self._config, self._queue.state.erased
         if len(erasures) == len(self._stored_erasures):
             return ERASURES_POLL_S
-        await self._readers.flush()  # the process reads only the tables
+        await self._async_store.flush()  # the process reads only the tables
         ring, database = ring_name(config.ring.name), str(config.agent.data_dir / DATABASE)
         await self._run_process(
             ErasureTask(config.backup.to, ring, config.agent.region, config.name, database)

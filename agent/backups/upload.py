@@ -31,8 +31,8 @@ from agent.backups.lineage import is_related
 from agent.backups.task_process import bucket_at, serve_task
 from agent.backups.thinning import thin
 from agent.errors import StoreError
-from agent.store.archive import AsOf
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
+from agent.store.backup_format import AsOf
 from agent.store.disk_reserve import missing_bytes
 from agent.store.gradual_files import remove_gradually
 from agent.store.lists.folder import list_files, lists_folder

@@ -18,10 +18,10 @@ from agent.finals.supply import Supply
 from agent.job import Job
 from agent.projection.expected import intact_after
 from agent.replica.moderation import ContinueBans
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import Held, Paced
-from agent.store.readers import Readers
 from agent.store.reads import Snapshot
 
 PAGE_CELLS = 64
@@ -46,7 +46,7 @@ class ExpiredBans:
     """Finds and disqualifies those members, in shard 0."""
 
     def __init__(
-        self, queue: CommitQueue, scans: Readers, lists: ListFolder, supply: Supply
+        self, queue: CommitQueue, scans: AsyncStore, lists: ListFolder, supply: Supply
     ) -> None:
         self._queue, self._scans, self._lists, self._supply = queue, scans, lists, supply
 

@@ -20,7 +20,7 @@ class Handover:
     """Requests the last chunk of each certified list from each peer, until the peer has it."""
 
     def __init__(self, peers: Peers, calls: FinalCalls) -> None:
-        self._peers, self._calls, self._lists = peers, calls, peers.readers.store.lists
+        self._peers, self._calls, self._lists = peers, calls, peers.async_store.store.lists
         self._unconfirmed: dict[str, deque[Held]] = {}
 
     async def lacking(self) -> dict[str, int]:
@@ -28,7 +28,7 @@ class Handover:
         lacking = {}
         for peer in self._peers.others():
             if peer.name not in self._unconfirmed:
-                current, earlier = await self._peers.readers.read(self._certified)
+                current, earlier = await self._peers.async_store.read(self._certified)
                 if ONE_LIST not in peer.features:  # it fetches less, and nothing for shards
                     current, earlier = (current if self._peers.state.shard is None else []), []
                 self._unconfirmed[peer.name] = deque([*current, *earlier])

@@ -18,11 +18,11 @@ from agent.region.shard_client import Shards
 from agent.replica.final_marks import MarkUnchanged, changed_since
 from agent.replica.state import State, Watch
 from agent.shards import shard_of
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.lists.list_file import Held, chunk_count, rows_in
 from agent.store.lists.marks import possibly_late
-from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 EVERY_S = 1.0  # at most
@@ -39,7 +39,9 @@ class _Compared(NamedTuple):
 class LateChanges:
     """Keeps, for each current list, the members of this shard that differ from it."""
 
-    def __init__(self, queue: CommitQueue, scans: Readers, shards: Shards, supply: Supply) -> None:
+    def __init__(
+        self, queue: CommitQueue, scans: AsyncStore, shards: Shards, supply: Supply
+    ) -> None:
         self._queue, self._scans, self._shards, self._supply = queue, scans, shards, supply
         self._lists: set[Held] = set()
         self._compared: dict[bytes, _Compared] = {}

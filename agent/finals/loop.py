@@ -30,21 +30,21 @@ from agent.region.shard_client import Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
+from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
 from agent.store.lists.list_file import Held
-from agent.store.readers import Readers
 from agent.store.repeated_read import RepeatedRead
 
 
 class CertifierLoop:
-    """The certifier's `Host` in an agent. `readers` are for brief reads."""
+    """The certifier's `Host` in an agent. `async_store` is for brief reads."""
 
     def __init__(  # noqa: PLR0913
         self,
         peers: Peers,
         shards: Shards,
         calls: FinalCalls,
-        readers: Readers,
+        async_store: AsyncStore,
         confirmed_ms: Callable[[], int | None],
         *,
         cutoff: Cutoff,
@@ -55,9 +55,9 @@ class CertifierLoop:
         maker: ListMaker,
         expired_bans: ExpiredBans,
     ) -> None:
-        self._peers, self._shards, self._readers = peers, shards, readers
+        self._peers, self._shards, self._async_store = peers, shards, async_store
         self._own, self._late, self._supply, self._converter = own, late, supply, converter
-        self._lists = readers.store.lists
+        self._lists = async_store.store.lists
         # The members of `Host` that a component provides as they are.
         self.shard, self.is_sharded = shards.own, shards.count > 1
         self.interval_s, self.log = peers.config.keeping.interval_s, structlog.get_logger()
@@ -68,7 +68,7 @@ class CertifierLoop:
         self.is_paused, self.is_converted = converter.pauses, lambda: converter.is_finished
         self.late_counts, self.lists_of = late.counts, self._lists.of
         self.request, self.has_failed = supply.request, supply.has_failed
-        self.is_overdue, self.read = supply.is_overdue, readers.read
+        self.is_overdue, self.read = supply.is_overdue, async_store.read
         self.parts, self.sum = partial(other_parts, shards), own.sum
         self.keep_out, self.make_list = expired_bans.keep_out, maker.make
 
@@ -77,7 +77,7 @@ class CertifierLoop:
         self._inputs = Watch(peers.state, lambda s: (s.marks, s.bans, s.erased, s.ring, s.catalog))
         self._finds, self._closed_read = (
             ScanTimer(self.interval_s),
-            RepeatedRead[set[bytes]](readers),
+            RepeatedRead[set[bytes]](async_store),
         )
         self.certifier = Certifier(self, cutoff)
 
@@ -102,7 +102,7 @@ class CertifierLoop:
             loops += [self._loop, self._surveys, self._supply.loop]
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._readers.watch())
+                tasks.create_task(self._async_store.watch())
                 for loop in loops:
                     tasks.create_task(loop.run())
         finally:

@@ -34,9 +34,9 @@ from agent.job import Job
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.readers import Readers
 
 SUM_WAIT_S = 0.5  # before a part is returned without its sum
 SORT_WAIT_S = 5.0  # below the timeout of calls between shards
@@ -60,20 +60,25 @@ class OwnPart:
     """Serves this shard's standings. Shard 0 also uses its own, without a call.
 
     Args:
-        readers: for brief reads. scans: for whole windows.
+        async_store: for brief reads. scans: for whole windows.
         unreachable, awaited_seeds: return those of this shard's ring.
     """
 
     def __init__(
         self,
         queue: CommitQueue,
-        readers: Readers,
-        scans: Readers,
+        async_store: AsyncStore,
+        scans: AsyncStore,
         cutoff: Cutoff,
         unreachable: Callable[[], Collection[str]],
         awaited_seeds: Callable[[], Sequence[str]],
     ) -> None:
-        self._queue, self._readers, self._scans, self._cutoff = queue, readers, scans, cutoff
+        self._queue, self._async_store, self._scans, self._cutoff = (
+            queue,
+            async_store,
+            scans,
+            cutoff,
+        )
         self._unreachable, self._awaited_seeds = unreachable, awaited_seeds
         self._windows: dict[bytes, PendingWindow] = {}
         self._queried_s: dict[bytes, float] = {}
@@ -99,7 +104,7 @@ class OwnPart:
                 del self._windows[space], self._queried_s[space]
                 self._cutoff.finished(space)
         state = self._queue.state  # first, so that the snapshot has all that it acknowledges
-        return await self._readers.read(partial(report_in, state=state, late=late))
+        return await self._async_store.read(partial(report_in, state=state, late=late))
 
     async def parts(self, queries: Sequence[PartQuery]) -> list[Part]:
         """Describe some windows, and start reading the sums that are needed."""
@@ -116,7 +121,7 @@ class OwnPart:
             await is_set_within(self._all_summed, SUM_WAIT_S)
         state, seeds, unreachable = self._queue.state, self._awaited_seeds(), self._unreachable()
         totals = [self._total(query, state) for query in queries]
-        has_entries = await self._readers.read(
+        has_entries = await self._async_store.read(
             lambda snapshot: [each.space in snapshot.spaces_of(each.space) for each in queries]
         )
         return [

@@ -93,11 +93,11 @@ class FinalCalls:
 
     async def local(self, space: bytes, hash_: bytes, number: int) -> bytes | None:
         """A chunk that this agent has, unless it is corrupt."""
-        readers = self._peers.readers
-        lists, chunk = readers.store.lists, None
+        async_store = self._peers.async_store
+        lists, chunk = async_store.store.lists, None
         if (members := lists.of(space).get(hash_)) is not None:
             chunk = await asyncio.to_thread(lists.chunk, Held(space, hash_, members), number)
-        return chunk or await readers.read(
+        return chunk or await async_store.read(
             lambda snapshot: old_chunk(snapshot.connection, space, hash_, number)
         )
 

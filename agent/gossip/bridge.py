@@ -183,7 +183,7 @@ class Bridges:
             return wire.pack_chunk(chunk), snapshot.vv.get(me.inc, 0)
 
         is_related = self._own.shard in reader.relatives(self._own.count)
-        chunk, seq = await peers.readers.read_log(read)
+        chunk, seq = await peers.async_store.read_log(read)
         lag_s = None
         if (link := peers.link_of(call.sender.agent)) is not None:
             self._note_count(link, reader.count)

@@ -204,10 +204,10 @@ class ExchangeClient:
             return request, pack_call(Call(Kind.EXCHANGE, ring, number, me, body))
 
         try:
-            return await peers.readers.read_log(build)
+            return await peers.async_store.read_log(build)
         except DamagedCell as error:  # skip the push, but still pull the peer's rows
             peers.found_damage(error.key)
-            return await peers.readers.read(
+            return await peers.async_store.read(
                 lambda snapshot: build(snapshot, replace(view, vv=None))
             )
 

@@ -170,7 +170,7 @@ class ExchangeServer:
             reply = replace(reply, root=0) if dropping else reply
             return reply, wire.pack_reply(reply)
 
-        reply, payload = await peers.readers.read_log(build)
+        reply, payload = await peers.async_store.read_log(build)
         peers.answered(request, reply)
         link = peers.link_of(name)
         if link is not None:

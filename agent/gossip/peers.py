@@ -40,8 +40,8 @@ from agent.replica.membership import Cause, RingAgent
 from agent.replica.ring_changes import Announce, RetireIncarnation
 from agent.replica.state import State
 from agent.ring_clock import RingClock
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
-from agent.store.readers import Readers
 from agent.store.token import read_token
 
 VERSION = version("tallyring")  # read once, because that parses the package metadata
@@ -58,7 +58,7 @@ class Peers:
         config: settings of this agent.
         secrets: the ring's secrets.
         queue: where chunks are submitted and the newest state is found.
-        readers: where snapshots are read.
+        async_store: where snapshots are read.
         clock: the ring's clock, as this agent knows it.
         local_shards: all shards of this machine.
         region_alarms: returns this region's alarms. Exchanges send them to the peers' status.
@@ -70,7 +70,7 @@ class Peers:
         config: Config,
         secrets: Secrets,
         queue: CommitQueue,
-        readers: Readers,
+        async_store: AsyncStore,
         clock: RingClock,
         local_shards: Sequence[int],
         region_alarms: Callable[[], Sequence[str]],
@@ -80,7 +80,7 @@ class Peers:
         self._local_shards = tuple(local_shards or config.served) if config.ring.shards > 1 else ()
         self.secrets = secrets
         self.queue = queue
-        self.readers = readers
+        self.async_store = async_store
         self.clock = clock
         self.now_ms = clock.now_ms
         self.links: dict[str, PeerConnection] = {}
@@ -152,7 +152,7 @@ class Peers:
         if not beyond(cursor, me, self.state.lsn):
             return
         # What it read may be durable but not yet published here, so check the database.
-        if beyond(cursor, me, await self.readers.read(lambda snapshot: snapshot.newest_lsn)):
+        if beyond(cursor, me, await self.async_store.read(lambda snapshot: snapshot.newest_lsn)):
             await self.queue.submit(
                 RetireIncarnation(
                     me.inc,

@@ -1,6 +1,7 @@
 """Snapshot server: gives new agents a copy of all cells, in parts.
 
-A snapshot is a backup (agent/store/archive.py) created on demand. New agents poll until it exists.
+A snapshot is a backup (agent/store/backup_format.py) created on demand. New agents poll until it
+exists.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from agent.gossip.frame import Call, array, integer, octets, pack
 from agent.gossip.peer_connection import Joiner
 from agent.gossip.peers import Peers
 from agent.gossip.wire import LOOK, PART_BYTES_MAX, SNAPSHOT_ID_BYTES, Offer, pack_offer
-from agent.store.archive import verify
 from agent.store.backup import write_backup
+from agent.store.backup_format import verify
 
 logger = structlog.get_logger()
 

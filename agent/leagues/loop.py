@@ -29,10 +29,10 @@ from agent.pace import Pace
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.lists.list_file import Held
-from agent.store.readers import Readers
 from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")
@@ -52,14 +52,14 @@ class Leagues:
     """The keeper's `Host` in an agent.
 
     Args:
-        readers: of its own.
+        async_store: of its own.
         late: returns the certified windows whose live standings differ in this shard.
     """
 
     def __init__(
         self,
         queue: CommitQueue,
-        readers: Readers,
+        async_store: AsyncStore,
         shards: Shards,
         supply: Supply,
         now_ms: Callable[[], int],
@@ -67,13 +67,18 @@ class Leagues:
         unreachable: Callable[[], Collection[str]],
         late: Callable[[], Collection[bytes]],
     ) -> None:
-        self._queue, self._readers, self._shards, self._supply = queue, readers, shards, supply
+        self._queue, self._async_store, self._shards, self._supply = (
+            queue,
+            async_store,
+            shards,
+            supply,
+        )
         self._now_ms, self._unreachable, self._late = now_ms, unreachable, late
         self._peers = peers
         self._previewed_s: dict[bytes, float] = {}
         self._next_turn = asyncio.Event()
         self.shard, self.shards = shards.own, shards.count
-        self._lists, self._pace = readers.store.lists, Pace(REST_TIMES_MAX)
+        self._lists, self._pace = async_store.store.lists, Pace(REST_TIMES_MAX)
         self._lines: TTLCache[tuple[Held, str], DivisionLines]
         self._lines = TTLCache(CACHED_LISTS_MAX, CACHED_S)
         self._surveyed: object = None
@@ -83,7 +88,7 @@ class Leagues:
     async def run(self) -> None:
         """Keep the leagues until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._readers.watch())
+            tasks.create_task(self._async_store.watch())
             tasks.create_task(self._loop.run())
 
     def committed(self, commit: Commit) -> None:
@@ -153,7 +158,7 @@ class Leagues:
 
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         """See `Host`."""
-        return await self._readers.read(function)
+        return await self._async_store.read(function)
 
     async def submit(self, operation: Operation) -> None:
         """See `Host`."""
@@ -167,7 +172,7 @@ class Leagues:
         """Raises `busy` if shard 0 does not respond."""
         if self.shard:
             return await SHARD_DECISIONS.ask(self._shards, 0, (prefix, after))
-        return await self._readers.read(
+        return await self._async_store.read(
             partial(decisions_in, prefix=prefix, after=after, lists_of=self._lists.of)
         )
 

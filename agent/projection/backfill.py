@@ -182,7 +182,7 @@ class Backfill:
                 cells_max=SCAN_CELLS_MAX,
                 details=self._window_of(filling).has_details,
             )
-        return await self._parts.readers.read(read)
+        return await self._parts.async_store.read(read)
 
     async def _put(self, filling: Filling, chunk: Members) -> None:
         """Write a chunk in changes of at most FILL_MEMBERS_MAX."""

@@ -170,7 +170,7 @@ class Follower:
         # Both are taken before the snapshot, so that it includes what they claim.
         state, now_ms = self._parts.state(), self._parts.now_ms()
         after, catalog = self._writer.watermark.lsn, self.windows.policy.catalog
-        view = self._parts.readers.store.look()
+        view = self._parts.async_store.store.look()
         changes = None
         batches = [] if after == view.state.lsn else view.recent.since(after)
         if batches is not None:
@@ -252,7 +252,7 @@ async def _read_start(parts: Parts) -> _Start:
         windows.expect(snapshot.spaces())
         return _Start(windows, snapshot.newest_lsn, dict(snapshot.vv))
 
-    return await parts.readers.read(read)
+    return await parts.async_store.read(read)
 
 
 async def go_on(parts: Parts, watermark: Watermark) -> Follower:

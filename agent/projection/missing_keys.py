@@ -31,7 +31,7 @@ class MissingKeys:
         self._windows = windows
         self._waiting: list[WindowId] = []
         self._suspects: dict[WindowId, int] = {}
-        self._members_read = RepeatedRead[tuple[int, list[WindowId]]](parts.readers)
+        self._members_read = RepeatedRead[tuple[int, list[WindowId]]](parts.async_store)
 
     async def lost(self) -> list[MaterialisedWindow]:
         """The complete windows that lost a key, among the next ones.

@@ -13,7 +13,7 @@ from agent.projection.memory import Memory
 from agent.projection.status import Counts
 from agent.projection.window import Clock, WindowId
 from agent.replica.state import State
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 
 Result = TypeVar("Result")
 
@@ -32,7 +32,7 @@ class Parts:
     """
 
     writer: ConditionalWriter
-    readers: Readers
+    async_store: AsyncStore
     state: Callable[[], State]
     now_ms: Callable[[], int]
     clock: Clock
@@ -47,4 +47,4 @@ class Parts:
     async def read(self, function: Callable[..., Result], **arguments: Any) -> Result:
         """Run a function over a snapshot of the file, and renew the lease meanwhile."""
         read = partial(function, **arguments)
-        return await self.writer.keep(partial(self.readers.read, read))
+        return await self.writer.keep(partial(self.async_store.read, read))

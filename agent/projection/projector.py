@@ -47,8 +47,8 @@ from agent.ranks.client import RankClient, explain
 from agent.ranks.identity_marker import write_identity_marker
 from agent.ranks.keys import Claim, Fields, Watermark, watermark_in
 from agent.replica.state import State
+from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
-from agent.store.readers import Readers
 
 logger = structlog.get_logger()
 
@@ -110,7 +110,7 @@ class Projector:
     def __init__(
         self,
         config: Config,
-        readers: Readers,
+        async_store: AsyncStore,
         state: Callable[[], State],
         client: RankClient,
         now_ms: Callable[[], int],
@@ -127,7 +127,7 @@ class Projector:
         self.rebuild_requests = RebuildRequests(self._pace.wake)
         self._parts = Parts(
             writer=self._writer,
-            readers=readers,
+            async_store=async_store,
             state=state,
             now_ms=now_ms,
             clock=Clock(board_now_ms or now_ms, expiring=config.agent.clock == "system"),
@@ -286,7 +286,7 @@ class Projector:
         if windows is None or window is None or window.placed.computed or not self.memory.evicts:
             return False
         read = partial(with_members, windows={id_: window.placed})
-        newest_lsn, having = await self._parts.readers.read(read)
+        newest_lsn, having = await self._parts.async_store.read(read)
         return bool(having) and newest_lsn <= lsn  # otherwise they may be on their way
 
     @property

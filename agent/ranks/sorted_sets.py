@@ -29,7 +29,7 @@ from agent.ranks.scripts import RANKS, ScriptCall, pack
 from agent.ranks.shard_set import Progress, ShardSet, rebuilding, shard_set_in
 from agent.ranks.steps import Reading, Step
 from agent.shards import NO_SHARD, name_of_shard
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 
 TRIES_MAX = 2  # per read; the second uses a new connection
 REPLICA_LAG_MS = 5_000  # beyond this, the primary is read instead
@@ -108,7 +108,7 @@ class Projection(Protocol):
 class OwnShard(NamedTuple):
     """This process's shard. Its database knows whether a window ever had an entry."""
 
-    readers: Readers
+    async_store: AsyncStore
     projector: Projection
 
 
@@ -388,7 +388,7 @@ async def _check_empty(own: OwnShard, placed: BoardWindow, lsn: int, *, has_meta
         return
     single = placed.window.name == placed.counted.series.name
     start = placed.space if single else placed.counted.prefix
-    spaces = await own.readers.read(lambda snapshot: snapshot.spaces_of(start))
+    spaces = await own.async_store.read(lambda snapshot: snapshot.spaces_of(start))
     if start in spaces if single else spaces:
         if own.projector.lacks_room(window):
             raise rebuilding(f"Redis has no memory for {_name(placed)}")

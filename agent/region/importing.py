@@ -6,7 +6,7 @@ import asyncio
 from collections import defaultdict
 from typing import NamedTuple
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import Indefinite, Refused
 from agent.region.consistency import Freshness, least_fresh
@@ -86,11 +86,11 @@ async def _import_here(region: Region, rows: ImportRows) -> ImportReceipt:
     summary, state = Imported(), region.queue.state
     for start in range(0, len(rows.entries), COMMIT_ROWS_MAX):
         end = start + COMMIT_ROWS_MAX
-        group = Group(rows.board, rows.entries[start:end], rows.indexes[start:end])
+        board_entries = BoardEntries(rows.board, rows.entries[start:end], rows.indexes[start:end])
         receipt = await region.queue.submit(
-            ImportResults(group, rows.dry_run)
+            ImportResults(board_entries, rows.dry_run)
             if rows.window is None
-            else ImportScores(group, rows.dry_run, rows.window, rows.replace, rows.by)
+            else ImportScores(board_entries, rows.dry_run, rows.window, rows.replace, rows.by)
         )
         assert isinstance(receipt.answer, Imported)
         summary.add(receipt.answer)

@@ -20,10 +20,10 @@ from agent.region.shard_client import ShardCall, Shards
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.received import Import
 from agent.replica.state import State, Watch
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.own_log import changes_in
-from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 ROWS_MAX = 2_000  # per response, which is one transaction, like a peer's chunk
@@ -57,10 +57,10 @@ SHARD_POLICY = ShardCall("policy", PolicyAsked, PolicyRows)
 class PolicyCopies:
     """Copies the policy of shard 0 to the others, until it is cancelled."""
 
-    def __init__(self, shards: Shards, queue: CommitQueue, readers: Readers) -> None:
+    def __init__(self, shards: Shards, queue: CommitQueue, async_store: AsyncStore) -> None:
         self._shards = shards
         self._queue = queue
-        self._readers = readers
+        self._async_store = async_store
         self._loop = BackgroundLoop("policy_copies", self._turn, retry_s=RETRY_S)
         # The ID of shard 0's log, and the position up to which this shard has copied it.
         self._copied_to = _checkpoint(queue.state)
@@ -143,7 +143,7 @@ class PolicyCopies:
                     await self._progress.wait()
         if request.lsn >= self._changed_lsn:
             return PolicyRows(log, max(request.lsn, self._seen_lsn), [])
-        lsn, rows = await self._readers.read(lambda snapshot: _changes(snapshot, request.lsn))
+        lsn, rows = await self._async_store.read(lambda snapshot: _changes(snapshot, request.lsn))
         return PolicyRows(log, lsn, rows)
 
 

@@ -23,8 +23,8 @@ from agent.region.region import Region
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.operation import Imported
 from agent.replica.profiles import ProfileChange, SetProfiles
+from agent.store.async_store import AsyncStore
 from agent.store.profiles import read_profiles
-from agent.store.readers import Readers
 
 TOGETHER_MAX = 32  # requests per script call
 
@@ -111,13 +111,13 @@ class ProfileLookup:
     def __init__(
         self,
         client: RankClient,
-        readers: Readers | None,
+        async_store: AsyncStore | None,
         shards: Shards,
         owners: Sequence[tuple[str, str]],
     ) -> None:
         self._owners = owners
         self._client = client
-        self._readers = readers
+        self._async_store = async_store
         self._shards = shards
         self._coalescer: Coalescer[None, Sequence[str], _Profiles] = Coalescer(
             self._read_together, TOGETHER_MAX
@@ -149,8 +149,8 @@ class ProfileLookup:
         self, shard: int, members: Sequence[str], stale: Fetched | None
     ) -> Fetched:
         names = [member.encode() for member in members]
-        if self._readers is not None and shard == self._shards.own:
-            texts = await self._readers.read(partial(read_profiles, members=names))
+        if self._async_store is not None and shard == self._shards.own:
+            texts = await self._async_store.read(partial(read_profiles, members=names))
         else:
             try:
                 texts = await SHARD_PROFILES.ask(self._shards, shard, names)
@@ -163,4 +163,4 @@ class ProfileLookup:
 
 @SHARD_PROFILES
 async def _read_for_shard(region: Region, members: list[bytes]) -> list[bytes | None]:
-    return await region.readers.read(partial(read_profiles, members=members))
+    return await region.async_store.read(partial(read_profiles, members=members))

@@ -15,7 +15,7 @@ from cachetools import LRUCache
 
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Rate
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import EntryError, RateLimited
 from agent.limits import BATCH_ERRORS_SHOWN_MAX, MEMBER_BYTES_MAX
@@ -35,49 +35,52 @@ class Rates:
     def __len__(self) -> int:
         return len(self._full_at)
 
-    def take(self, catalog: Catalog, groups: Iterable[Group]) -> None:
+    def take(self, catalog: Catalog, by_board: Iterable[BoardEntries]) -> None:
         """Charge all entries to their members' buckets, or charge none and raise RateLimited."""
         now_s = self._clock()
         after: dict[tuple[str, str], float] = {}
-        for group, rate in _with_rates(catalog, groups):
+        for board_entries, rate in _with_rates(catalog, by_board):
             interval_s = rate.per_s / rate.per_member
-            for key, count in _count_by_member(group).items():
+            for key, count in _count_by_member(board_entries).items():
                 full_s = max(self._full_at.get(key, now_s), now_s) + count * interval_s
                 excess_s = full_s - now_s - rate.per_s
                 if excess_s > interval_s / 2:  # a smaller excess is floating-point error
-                    raise _rate_limit_error(group, key[1], count, rate, excess_s)
+                    raise _rate_limit_error(board_entries, key[1], count, rate, excess_s)
                 after[key] = full_s
         for key, full_s in after.items():
             self._full_at[key] = full_s
 
     def take_some(
-        self, catalog: Catalog, groups: Iterable[Group]
-    ) -> tuple[tuple[Group, ...], list[EntryError]]:
+        self, catalog: Catalog, by_board: Iterable[BoardEntries]
+    ) -> tuple[tuple[BoardEntries, ...], list[EntryError]]:
         """Charge the entries within the limit; returns them, and errors for the others."""
-        accepted, errors = list[Group](), list[EntryError]()
-        for group in groups:
+        accepted, errors = list[BoardEntries](), list[EntryError]()
+        for board_entries in by_board:
             try:
-                self.take(catalog, (group,))
-                accepted.append(group)
+                self.take(catalog, (board_entries,))
+                accepted.append(board_entries)
             except RateLimited:  # charge the entries individually
                 entries, indexes = list[Entry](), list[int]()
-                for index, entry in zip(group.indexes, group.entries, strict=True):
+                for index, entry in zip(board_entries.indexes, board_entries.entries, strict=True):
                     try:
-                        self.take(catalog, (Group(group.board, (entry,), (index,)),))
+                        self.take(catalog, (BoardEntries(board_entries.board, (entry,), (index,)),))
                         entries.append(entry)
                         indexes.append(index)
                     except RateLimited as error:
                         errors += error.errors
-                accepted.append(Group(group.board, entries, indexes))
+                accepted.append(BoardEntries(board_entries.board, entries, indexes))
         return tuple(accepted), errors
 
     def give_back(
-        self, catalog: Catalog, groups: Iterable[Group], indexes: Container[int] | None = None
+        self,
+        catalog: Catalog,
+        by_board: Iterable[BoardEntries],
+        indexes: Container[int] | None = None,
     ) -> None:
         """Refund entries that were rejected for another reason: those at `indexes`, or all."""
         now_s = self._clock()
-        for group, rate in _with_rates(catalog, groups):
-            for key, count in _count_by_member(group, indexes).items():
+        for board_entries, rate in _with_rates(catalog, by_board):
+            for key, count in _count_by_member(board_entries, indexes).items():
                 full_s = self._full_at.get(key, now_s) - count * rate.per_s / rate.per_member
                 if full_s > now_s:
                     self._full_at[key] = full_s
@@ -85,26 +88,28 @@ class Rates:
                     self._full_at.pop(key, None)
 
 
-def _with_rates(catalog: Catalog, groups: Iterable[Group]) -> Iterator[tuple[Group, Rate]]:
-    for group in groups:
-        board = catalog.find(group.board)
+def _with_rates(
+    catalog: Catalog, by_board: Iterable[BoardEntries]
+) -> Iterator[tuple[BoardEntries, Rate]]:
+    for board_entries in by_board:
+        board = catalog.find(board_entries.board)
         if board is not None and board.definition is not None and board.definition.rate is not None:
-            yield group, board.definition.rate
+            yield board_entries, board.definition.rate
 
 
 def _count_by_member(
-    group: Group, indexes: Container[int] | None = None
+    board_entries: BoardEntries, indexes: Container[int] | None = None
 ) -> Counter[tuple[str, str]]:
     """Count the entries per member. Invalid names are skipped, and rejected elsewhere."""
     return Counter(
-        (group.board, entry.member)
-        for index, entry in zip(group.indexes, group.entries, strict=True)
+        (board_entries.board, entry.member)
+        for index, entry in zip(board_entries.indexes, board_entries.entries, strict=True)
         if 0 < len(entry.member) <= MEMBER_BYTES_MAX and (indexes is None or index in indexes)
     )
 
 
 def _rate_limit_error(
-    group: Group, member: str, count: int, rate: Rate, excess_s: float
+    board_entries: BoardEntries, member: str, count: int, rate: Rate, excess_s: float
 ) -> RateLimited:
     limit = f"{rate.per_member} entries per {rate.per_s} s"
     text = f"{member[:80]!r} exceeded the board's rate limit of {limit} on this agent"
@@ -115,7 +120,7 @@ def _rate_limit_error(
         wait_s = max(1, ceil(excess_s))
     error = RateLimited(text, field="member", retry_after_s=wait_s)
     error.hint = "send smaller batches" if count > rate.per_member else "retry later"
-    indexed = zip(group.indexes, group.entries, strict=True)
+    indexed = zip(board_entries.indexes, board_entries.entries, strict=True)
     indexes = [index for index, entry in indexed if entry.member == member]
     error.errors = tuple(
         EntryError(index, error.code, text, error.hint, error.field)

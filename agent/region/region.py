@@ -14,9 +14,9 @@ from agent.region.rate_limit import Rates
 from agent.region.reader_policy import PolicyVersions
 from agent.replica.state import State
 from agent.shards import ShardId
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.manual_clock import ManualClock
-from agent.store.readers import Readers
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,7 +28,7 @@ class Region(RankRegion):
     """
 
     queue: CommitQueue
-    readers: Readers
+    async_store: AsyncStore
     projector: Projector
     peers: Peers
     clock: ManualClock | None = None
@@ -39,7 +39,7 @@ class Region(RankRegion):
     def __post_init__(self) -> None:
         """Create the derived components."""
         super().__post_init__()
-        object.__setattr__(self, "policy", PolicyCopies(self.shards, self.queue, self.readers))
+        object.__setattr__(self, "policy", PolicyCopies(self.shards, self.queue, self.async_store))
 
     @property
     def state(self) -> State:

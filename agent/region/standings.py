@@ -16,7 +16,7 @@ from agent.ranks.coalesce import Coalescer
 from agent.region.merged_ranks import ShardMembers, about
 from agent.region.shard_client import ShardCall, Shards
 from agent.shards import shard_of
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 
 TOGETHER_MAX = 256  # requests per snapshot or call
 SHARD_STANDINGS: ShardCall[ShardMembers, list[Standing | None]]
@@ -27,10 +27,10 @@ _Standings = list[Standing | None]
 
 
 class Standings:
-    """Concurrent requests share a snapshot or a call to a shard. A reader has no `readers`."""
+    """Concurrent requests share a snapshot or a call to a shard. A reader has no `async_store`."""
 
-    def __init__(self, readers: Readers | None, shards: Shards) -> None:
-        self._readers = readers
+    def __init__(self, async_store: AsyncStore | None, shards: Shards) -> None:
+        self._async_store = async_store
         self._shards = shards
         self._coalescer: Coalescer[tuple[int, bytes], _Request, _Standings] = Coalescer(
             self._read_together, TOGETHER_MAX
@@ -64,9 +64,9 @@ class Standings:
     ) -> list[_Standings]:
         shard, placed = subject[0], requests[-1][0]
         members = [*chain.from_iterable(map(itemgetter(1), requests))]
-        if self._readers is not None and shard == self._shards.own:
+        if self._async_store is not None and shard == self._shards.own:
             read = partial(read_standings, placed=placed, members=members)
-            standings = await self._readers.read_briefly(read)
+            standings = await self._async_store.read_briefly(read)
         else:
             try:
                 request = ShardMembers(*about(placed), members)

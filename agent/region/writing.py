@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.rules.base import Group, Note
+from agent.boards.rules.base import BoardEntries, Note
 from agent.crdt.body import Undecoded
 from agent.entry import Entry, Score, rfc3339
 from agent.errors import (
@@ -56,7 +56,7 @@ class EntryAnswer(msgspec.Struct):
 class Counted(NamedTuple):
     """The outcome of entries in one shard, or in all.
 
-    answers: one per entry, in group order for a shard and in request order for a whole request;
+    answers: one per entry, board by board for a shard and in request order for a whole request;
         None for a rejected entry.
     refused: the errors, by the entry's index in the request.
     position: of the commit. fresh: which writes the scores include.
@@ -106,7 +106,10 @@ _bytes = msgspec.msgpack.Decoder(bytes | None)
 
 
 async def write(
-    region: Region, groups: Sequence[Group], options: WriteOptions, refused: Sequence[EntryError]
+    region: Region,
+    by_board: Sequence[BoardEntries],
+    options: WriteOptions,
+    refused: Sequence[EntryError],
 ) -> Counted:
     """Count entries in their members' shards. `refused` lists entries rejected while decoding.
 
@@ -115,15 +118,15 @@ async def write(
         Indefinite: the entries may have been stored.
     """
     region.counts.refused += len(refused)
-    if region.shards.count == 1 or not groups:
-        counted = await _count(region, groups, options)
+    if region.shards.count == 1 or not by_board:
+        counted = await _count(region, by_board, options)
     else:
-        counted = await _count_in_shards(region, groups, options)
-    if len(groups) == 1 and not refused and not counted.refused:
+        counted = await _count_in_shards(region, by_board, options)
+    if len(by_board) == 1 and not refused and not counted.refused:
         return counted
     errors, answers = [*refused, *counted.refused], counted.answers
-    if len(groups) != 1 or refused:
-        places = [index for group in groups for index in group.indexes]
+    if len(by_board) != 1 or refused:
+        places = [index for board_entries in by_board for index in board_entries.indexes]
         by_index = dict(zip(places, answers, strict=True))
         answers = [by_index.get(at) for at in range(len(places) + len(refused))]
     errors.sort(key=lambda error: error.index)
@@ -131,23 +134,23 @@ async def write(
 
 
 async def _count(
-    region: Region, groups: Sequence[Group], options: WriteOptions | ShardEntries
+    region: Region, by_board: Sequence[BoardEntries], options: WriteOptions | ShardEntries
 ) -> Counted:
     """Count entries in this shard; raises as `write`."""
-    counts, catalog, requested = region.counts, region.queue.state.catalog, groups
-    size = sum([len(group.entries) for group in groups])
+    counts, catalog, requested = region.counts, region.queue.state.catalog, by_board
+    size = sum([len(board_entries.entries) for board_entries in by_board])
     errors: list[EntryError] = []
     try:
         if options.partial:
-            groups, errors = region.rates.take_some(catalog, groups)
+            by_board, errors = region.rates.take_some(catalog, by_board)
         else:
-            region.rates.take(catalog, groups)
+            region.rates.take(catalog, by_board)
         try:
             receipt = await region.queue.submit(
-                Write(tuple(groups), options.partial, options.token)
+                Write(tuple(by_board), options.partial, options.token)
             )
         except Refused:
-            region.rates.give_back(catalog, groups)
+            region.rates.give_back(catalog, by_board)
             raise
     except Refused as error:
         counts.refused += size
@@ -156,16 +159,16 @@ async def _count(
         raise
     written = receipt.answer
     assert isinstance(written, Written)
-    notes: Sequence[Mapping[int, Note]] = written.notes or ({},) * len(groups)
+    notes: Sequence[Mapping[int, Note]] = written.notes or ({},) * len(by_board)
     skipped = [
-        group.indexes[offset]
-        for group, group_notes in zip(groups, notes, strict=True)
-        for offset, note in group_notes.items()
+        board_entries.indexes[offset]
+        for board_entries, board_notes in zip(by_board, notes, strict=True)
+        for offset, note in board_notes.items()
         if note.skipped
     ]
     if written.refused or skipped:
         indexes = {*skipped, *(error.index for error in written.refused)}
-        region.rates.give_back(catalog, groups, indexes)
+        region.rates.give_back(catalog, by_board, indexes)
         errors += written.refused
     if errors:
         counts.refused += len(errors)
@@ -174,40 +177,42 @@ async def _count(
     if options.replicated and accepted:
         await _wait_replicated(region, receipt, errors)
     answers: Sequence[EntryAnswer | None]
-    if len(groups) == 1 and not errors:  # the hot path
-        answers = _answers(receipt, groups[0], written.scores[0], notes[0])
+    if len(by_board) == 1 and not errors:  # the hot path
+        answers = _answers(receipt, by_board[0], written.scores[0], notes[0])
     else:
         by_index: dict[int, EntryAnswer] = {}
-        for group, scores, group_notes in zip(groups, written.scores, notes, strict=True):
-            results = _answers(receipt, group, scores, group_notes)
-            by_index.update(zip(group.indexes, results, strict=True))
+        for board_entries, scores, board_notes in zip(by_board, written.scores, notes, strict=True):
+            results = _answers(receipt, board_entries, scores, board_notes)
+            by_index.update(zip(board_entries.indexes, results, strict=True))
         for refused in errors:
             by_index.pop(refused.index, None)
-        answers = [by_index.get(index) for group in requested for index in group.indexes]
+        answers = [
+            by_index.get(index) for board_entries in requested for index in board_entries.indexes
+        ]
     state = receipt.state
     return Counted(answers, errors, region.position(state), region.freshness.of(state))
 
 
 async def _count_in_shards(
-    region: Region, groups: Sequence[Group], options: WriteOptions
+    region: Region, by_board: Sequence[BoardEntries], options: WriteOptions
 ) -> Counted:
     """Count entries in the shards of their members."""
     shards, (media, partial, replicated, token) = region.shards, msgspec.structs.astuple(options)
     parts: dict[int, list[tuple[str, list[Entry], list[int]]]] = {}
-    for group in groups:
+    for board_entries in by_board:
         by_shard: dict[int, tuple[str, list[Entry], list[int]]] = {}
-        for index, entry in zip(group.indexes, group.entries, strict=True):
+        for index, entry in zip(board_entries.indexes, board_entries.entries, strict=True):
             shard = shards.of(entry.member)
             part = by_shard.get(shard)
             if part is None:
-                part = by_shard[shard] = (group.board, [], [])
+                part = by_shard[shard] = (board_entries.board, [], [])
                 parts.setdefault(shard, []).append(part)
             part[1].append(entry)
             part[2].append(index)
 
     async def count(shard: int) -> Counted:
         if shard == shards.own:
-            own_groups = [Group(*part) for part in parts[shard]]
+            own_groups = [BoardEntries(*part) for part in parts[shard]]
             return await _count(region, own_groups, options)
         sent = [(board, [*map(sendable, entries)], at) for board, entries, at in parts[shard]]
         request = ShardEntries(sent, media, partial, replicated, token)
@@ -217,11 +222,11 @@ async def _count_in_shards(
         return await count(*parts)
     outcomes = await asyncio.gather(*map(count, parts), return_exceptions=True)
     places = {shard: [at for part in parts[shard] for at in part[2]] for shard in parts}
-    return _merged(dict(zip(parts, outcomes, strict=True)), places, groups)
+    return _merged(dict(zip(parts, outcomes, strict=True)), places, by_board)
 
 
 def sendable(entry: Entry) -> Entry:
-    """Copy an entry for another shard: its group names the board, and `data` is bytes.
+    """Copy an entry for another shard: its `BoardEntries` names the board, and `data` is bytes.
 
     Integers are clamped to msgpack's 64 bits. A clamped value is rejected like the original.
     """
@@ -251,7 +256,7 @@ def restore_data(entries: Iterable[Entry], media: str) -> None:
 def _merged(
     outcomes: Mapping[int, Counted | BaseException],
     places: Mapping[int, Sequence[int]],
-    groups: Sequence[Group],
+    by_board: Sequence[BoardEntries],
 ) -> Counted:
     """Merge the outcomes of the shards; raises if all of them failed."""
     counted = {at: each for at, each in outcomes.items() if isinstance(each, Counted)}
@@ -279,7 +284,7 @@ def _merged(
         else:
             refused += refused_with(outcome, places[shard])
     return Counted(
-        [answers.get(index) for group in groups for index in group.indexes],
+        [answers.get(index) for board_entries in by_board for index in board_entries.indexes],
         refused,
         ",".join(each.position for _, each in sorted(counted.items())),
         least_fresh([each.fresh for each in counted.values()]),
@@ -306,8 +311,8 @@ async def _count_for_shard(region: Region, request: ShardEntries) -> Counted:
     """Count entries that another process of the region forwarded."""
     for _, entries, _ in request.groups:
         restore_data(entries, request.media)
-    groups = [Group(*group) for group in request.groups]
-    return await _count(region, groups, request)
+    by_board = [BoardEntries(*board_entries) for board_entries in request.groups]
+    return await _count(region, by_board, request)
 
 
 async def _wait_replicated(region: Region, receipt: Receipt, errors: Sequence[EntryError]) -> None:
@@ -326,9 +331,12 @@ async def _wait_replicated(region: Region, receipt: Receipt, errors: Sequence[En
 
 
 def _answers(
-    receipt: Receipt, group: Group, scores: list[dict[str, int]], notes: Mapping[int, Note]
+    receipt: Receipt,
+    board_entries: BoardEntries,
+    scores: list[dict[str, int]],
+    notes: Mapping[int, Note],
 ) -> list[EntryAnswer]:
-    entries: Sequence[Entry] = group.entries
+    entries: Sequence[Entry] = board_entries.entries
     answers = [*map(EntryAnswer, map(_member_of, entries), scores)]
     for offset, note in notes.items():
         answer = answers[offset]
@@ -340,7 +348,7 @@ def _answers(
             answer.board_closed = True
         if note.counted_ms is not None:
             answer.duplicate, answer.counted_at = True, rfc3339(note.counted_ms)
-    board = receipt.state.catalog.find(group.board)
+    board = receipt.state.catalog.find(board_entries.board)
     if board is None or board.definition is None:
         return answers
     if board.definition.rule_type.rounded:

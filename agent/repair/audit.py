@@ -172,7 +172,7 @@ class Auditor:
         self._peers = peers
         self._cell_scrubber = cell_scrubber
         self._ranges = cell_scrubber.ranges
-        self._readers = cell_scrubber.readers
+        self._async_store = cell_scrubber.async_store
         self._client = client
         self._projector = projector
         self._now_ms = peers.now_ms
@@ -294,7 +294,7 @@ class Auditor:
         if findings.lacking:
             await self._cell_scrubber.join_lacking(findings.lacking, link.name)
             self._cell_scrubber.recount_soon()
-        own = await self._readers.read(  # read again, as it may have been repaired
+        own = await self._async_store.read(  # read again, as it may have been repaired
             lambda snapshot: [snapshot.cell(pair.key) for pair in findings.damaged_there]
         )
         rows = [pair.here for pair in findings.lacking_there if pair.here is not None]
@@ -340,7 +340,7 @@ class Auditor:
     async def _ranks(self) -> None:
         report = self.report
         boards: dict[str, Board | None] = {board.name: board for board in self._peers.state.catalog}
-        if await self._readers.read(has_profiles):
+        if await self._async_store.read(has_profiles):
             boards[PROFILES] = None
         names = [*filter(report.includes, boards)]
         for number, name in enumerate(names):
@@ -412,9 +412,9 @@ class Auditor:
         while True:
             log = self._peers.state.log
             comparer = (
-                ProfileComparer(self._readers, self._client, log)
+                ProfileComparer(self._async_store, self._client, log)
                 if placed is None
-                else WindowComparer(self._readers, self._client, placed, log)
+                else WindowComparer(self._async_store, self._client, placed, log)
             )
             result = await comparer.compare_all()
             if result.reason != Reason.FILLING or asyncio.get_running_loop().time() > deadline_s:

@@ -22,7 +22,7 @@ from agent.limits import INT64_MAX, MEMBER_BYTES_MAX, SLOT_BYTES_MAX
 from agent.repair.page_compare import Pair
 from agent.repair.range_calls import Ranges
 from agent.repair.verdict import PeerCell, Verdict, Wanted, judge, repair_of
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
@@ -69,11 +69,11 @@ class CellRepair:
     """
 
     def __init__(
-        self, peers: Peers, ranges: Ranges, readers: Readers, restored: Callable[[], None]
+        self, peers: Peers, ranges: Ranges, async_store: AsyncStore, restored: Callable[[], None]
     ) -> None:
         self._peers = peers
         self._ranges = ranges
-        self._readers = readers
+        self._async_store = async_store
         self._restored = restored
         self._repairing = asyncio.Lock()
         self._loop = BackgroundLoop("cell_repair", self._turn, retry_s=RETRY_S)
@@ -100,7 +100,9 @@ class CellRepair:
             StoreError: the file cannot be read.
         """
         async with self._repairing:
-            cells = await self._readers.read(lambda snapshot: [_read(snapshot, k) for k in keys])
+            cells = await self._async_store.read(
+                lambda snapshot: [_read(snapshot, k) for k in keys]
+            )
             corrupt = {key: cell for key, cell in zip(keys, cells, strict=True) if cell}
             for key in keys:
                 if key not in corrupt:

@@ -40,9 +40,9 @@ from agent.repair.range_calls import CELLS_MAX, Ranges
 from agent.repair.recount import Recount, Recounting
 from agent.replica.collection import DeleteCells
 from agent.replica.received import Mend, Repair
+from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in
-from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
@@ -63,8 +63,10 @@ class Walk:
     faster than a pass reads them, so it would otherwise never reach the boards that follow.
     """
 
-    def __init__(self, readers: Readers, ranges: Ranges, link: PeerConnection | None) -> None:
-        self._readers = readers
+    def __init__(
+        self, async_store: AsyncStore, ranges: Ranges, link: PeerConnection | None
+    ) -> None:
+        self._async_store = async_store
         self._ranges = ranges
         self.link = link
         self.done = False
@@ -81,10 +83,10 @@ class Walk:
             StoreError: the file cannot be read.
         """
         if self._initial_spaces is None:
-            self._initial_spaces = set(await self._readers.read(SqliteSnapshot.spaces))
+            self._initial_spaces = set(await self._async_store.read(SqliteSnapshot.spaces))
         link, space, after = self.link, self._space, self._after
         log = 0 if link is None else link.log
-        page: Page = await self._readers.read(
+        page: Page = await self._async_store.read(
             lambda snapshot: read_page(snapshot, space, after, log, limit=cells_max)
         )
         response = None if link is None else await self._ranges.compare(link, page)
@@ -110,7 +112,7 @@ class Walk:
         """
         link, (space, after, upto) = self.link, self._last
         log = 0 if link is None else link.log
-        page: Page = await self._readers.read(
+        page: Page = await self._async_store.read(
             lambda snapshot: read_page(snapshot, space, after, log, upto=upto, limit=CELLS_MAX)
         )
         response = None if link is None else await self._ranges.compare(link, page)
@@ -118,7 +120,7 @@ class Walk:
 
     async def _findings(self, page: Page, response: PageAnswer | None) -> Findings:
         """A page's errors, except cells of erased names, which either agent may be deleting."""
-        findings = compare(page, response).without(self._readers.store.state().erased)
+        findings = compare(page, response).without(self._async_store.store.state().erased)
         if findings.lacking_there and self.link is not None:
             names = {name for pair in findings.lacking_there for name in pair.names()}
             findings = findings.without(await self._ranges.erasures(self.link, names))
@@ -130,16 +132,16 @@ class CellScrubber:
 
     Args:
         ranges: calls that compare cells with peers.
-        readers: dedicated ones, so that it never delays exchanges and reads.
+        async_store: a dedicated one, so that it never delays exchanges and reads.
     """
 
-    def __init__(self, peers: Peers, ranges: Ranges, readers: Readers) -> None:
+    def __init__(self, peers: Peers, ranges: Ranges, async_store: AsyncStore) -> None:
         self._peers = peers
         self.ranges = ranges
-        self.readers = readers
+        self.async_store = async_store
         self._settings = peers.config.repair
         self._loop = BackgroundLoop("cell_scrubber", self._turn, retry_s=CHECK_S)
-        self.cell_repair = CellRepair(peers, ranges, readers, self.recount_soon)
+        self.cell_repair = CellRepair(peers, ranges, async_store, self.recount_soon)
         self.counts = self.cell_repair.counts
         self._pace = Pace()
         self._stopping = False
@@ -167,7 +169,7 @@ class CellScrubber:
         self._recount_at = now + min(FIRST_RECOUNT_S, self._settings.recount_s)
         try:
             async with asyncio.TaskGroup() as loops:
-                loops.create_task(self.readers.watch())
+                loops.create_task(self.async_store.watch())
                 loops.create_task(self.cell_repair.run())
                 loops.create_task(self._loop.run())
         finally:
@@ -175,7 +177,7 @@ class CellScrubber:
 
     def walk(self, link: PeerConnection | None) -> Walk:
         """A walk over all cells, from the first one."""
-        return Walk(self.readers, self.ranges, link)
+        return Walk(self.async_store, self.ranges, link)
 
     async def pace(self, cells: int) -> None:
         """Pause after comparing cells, to keep to the fast rate, which audits use."""
@@ -311,11 +313,11 @@ class CellScrubber:
         Raises:
             StoreError: the file cannot be read, or the agent is stopping.
         """
-        counting, pace = await self.readers.read(Recounting), Pace()
+        counting, pace = await self.async_store.read(Recounting), Pace()
         while not counting.done:
             if self._stopping:
                 raise StoreError("the agent is stopping")
-            cells = await self.readers.read(counting.step)
+            cells = await self.async_store.read(counting.step)
             await pace.rest(cells / self._settings.fast_cells_per_s)
         self.counts.recounts += 1
         return counting.result
@@ -370,7 +372,7 @@ class CellScrubber:
             own = filter(is_own, snapshot.spaces())
             return [key for space in own for key in impossible_in(snapshot.connection, space)]
 
-        await self._quarantine(await self.readers.read(read))
+        await self._quarantine(await self.async_store.read(read))
 
     async def _quarantine(self, impossible: Sequence[Key]) -> None:
         for start in range(0, len(impossible), DROP_CELLS):

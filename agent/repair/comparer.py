@@ -22,7 +22,7 @@ from typing import Generic, TypeAlias, TypeVar
 from agent.pace import Pace
 from agent.ranks.client import RankClient
 from agent.ranks.keys import Watermark, watermark_in
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 
 Entry = TypeVar("Entry")
 Expected: TypeAlias = tuple[Mapping[bytes, Entry], Mapping[bytes, object], int]
@@ -101,9 +101,9 @@ class Comparer(ABC, Generic[Entry]):
     missing: Entry
 
     def __init__(
-        self, readers: Readers, client: RankClient, log: int, *, rest_s: float = 0.0
+        self, async_store: AsyncStore, client: RankClient, log: int, *, rest_s: float = 0.0
     ) -> None:
-        self._readers, self._client, self._log = readers, client, log
+        self._async_store, self._client, self._log = async_store, client, log
         self._rest_s, self._pace = rest_s, Pace()
 
     async def compare_all(self) -> Comparison:

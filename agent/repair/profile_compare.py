@@ -52,7 +52,7 @@ class ProfileComparer(Comparer[Profile]):
 
     async def _members_after(self, after: bytes) -> tuple[list[bytes], bytes | None]:
         read = partial(profiles_after, after=after, limit=PAGE_PROFILES)
-        profiles, last = await self._readers.read(read)
+        profiles, last = await self._async_store.read(read)
         return [*profiles], last
 
     async def _scan_redis(self, cursor: int) -> tuple[int, list[bytes]]:
@@ -65,7 +65,7 @@ class ProfileComparer(Comparer[Profile]):
         return int(following), [name for name in fields[::2] if name != MARKER]
 
     async def _read_sqlite(self, members: Collection[bytes]) -> Expected[Profile]:
-        return await self._readers.read(partial(_expected, members=[*members]))
+        return await self._async_store.read(partial(_expected, members=[*members]))
 
     async def _read_redis(self, members: Collection[bytes]) -> dict[bytes, Profile]:
         texts = await self._client.command("HMGET", self._keys.served, *members) if members else ()

@@ -43,7 +43,7 @@ from agent.limits import INT64_MIN, MEMBER_BYTES_MAX, SLOT_BYTES_MAX, SPACE_BYTE
 from agent.repair.page_compare import Page, PageAnswer, PeerRow, Position, answer_page
 from agent.repair.verdict import PeerCell, Wanted, peer_cell
 from agent.replica.received import Repair
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
 
 COMPARE, FETCH, OFFER = 0, 1, 2
@@ -54,15 +54,15 @@ class Ranges:
     """Makes and serves range calls.
 
     Args:
-        readers: separate from those of exchanges, so that it never delays them.
+        async_store: separate from those of exchanges, so that it never delays them.
 
     `repaired` is called when a peer's offer has changed cells.
     """
 
-    def __init__(self, peers: Peers, client: Client, readers: Readers) -> None:
+    def __init__(self, peers: Peers, client: Client, async_store: AsyncStore) -> None:
         self._peers = peers
         self._client = client
-        self._readers = readers
+        self._async_store = async_store
         self.repaired: Callable[[], None] = lambda: None
 
     # --- client ----------------------------------------------------------------------------
@@ -171,7 +171,7 @@ class Ranges:
             head = [pack_sender(me), compared.same, upto, compared.following, compared.read_to]
             return pack([*head, [list(position) for position in compared.damaged], incs, rows])
 
-        return await self._readers.read(build)
+        return await self._async_store.read(build)
 
     async def _handle_fetch(self, items: Any) -> bytes:
         corrupt_cells = []
@@ -191,7 +191,7 @@ class Ranges:
             cells = [[covered, None if row is None else next(rest)] for covered, row in own]
             return pack([pack_sender(me), spaces, incs, cells])
 
-        return await self._readers.read(build)
+        return await self._async_store.read(build)
 
     async def _handle_offer(self, call: Call, spaces: Any, incs: Any, rows: Any) -> bytes:
         check_tables(spaces, incs)
@@ -201,7 +201,7 @@ class Ranges:
             cells = ((row.key, snapshot.cell(row.key)) for row in offered)
             return {key for key, cell in cells if cell is not None and not fits(*cell)}
 
-        corrupt_keys = await self._readers.read(find_corrupt)
+        corrupt_keys = await self._async_store.read(find_corrupt)
         for key in corrupt_keys:
             self._peers.found_damage(key)
         intact_rows = tuple(row for row in offered if row.key not in corrupt_keys)

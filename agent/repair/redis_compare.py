@@ -36,7 +36,7 @@ from agent.ranks.keys import (
 )
 from agent.repair.comparer import LOOKS_MAX, POLL_S, Comparer, Comparison, Expected, Reason
 from agent.repair.group_compare import STRAYS_PAGE, count_strays, expected_groups, indexed_groups
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
 
 TOP, SAMPLE = 100, 1_000  # the best and the random members of a sample
@@ -76,7 +76,7 @@ class WindowComparer(Comparer[RankEntry]):
 
     def __init__(
         self,
-        readers: Readers,
+        async_store: AsyncStore,
         client: RankClient,
         placed: BoardWindow,
         log: int,
@@ -84,7 +84,7 @@ class WindowComparer(Comparer[RankEntry]):
         page: int = PAGE,
         rest_s: float = 0.0,
     ) -> None:
-        super().__init__(readers, client, log, rest_s=rest_s)
+        super().__init__(async_store, client, log, rest_s=rest_s)
         self._placed, self._page, self._board = placed, page, placed.board.name
         self._key = client.keys.board(self._board, placed.window.id)
 
@@ -155,7 +155,7 @@ class WindowComparer(Comparer[RankEntry]):
 
     async def _members_after(self, after: bytes, page: int = 0) -> tuple[list[bytes], bytes | None]:
         placed, page = self._placed, page or self._page
-        scanned = await self._readers.read(
+        scanned = await self._async_store.read(
             lambda snapshot: read_members(snapshot, placed, after, page)
         )
         names = (*scanned.scores_and_members[1::2], *scanned.counters[::2])
@@ -164,7 +164,7 @@ class WindowComparer(Comparer[RankEntry]):
 
     async def _read_sqlite(self, members: Collection[bytes]) -> Expected[RankEntry]:
         placed, names = self._placed, list(members)
-        entries, lsn = await self._readers.read(
+        entries, lsn = await self._async_store.read(
             lambda snapshot: (_expected(snapshot, placed, names), snapshot.newest_lsn)
         )
         return entries, entries, lsn
@@ -178,7 +178,7 @@ class WindowComparer(Comparer[RankEntry]):
                 return None
             return count_ranked(snapshot, self._placed)
 
-        return await self._readers.read(count)
+        return await self._async_store.read(count)
 
     # --- Redis -----------------------------------------------------------------------------
 

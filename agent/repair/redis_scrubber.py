@@ -36,7 +36,7 @@ from agent.ranks.client import RankClient
 from agent.repair.comparer import Comparison, Difference
 from agent.repair.profile_compare import ProfileComparer
 from agent.repair.redis_compare import WindowComparer, compare_keys
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 
 logger = structlog.get_logger()
 
@@ -101,7 +101,7 @@ class RedisScrubber:
     """Compares Redis with SQLite, and has differences repaired, until it is cancelled.
 
     Args:
-        readers: dedicated ones.
+        async_store: a dedicated one.
         projector: writes the ranks to Redis, including repairs.
         now_ms: the system clock.
         round_s: the minimum duration of a round.
@@ -110,7 +110,7 @@ class RedisScrubber:
 
     def __init__(
         self,
-        readers: Readers,
+        async_store: AsyncStore,
         client: RankClient,
         projector: Projector,
         now_ms: Callable[[], int],
@@ -118,7 +118,7 @@ class RedisScrubber:
         round_s: float,
         scan_s: float,
     ) -> None:
-        self._readers = readers
+        self._async_store = async_store
         self._client = client
         self._projector = projector
         self._now_ms = now_ms
@@ -200,11 +200,13 @@ class RedisScrubber:
         window, watermark = self._complete(id_), self._projector.watermark
         if id_ == PROFILES_ID and watermark is not None:
             log = watermark.claim.log
-            return ProfileComparer(self._readers, self._client, log, rest_s=PAGE_REST_S)
+            return ProfileComparer(self._async_store, self._client, log, rest_s=PAGE_REST_S)
         if window is None or window.placed.computed or watermark is None:
             return None
         log = watermark.claim.log
-        return WindowComparer(self._readers, self._client, window.placed, log, rest_s=PAGE_REST_S)
+        return WindowComparer(
+            self._async_store, self._client, window.placed, log, rest_s=PAGE_REST_S
+        )
 
     def _must_wait(self) -> bool:
         """Whether another agent maintains Redis now, or the projection is too far behind."""
@@ -313,6 +315,6 @@ class RedisScrubber:
     def _log(self, id_: WindowId, difference: Difference | str) -> None:
         self._differences += 1
         if self._differences <= LOGGED_IN_ROUND_MAX:
-            description = _describe(difference, self._readers.store.state().erased)
+            description = _describe(difference, self._async_store.store.state().erased)
             logger.error("redis_differs", board=id_[0], window=id_[1], difference=description)
         self.report.recent.append((id_, difference))

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import (
+    BoardEntries,
     Effect,
-    Group,
     Note,
     ReadSet,
     Writer,
@@ -30,13 +30,13 @@ from agent.replica.write_batch import WriteBatch
 
 @dataclass(frozen=True, slots=True)
 class Write(Operation):
-    """Entries of one client request: at most one group a board.
+    """Entries of one client request: at most one item per board.
 
     partial: entries that are refused are named, and the others are counted; else all or none are.
     token: the name of the caller's token, for the archive.
     """
 
-    groups: tuple[Group, ...]
+    by_board: tuple[BoardEntries, ...]
     partial: bool = False
     token: str | None = None
 
@@ -45,15 +45,15 @@ class Write(Operation):
     @property
     def cost(self) -> int:
         """The number of entries."""
-        return sum(len(group.entries) for group in self.groups)
+        return sum(len(board_entries.entries) for board_entries in self.by_board)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """What the boards' rules read for their entries."""
         writer, sets = batch.writer(), []
-        for group in self.groups:
-            board = batch.state.catalog.find(group.board)
+        for board_entries in self.by_board:
+            board = batch.state.catalog.find(board_entries.board)
             if board is not None and board.definition is not None:
-                sets.append(entry_reads(board, group.entries, writer))
+                sets.append(entry_reads(board, board_entries.entries, writer))
         reads = sets.pop() if sets else ReadSet()
         for other in sets:
             reads.add(other)
@@ -68,9 +68,9 @@ class Write(Operation):
         hlc = batch.state.hlc
         effects = []
         writer = batch.writer()
-        for group in self.groups:
-            board = batch.state.catalog.board(group.board)
-            effect = _count_or_skip(board, group, batch, writer, hlc)
+        for board_entries in self.by_board:
+            board = batch.state.catalog.board(board_entries.board)
+            effect = _count_or_skip(board, board_entries, batch, writer, hlc)
             if effect.refused and not self.partial:
                 raise refusal(effect.refused)
             hlc = effect.hlc
@@ -172,7 +172,7 @@ def counted(
 
 
 class CoalescedWrites(Write):
-    """Requests of one entry each for one board, counted in one pass as one group.
+    """Requests of one entry each for one board, counted together in one pass.
 
     A hot key hit by many small requests needs that. Each is still accepted or refused for itself.
     """
@@ -181,12 +181,12 @@ class CoalescedWrites(Write):
 
     def apply_all(self, batch: WriteBatch) -> list[Answer]:
         """Apply the entries; one answer for each."""
-        (group,) = self.groups
+        (board_entries,) = self.by_board
         try:
-            board = batch.state.catalog.board(group.board)
+            board = batch.state.catalog.board(board_entries.board)
         except Refused as error:
-            return [copy_of(error) for _ in group.entries]
-        effect = _count_or_skip(board, group, batch, batch.writer(), batch.state.hlc)
+            return [copy_of(error) for _ in board_entries.entries]
+        effect = _count_or_skip(board, board_entries, batch, batch.writer(), batch.state.hlc)
         take_effect(batch, effect)
         notes = effect.notes
         answers: list[Answer] = [
@@ -199,15 +199,15 @@ class CoalescedWrites(Write):
 
 
 def _count_or_skip(
-    board: Board, group: Group, batch: WriteBatch, writer: Writer, hlc: int
+    board: Board, board_entries: BoardEntries, batch: WriteBatch, writer: Writer, hlc: int
 ) -> Effect:
     """Count entries, and report those with `skip_closed` as skipped instead of rejected."""
-    effect = count_entries(board, group, batch, writer, hlc)
+    effect = count_entries(board, board_entries, batch, writer, hlc)
     if effect.refused:
-        places = {index: place for place, index in enumerate(group.indexes)}
+        places = {index: place for place, index in enumerate(board_entries.indexes)}
         refused, effect.refused = effect.refused, []
         for index, error in refused:
-            if error.code == "window_closed" and group.entries[places[index]].skip_closed:
+            if error.code == "window_closed" and board_entries.entries[places[index]].skip_closed:
                 effect.notes[places[index]] = Note(skipped=True)
             else:
                 effect.refused.append((index, error))
@@ -215,7 +215,7 @@ def _count_or_skip(
 
 
 def take_effect(batch: WriteBatch, effect: Effect) -> None:
-    """Write what a group of entries changed: its records first (rule O)."""
+    """Write what one board's entries changed: its records first (rule O)."""
     batch.write_key_records(effect.records)
     batch.write_counters(effect.counters)
     batch.write_all(effect.values)
@@ -233,22 +233,22 @@ def coalesced(operations: Sequence[Operation]) -> list[Operation]:
 
     def end_run() -> None:
         if entries:
-            steps.append(CoalescedWrites((Group(board, [*entries], range(len(entries))),)))
+            steps.append(CoalescedWrites((BoardEntries(board, [*entries], range(len(entries))),)))
             entries.clear()
 
     for operation in operations:
         if (
             isinstance(operation, Write)
             and not operation.partial
-            and len(operation.groups) == 1
-            and len(operation.groups[0].entries) == 1
-            and operation.groups[0].indexes[0] == 0  # else it is one of a larger request
+            and len(operation.by_board) == 1
+            and len(operation.by_board[0].entries) == 1
+            and operation.by_board[0].indexes[0] == 0  # else it is one of a larger request
         ):
-            group = operation.groups[0]
-            if group.board != board:
+            board_entries = operation.by_board[0]
+            if board_entries.board != board:
                 end_run()
-                board = group.board
-            entries.append(group.entries[0])
+                board = board_entries.board
+            entries.append(board_entries.entries[0])
         else:
             end_run()
             steps.append(operation)

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from agent.boards.catalog import Board
 from agent.boards.groupings import Grouping, find_grouping, value_bytes
 from agent.boards.leagues import BoardLeague, leagues_of
-from agent.boards.rules.base import Counting, Effect, Group, ReadSet, Writer, count_each
+from agent.boards.rules.base import BoardEntries, Counting, Effect, ReadSet, Writer, count_each
 from agent.boards.windows.routing import Route
 from agent.boards.windows.series import Window
 from agent.crdt import group as groups
@@ -188,7 +188,7 @@ def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadS
 
 
 def count_entries(
-    board: Board, batch: Group, cells: WriteBatch, writer: Writer, hlc: int
+    board: Board, batch: BoardEntries, cells: WriteBatch, writer: Writer, hlc: int
 ) -> Effect:
     """Count entries by the board's rule, and assign their groups; see `Effect.refused`."""
     if any(map(_groups_of, batch.entries)):
@@ -224,7 +224,7 @@ def _entrants(board: Board, entries: Iterable[Entry], writer: Writer) -> dict[by
 
 
 def _count_with_groups(
-    board: Board, batch: Group, cells: WriteBatch, writer: Writer, hlc: int
+    board: Board, batch: BoardEntries, cells: WriteBatch, writer: Writer, hlc: int
 ) -> Effect:
     retries = UndatedRetries(board, batch, cells, writer)
     batch, assigner = retries.batch, GroupWriter(board, cells, writer)
@@ -292,7 +292,7 @@ def _routed(
 
 def _count_valid(
     board: Board,
-    batch: Group,
+    batch: BoardEntries,
     uncounted: Mapping[int, Refused | None],
     cells: WriteBatch,
     writer: Writer,
@@ -302,7 +302,7 @@ def _count_valid(
     if not uncounted:
         return count_each(board.scoring, board, batch, cells, writer, hlc)
     places = [place for place in range(len(batch.entries)) if place not in uncounted]
-    valid = Group(
+    valid = BoardEntries(
         batch.board, [batch.entries[at] for at in places], [batch.indexes[at] for at in places]
     )
     effect = count_each(board.scoring, board, valid, cells, writer, hlc)

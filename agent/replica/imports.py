@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import product
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import Group, Note, ReadSet, Standing, errors_of
+from agent.boards.rules.base import BoardEntries, Note, ReadSet, Standing, errors_of
 from agent.boards.rules.best_latest import Register
 from agent.crdt import body
 from agent.crdt.adjustment import (
@@ -48,7 +48,7 @@ REPLACED = "replaced by an import"
 class _Import(Operation):
     """Rows for one board, each accepted or rejected on its own."""
 
-    group: Group
+    board_entries: BoardEntries
     dry_run: bool
 
     from_client = True
@@ -56,7 +56,7 @@ class _Import(Operation):
     @property
     def cost(self) -> int:
         """The number of rows."""
-        return len(self.group.entries)
+        return len(self.board_entries.entries)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class ImportScores(_Import):
     by: str = ""
 
     def _target(self, batch: WriteBatch) -> tuple[Board, bytes]:
-        board = adjustable_board(batch.state, self.group.board)
+        board = adjustable_board(batch.state, self.board_entries.board)
         return board, open_route(batch, board, self.window, batch.now_ms).space
 
     def reads(self, batch: WriteBatch) -> ReadSet:
@@ -82,7 +82,9 @@ class ImportScores(_Import):
             board, space = self._target(batch)
         except Refused:  # `apply` reports it
             return ReadSet()
-        owners = {(space, entry.member.encode(errors="replace")) for entry in self.group.entries}
+        owners = {
+            (space, entry.member.encode(errors="replace")) for entry in self.board_entries.entries
+        }
         assert board.definition is not None
         register = board.scoring.register
         slots = [ADJUSTMENT_SLOT] if register is None else [OVERLAY_SLOT, register.to_bytes()]
@@ -97,7 +99,9 @@ class ImportScores(_Import):
             mark_board(batch, board, removal=False)
         summary, join = Imported(), Join(batch)
         assigner = GroupWriter(board, batch, batch.writer())
-        for index, entry in zip(self.group.indexes, self.group.entries, strict=True):
+        for index, entry in zip(
+            self.board_entries.indexes, self.board_entries.entries, strict=True
+        ):
             unchanged = summary.unchanged
             try:
                 named = assigner.checked(entry.groups, allows_tiers=True) if entry.groups else ()
@@ -210,24 +214,24 @@ class ImportResults(_Import):
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """What the entries read."""
-        return Write((self.group,)).reads(batch)
+        return Write((self.board_entries,)).reads(batch)
 
     def apply(self, batch: WriteBatch) -> Imported:
         """Count each valid result in those of its windows that are open."""
-        group, writer = self.group, batch.writer()
-        board = results_board(batch.state, group.board)
-        effect = count_entries(board, group, batch, writer, batch.state.hlc)
+        board_entries, writer = self.board_entries, batch.writer()
+        board = results_board(batch.state, board_entries.board)
+        effect = count_entries(board, board_entries, batch, writer, batch.state.hlc)
         summary, closed = Imported(refused=[*errors_of(effect.refused)]), Counter[str]()
         codes = {error.index: error.code for error in summary.refused}
         changed = {member for _, member, _ in effect.values}
         checker = GroupWriter(board, batch, writer)
-        for place, (_, member, routes) in enumerate(writer.routed(board, group.entries)):
-            code, note = codes.get(group.indexes[place]), effect.notes.get(place) or Note()
+        for place, (_, member, routes) in enumerate(writer.routed(board, board_entries.entries)):
+            code, note = codes.get(board_entries.indexes[place]), effect.notes.get(place) or Note()
             if routes.closed and code in (None, "window_closed"):
                 closed.update(route.window for route in routes.closed if route.shown)
             if code is not None:
                 continue
-            given, is_moved, is_kept = group.entries[place].groups, False, False
+            given, is_moved, is_kept = board_entries.entries[place].groups, False, False
             for named, route in product(checker.checked(given), routes.open) if given else ():
                 key = (route.space, member, named[1])
                 before = batch.value(key)
@@ -235,7 +239,7 @@ class ImportResults(_Import):
                 is_moved |= is_applied and not _is_in(before, named)
                 is_kept |= not is_applied
             if is_kept:
-                summary.groups_kept.append(group.indexes[place])
+                summary.groups_kept.append(board_entries.indexes[place])
             if note.superseded and len(note.superseded) == sum(r.shown for r in routes.open):
                 summary.superseded += 1
             elif not is_moved and (note.counted_ms is not None or member not in changed):

@@ -12,7 +12,7 @@ from hashlib import blake2b
 from msgspec.structs import replace
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import Cells, Effect, Group, Writer
+from agent.boards.rules.base import BoardEntries, Cells, Effect, Writer
 from agent.crdt import body, recent_keys
 from agent.crdt.cell import Key
 from agent.crdt.slot import Kind
@@ -45,7 +45,7 @@ class UndatedRetries:
         batch: the batch to count, in which each retry has its original's time.
     """
 
-    def __init__(self, board: Board, batch: Group, cells: Cells, writer: Writer) -> None:
+    def __init__(self, board: Board, batch: BoardEntries, cells: Cells, writer: Writer) -> None:
         self._cells, self._now_ms = cells, writer.now_ms
         self._new: dict[bytes, tuple[int, list[Key]]] = {}  # by fingerprint: index and cells
         entries = list(batch.entries)
@@ -63,7 +63,7 @@ class UndatedRetries:
                 entries[place] = replace(entry, at=writer.now_ms)
             else:
                 self._new[fingerprint] = batch.indexes[place], keys
-        self.batch = Group(batch.board, entries, batch.indexes)
+        self.batch = BoardEntries(batch.board, entries, batch.indexes)
 
     def remember(self, effect: Effect) -> None:
         """Add the accepted new entries to their cells in `effect`."""

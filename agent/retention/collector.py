@@ -26,9 +26,9 @@ from agent.retention.cutoff import Cutoff
 from agent.retention.due import Look, SharedExpiry, look, removal
 from agent.retention.eraser import Eraser
 from agent.retention.heard_time import HeardTime
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.readers import Readers
 from agent.store.repeated_read import RepeatedRead
 
 logger = structlog.get_logger()
@@ -73,7 +73,7 @@ class Collector:
     """Collects garbage until it is cancelled.
 
     Args:
-        readers: of its own, so that it never delays exchanges and the API.
+        async_store: of its own, so that it never delays exchanges and the API.
         confirmed_ms: the time that decides about windows; None while it is not confirmed
             (agent/ring_clock.py).
         interval_s: the time between two turns without a wake-up.
@@ -88,7 +88,7 @@ class Collector:
     def __init__(  # noqa: PLR0913
         self,
         queue: CommitQueue,
-        readers: Readers,
+        async_store: AsyncStore,
         confirmed_ms: Callable[[], int | None],
         interval_s: float,
         shown: Callable[[int], bool] = lambda _lsn: True,
@@ -101,18 +101,18 @@ class Collector:
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._queue = queue
-        self._readers = readers
+        self._async_store = async_store
         self._confirmed_ms = confirmed_ms
         self._heard, self._wall_ms = HeardTime(), wall_ms
         self._shared_expiry, self._awaited_seeds = shared_expiry, awaited_seeds
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._inputs = Watch(queue.state, lambda its: (its.marks, its.bans, its.erased, its.ring))
         self._looks = ScanTimer(interval_s)
-        self._look, self._look_read = Look(), RepeatedRead[Look](readers)
+        self._look, self._look_read = Look(), RepeatedRead[Look](async_store)
         self._collecting: Sequence[bytes] = ()
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self.eraser = Eraser(
-            queue, readers, shown, self._drop, self._damaged, cutoff, missing_bytes, needs_names
+            queue, async_store, shown, self._drop, self._damaged, cutoff, missing_bytes, needs_names
         )
         self._rest_s = REST_MIN_S
         self.counts = CollectorCounts()
@@ -141,7 +141,7 @@ class Collector:
     async def run(self) -> None:
         """Collect garbage for ever; StoreError if the file itself can't be read any more."""
         async with asyncio.TaskGroup() as loops:
-            loops.create_task(self._readers.watch())
+            loops.create_task(self._async_store.watch())
             loops.create_task(self._loop.run())
 
     async def _turn(self) -> float:
@@ -201,13 +201,13 @@ class Collector:
         """Drop the next collected spaces; returns whether there are more."""
         if not self._collecting:
             return False
-        deletions, drop = await self._readers.read(partial(removal, collected=self._collecting))
+        deletions, drop = await self._async_store.read(partial(removal, collected=self._collecting))
         for deletion in deletions:
             await self._drop(deletion.keys)
         spaces = drop.spaces
-        if not self._readers.store.view.spaces().isdisjoint(spaces):
-            await self._readers.flush()  # otherwise the writer thread would wait for this
-        sizes = await self._readers.read(lambda snapshot: [*map(snapshot.stored_cells, spaces)])
+        if not self._async_store.store.view.spaces().isdisjoint(spaces):
+            await self._async_store.flush()  # otherwise the writer thread would wait for this
+        sizes = await self._async_store.read(lambda snapshot: [*map(snapshot.stored_cells, spaces)])
         self.counts.dropped += (await self._queue.submit(drop)).changed
         for space, cells in zip(spaces, sizes, strict=True):
             logger.debug("cells_deleted", cells=cells, **window_fields(space))

@@ -33,10 +33,10 @@ from agent.retention.older_copies import older_copies
 from agent.retention.purge import Purge, PurgeStep
 from agent.retention.vacuum import Vacuum
 from agent.retention.waits import Waits
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.old_rows import remove_names
 from agent.store.own_log import changes_in
-from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
@@ -66,7 +66,7 @@ class Eraser:
     def __init__(
         self,
         queue: CommitQueue,
-        readers: Readers,
+        async_store: AsyncStore,
         shown: Callable[[int], bool],
         drop: Callable[[Iterable[Key]], Awaitable[bool]],
         damaged: Set[Key],
@@ -74,13 +74,13 @@ class Eraser:
         missing_bytes: Callable[[int], int],
         needs_names: Callable[[bytes], bool],
     ) -> None:
-        self._queue, self._readers, self._lists = queue, readers, readers.store.lists
+        self._queue, self._async_store, self._lists = queue, async_store, async_store.store.lists
         self._shown, self._drop, self._damaged = shown, drop, damaged
         # Positions in the log up to which each stage is finished.
         self._purged = self._confirmed = Checkpoint.CONFIRMED.of(queue.state)
         self._attested = Checkpoint.ATTESTED.of(queue.state)
         self.waits = Waits()
-        self.vacuum = Vacuum(readers, missing_bytes, self.waits, self._attested)
+        self.vacuum = Vacuum(async_store, missing_bytes, self.waits, self._attested)
         self._searched = self._purged  # no tombstone lies between `_purged` and this
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
         self._without_cells = 0  # erasures as of the last pass that reached the lists
@@ -132,7 +132,7 @@ class Eraser:
                 return None
             if (erased := self._cutoff.erasures()) is not None:
                 return await self._plan_before_cutoff(erased)
-            planned, newest, has_changes = await self._readers.read(self._plan)
+            planned, newest, has_changes = await self._async_store.read(self._plan)
             if self._cutoff.erasures() is not None:  # the plan may include later erasures
                 return 0.0
             if planned is None:
@@ -142,7 +142,7 @@ class Eraser:
             self._pass = planned, newest
         purge, state = self._pass
         try:
-            left = await self._readers.read(purge.step)
+            left = await self._async_store.read(purge.step)
         except StoreError as error:  # a list of final standings cannot be rewritten
             self.waits.note("purge", f"the purge failed ({error})", "check the disk")
             raise
@@ -172,7 +172,7 @@ class Eraser:
             self._held.setdefault(space, set()).update(step.ids)
         else:
             remove = partial(remove_names, chunk=step.chunk, erased=erased.closed)
-            await asyncio.to_thread(self._readers.store.change_derived, remove)
+            await asyncio.to_thread(self._async_store.store.change_derived, remove)
 
     def _resume_held(self) -> None:
         """Repeat every stage from its checkpoint, once no old rows need their names any more."""
@@ -248,7 +248,7 @@ class Eraser:
                 self.waits.note("redis", "Redis has not applied them", remedy)
             return
         self.waits.clear("redis")
-        await self._readers.sweep()  # the tables have the names until then
+        await self._async_store.sweep()  # the tables have the names until then
         self._confirmed = await self._acknowledge(Checkpoint.CONFIRMED, self._confirmed, upto)
         self._unshown = [each for each in self._unshown if each[1] > self._confirmed]
 
@@ -265,7 +265,7 @@ class Eraser:
         upto = min(self.vacuum.finished, self._confirmed)
         if upto <= self._attested:
             return
-        copies = await asyncio.to_thread(older_copies, self._readers.store.path)
+        copies = await asyncio.to_thread(older_copies, self._async_store.store.path)
         if copies and copies != self._copies:
             logger.warning("purge_waits_for_copies", files=[*map(str, copies)])
         self._copies = copies
@@ -285,7 +285,7 @@ class Eraser:
         purged, count = stage == Checkpoint.ATTESTED, 0
         while after < upto and count < TURN_MAX:
             read = partial(_unacknowledged, after=after, upto=upto, purged=purged)
-            after, ids = await self._readers.read(read)
+            after, ids = await self._async_store.read(read)
             ids = tuple(id_ for id_ in ids if all(id_ not in held for held in self._held.values()))
             for start in range(0, len(ids), BATCH_MAX):
                 await self._queue.submit(ConfirmErasures(ids[start : start + BATCH_MAX], purged))

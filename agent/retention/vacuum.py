@@ -16,7 +16,7 @@ import structlog
 from agent.errors import StoreError
 from agent.pace import rest_after
 from agent.retention.waits import Waits
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
@@ -38,9 +38,13 @@ class Vacuum:
     """
 
     def __init__(
-        self, readers: Readers, missing_bytes: Callable[[int], int], waits: Waits, finished: int
+        self,
+        async_store: AsyncStore,
+        missing_bytes: Callable[[int], int],
+        waits: Waits,
+        finished: int,
     ) -> None:
-        self._readers, self._missing_bytes, self._waits = readers, missing_bytes, waits
+        self._async_store, self._missing_bytes, self._waits = async_store, missing_bytes, waits
         self.finished = self._rewritten = finished  # the rewrite may still be in the log
         self.error = ""
         self._rested_at = 0.0
@@ -67,16 +71,16 @@ class Vacuum:
         self._rested_at = loop.time() + max(rest_s, rest_after(loop.time() - began, math.inf))
 
     async def _attempt(self, purged: int) -> None:
-        self._record_checkpoint(is_empty := await self._readers.truncate_wal())
+        self._record_checkpoint(is_empty := await self._async_store.truncate_wal())
         if not is_empty or self.finished >= purged:
             return
-        size = COPIES * await self._readers.read(_used_bytes)
+        size = COPIES * await self._async_store.read(_used_bytes)
         if missing := await asyncio.to_thread(self._missing_bytes, size):
             cause = "rewriting the database would use the disk reserve"
             self._waits.note("disk", cause, f"free or add {missing:,} bytes of disk space")
             return
         self._waits.clear("disk")
-        is_empty = await self._readers.vacuum()
+        is_empty = await self._async_store.vacuum()
         self._rewritten, self._due_at = purged, None
         self._record_checkpoint(is_empty)
 
@@ -87,7 +91,7 @@ class Vacuum:
         else:
             self._waits.note(
                 "reader",
-                f"a reader keeps a transaction open on {self._readers.store.path}",
+                f"a reader keeps a transaction open on {self._async_store.store.path}",
                 "close any SQLite tool that reads this file, or let a running backup finish",
             )
 

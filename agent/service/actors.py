@@ -118,7 +118,7 @@ async def show_actor(context: Context, request: ShowActor) -> ActorAnswer:
         cells = (snapshot.cell((space, member, slot)) for space in spaces)
         return any(cell is not None and flag.is_on(cell[0].value) for cell in cells)
 
-    present = await context.services.readers.read(read)
+    present = await context.services.async_store.read(read)
     return ActorAnswer(
         **about(placed, fresh),
         member=request.member,
@@ -147,7 +147,7 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
     def shown(cell: PageCell) -> bool:
         return flag.is_on(cell.value) and not is_erased(cell.name)
 
-    page = await context.services.readers.read(
+    page = await context.services.async_store.read(
         lambda snapshot: read_page(snapshot, spaces, member, Kind.FLAG, start, limit, shown)
     )
     return ActorsAnswer(

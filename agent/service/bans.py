@@ -186,7 +186,7 @@ async def show_ban_everywhere(context: Context, request: ShowGlobalBan) -> BanAn
 async def _check_board(services: Services, board: str, member: str) -> None:
     """Reject an unknown board, unless the member has a ban there."""
     catalog, key = services.queue.state.catalog, ban_key(name_bytes(member), board)
-    if not BOARD_NAME.fullmatch(board) or not await services.readers.read(
+    if not BOARD_NAME.fullmatch(board) or not await services.async_store.read(
         lambda at: at.values_of([key])
     ):
         catalog.board(board)
@@ -233,7 +233,7 @@ async def _status(services: Services, name: str, board: str, state: State) -> Ba
     start = bytes([Kind.FLAG]) + board.encode() + b"\0"
     most = HISTORY_BANS_MAX * max(1, len(state.ring.agents))
     boards = {ban_key(member, each): each for each in (board, EVERYWHERE)}
-    values, slots = await services.readers.read(
+    values, slots = await services.async_store.read(
         lambda at: (at.values_of(boards), at.slots_from(BANS_SPACE, member, start, b"", most))
     )
     standing = {boards[key]: ban_of(boards[key], value) for key, value in values.items()}
@@ -299,7 +299,7 @@ async def active_bans(
                     return page, member.decode(errors="replace")
         return page, None
 
-    return await services.readers.read(read)
+    return await services.async_store.read(read)
 
 
 def _listed(member: bytes, ban: Ban) -> ListedBan:

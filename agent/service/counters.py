@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.definition import COUNTERS
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.total import saturated
 from agent.entry import Amount, Entry, KeyText, Time, name_bytes
 from agent.errors import Refused
@@ -109,7 +109,7 @@ async def read_counter(context: Context, request: ReadCounter) -> CounterAnswer:
     state = services.queue.state
     fresh = services.freshness.of(state)
     key = (state.catalog.board(COUNTERS).space, member)
-    total = await services.readers.read(lambda snapshot: snapshot.total_checked(key))
+    total = await services.async_store.read(lambda snapshot: snapshot.total_checked(key))
     return CounterAnswer(name, 0 if total is None else saturated(total.score), *fresh)
 
 
@@ -128,7 +128,9 @@ async def add_to_counters(context: Context, request: AddToCounters) -> CountersA
     names = [repr(name[:80]) for name in request.amounts]
     entries = [Entry(name, by) for name, by in request.amounts.items()]
     try:
-        submitted = await submit(context, request, Group(COUNTERS, entries, range(len(entries))))
+        submitted = await submit(
+            context, request, BoardEntries(COUNTERS, entries, range(len(entries)))
+        )
     except Refused as error:
         if error.errors:
             error.field = names[error.errors[0].index]

@@ -96,7 +96,7 @@ async def reinstate(context: Context, request: Reinstate) -> DisqualificationAns
     services, member = context.services, name_bytes(request.member)
     placed, final = await _find(services, request)
     reason, by = checked_reason(request.reason or ""), context.caller.name[:BY_CHARACTERS_MAX]
-    slots = await services.readers.read(lambda snapshot: snapshot.slots_of(BANS_SPACE, member))
+    slots = await services.async_store.read(lambda snapshot: snapshot.slots_of(BANS_SPACE, member))
     intact = [cell for cell in slots if is_value(cell[1])]
     if (ban := expired_ban(intact, placed, final)) is not None:  # a lift needs something to lift
         await services.queue.submit(ContinueBans(placed.scope, ((member, ban),), None))
@@ -107,7 +107,9 @@ async def reinstate(context: Context, request: Reinstate) -> DisqualificationAns
 async def _find(services: Services, request: _InWindow) -> tuple[BoardWindow, Final]:
     board = services.queue.state.catalog.board(request.board)
     placed = board.place(board.resolve(request.window, services.board_now_ms()))
-    return placed, await services.readers.read(lambda snapshot: final_in(snapshot, placed.space))
+    return placed, await services.async_store.read(
+        lambda snapshot: final_in(snapshot, placed.space)
+    )
 
 
 def _answer(

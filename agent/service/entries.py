@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.rules.base import Group, errors_of
+from agent.boards.rules.base import BoardEntries, errors_of
 from agent.entry import BoardEntry, Entry
 from agent.errors import EntryError, Malformed, Refused
 from agent.region.consistency import AsOf
@@ -65,7 +65,7 @@ async def write_entries(context: Context, request: WriteEntries) -> WriteAnswer:
     if isinstance(entries, Entry):
         counted = await submit_one(context, request, board, entries)
     else:
-        counted = await submit(context, request, Group(board, entries, range(len(entries))))
+        counted = await submit(context, request, BoardEntries(board, entries, range(len(entries))))
     if request.rank:
         await _add_ranks(services, request, counted)
     return _acknowledgement(request, counted)
@@ -89,7 +89,7 @@ async def write_entries_of_boards(context: Context, request: WriteBoardEntries) 
         entries, indexes = by_board.setdefault(entry.board, ([], []))
         entries.append(entry)
         indexes.append(index)
-    groups, refused = list[Group](), list[EntryError]()
+    accepted, refused = list[BoardEntries](), list[EntryError]()
     for board, (entries, indexes) in by_board.items():
         try:
             context.caller.check_board(board)
@@ -100,8 +100,8 @@ async def write_entries_of_boards(context: Context, request: WriteBoardEntries) 
                 raise
             refused += errors_of([(index, error) for index in indexes])
         else:
-            groups.append(Group(board, entries, indexes))
-    counted = await submit(context, request, *groups, refused=refused)
+            accepted.append(BoardEntries(board, entries, indexes))
+    counted = await submit(context, request, *accepted, refused=refused)
     return _acknowledgement(request, counted)
 
 

@@ -156,7 +156,7 @@ async def receipt_of(services: Services, name: str) -> ErasureAnswer:
         ids = [*filter(snapshot.state.erased.has, ids)]
         return snapshot.state, [snapshot.slots_of(ERASED_SPACE, id_) for id_ in ids]
 
-    state, tombstones = await services.readers.read(read)  # several if regions made a key each
+    state, tombstones = await services.async_store.read(read)  # several if regions made a key each
     cells = [cell for cell in (tombstones or [[]])[0] if is_value(cell[1])]
     tombstone = next((value for slot, value in cells if slot[0] == Kind.ERASURE), None)
     confirmed = {name_of(slot): value[1] for slot, value in cells if slot[0] == Kind.ACK}
@@ -194,7 +194,7 @@ async def cell_counts(services: Services, member: bytes) -> dict[str, int]:
 @SHARD_CELLS
 async def count_cells(services: Services, member: bytes) -> dict[str, int]:
     """How many cells a member has in this shard."""
-    return await services.readers.read(lambda snapshot: cells_in(snapshot, member))
+    return await services.async_store.read(lambda snapshot: cells_in(snapshot, member))
 
 
 def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:

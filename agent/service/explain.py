@@ -182,7 +182,9 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
     read, view, problem = await _read_both(services, cells)
     standing, entry = read.standing, None if view is None else view.member
     hidden = state.bans.hides(name, placed.scope)
-    bans = await services.readers.read(lambda snapshot: snapshot.bans_of(name)) if hidden else []
+    bans = (
+        await services.async_store.read(lambda snapshot: snapshot.bans_of(name)) if hidden else []
+    )
     counted = standing or (entry if placed.computed else None)
     more = {
         what: len(items) - PARTS_MAX
@@ -229,7 +231,7 @@ async def _read_both(
     """Read SQLite and Redis, if possible at the same log position."""
     reads_left = READS_MAX
     while True:
-        read = await services.readers.read(partial(_read, cells=cells))
+        read = await services.async_store.read(partial(_read, cells=cells))
         try:
             view = await services.ranks.member(cells.placed, cells.member.decode(), 0)
         except Unavailable as error:

@@ -58,7 +58,7 @@ SHARD_GROUP: ShardCall[Key, bytes] = ShardCall("group_of", Key, bytes, is_read=T
 
 @SHARD_GROUP
 async def _stored_group(services: Services, key: Key) -> bytes:
-    values = await services.readers.read(lambda snapshot: snapshot.values_of([key]))
+    values = await services.async_store.read(lambda snapshot: snapshot.values_of([key]))
     return values[key][2] if values and not services.state.erased.closed(key[1]) else b""
 
 

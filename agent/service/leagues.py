@@ -108,7 +108,7 @@ async def show_tier(context: Context, request: ShowTier) -> TierAnswer:
     fresh, series = services.freshness.of(state), league.counted.series
     window = series.upcoming(services.board_now_ms())
     keys = league.tier_key(member), league.seating_key(state.inc)
-    values = await services.readers.read(lambda snapshot: snapshot.values_of(keys))
+    values = await services.async_store.read(lambda snapshot: snapshot.values_of(keys))
     cell, seating = map(values.get, keys)
     row = listed_tier(league, member, cell)
     answer = TierAnswer(

@@ -131,7 +131,7 @@ async def show_profile(context: Context, request: ShowProfile) -> ProfileAnswer:
     if state.erased.closed(member):
         raise MemberErased
     fresh = services.freshness.of(state)
-    (text,) = await services.readers.read_briefly(partial(read_profiles, members=[member]))
+    (text,) = await services.async_store.read_briefly(partial(read_profiles, members=[member]))
     if text is None:
         raise NotFound("unknown_profile", f"member: {request.member[:80]!r} has no profile")
     stored = decode_profile(text)
@@ -165,7 +165,7 @@ async def list_profiles(context: Context, request: ListProfiles) -> ProfilePage:
             return ProfilePage(rows, None)
         return ProfilePage(rows, last.decode(errors="replace"))
 
-    return await context.services.readers.read(read)
+    return await context.services.async_store.read(read)
 
 
 class SetProfile(Request):

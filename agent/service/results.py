@@ -82,7 +82,7 @@ async def list_results(context: Context, request: ListResults) -> ResultsAnswer:
         page = read_page(snapshot, spaces, member, Kind.RESULT, start, limit, lambda _: True)
         return [_result(snapshot, rule, member, cell) for cell in page.cells], page.next
 
-    results, following = await context.services.readers.read(read)
+    results, following = await context.services.async_store.read(read)
     return ResultsAnswer(
         **about(placed, fresh),
         member=request.member,
@@ -124,7 +124,9 @@ async def retract_result(context: Context, request: RetractResult) -> Retraction
     _check_keeps(board)
     member, key = name_bytes(request.member), key_bytes(request.key)
     check_open(state, member)
-    found = await services.readers.read(lambda snapshot: _find(snapshot, board, member, key, state))
+    found = await services.async_store.read(
+        lambda snapshot: _find(snapshot, board, member, key, state)
+    )
     if not found:
         raise NotFound(
             "unknown_result",
@@ -141,7 +143,7 @@ async def retract_result(context: Context, request: RetractResult) -> Retraction
             changed, state = changed or bool(receipt.changed), receipt.state
     fresh = services.freshness.of(services.queue.state)
     placed = [each for each in map(state.catalog.placed, found) if each and each.counted.shown]
-    standings = await services.readers.read(
+    standings = await services.async_store.read(
         lambda snapshot: [read_standings(snapshot, each, [member])[0] for each in placed]
     )
     return RetractionAnswer(

@@ -83,7 +83,7 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
     if placed.slides:
         raise Malformed("a sliding window has no cells of its own", field="window")
     after = name_bytes(request.cursor, "cursor") if request.cursor else b"\0"
-    page = await services.readers.read(
+    page = await services.async_store.read(
         lambda snapshot: snapshot.members_after(placed.space, after, PAGE_CELLS)
     )
     kinds = board.scoring.kinds

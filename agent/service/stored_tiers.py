@@ -98,7 +98,7 @@ async def list_tiers(context: Context, request: ListTiers) -> TierPage:
             window is not None and not league.can_seat(window, seating),
         )
 
-    return await services.readers.read(read)
+    return await services.async_store.read(read)
 
 
 def listed_tier(league: BoardLeague, member: bytes, cell: Value | None) -> ListedTier:
@@ -163,5 +163,5 @@ async def _count(services: Services, shard: int, league: BoardLeague) -> Counter
 
 @SHARD_COUNT
 async def _count_here(services: Services, scan: _Scan) -> _Counts:
-    cells, last = await services.readers.read(partial(_read, scan=scan))
+    cells, last = await services.async_store.read(partial(_read, scan=scan))
     return dict(Counter(map(tier.name_in, cells.values()))), last

@@ -115,7 +115,7 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
         return await _list_earlier(services, request, generation)
     board = state.catalog.board(request.board)
     elsewhere = services.certifier.windows_elsewhere()
-    held, certified = await services.readers.read(
+    held, certified = await services.async_store.read(
         lambda snapshot: (
             _ids(board, partial(_spaces_of, snapshot, elsewhere)),
             _ids(board, partial(certified_spaces, snapshot)),
@@ -137,7 +137,9 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
         final = final_in(snapshot, space := _certified_space(placed))
         return name_of(snapshot, space) if final.certificates else placed.window.id, final
 
-    finals = await services.readers.read(lambda snapshot: [read_final(snapshot, p) for p in page])
+    finals = await services.async_store.read(
+        lambda snapshot: [read_final(snapshot, p) for p in page]
+    )
     shown = [
         msgspec.structs.replace(_state(services, placed, final, now_ms), window=name)
         for placed, (name, final) in zip(page, finals, strict=True)
@@ -166,7 +168,7 @@ async def _list_earlier(services: Services, request: ListWindows, generation: in
         ]
         return WindowsAnswer(board, generation, shown, offset, len(ordered))
 
-    return await services.readers.read(read)
+    return await services.async_store.read(read)
 
 
 def _spaces_of(snapshot: SqliteSnapshot, elsewhere: set[bytes], prefix: bytes) -> list[bytes]:

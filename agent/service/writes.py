@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Iterable, Sequence
 
 from msgspec import UNSET, UnsetType
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.body import undecoded
 from agent.entry import Entry
 from agent.errors import EntryError, Malformed, Refused, TooLarge
@@ -38,7 +38,7 @@ async def submit_one(
         fields: the names that the entry's fields have in the request, where they differ.
     """
     try:
-        return await submit(context, request, Group(board, (entry,), (0,)))
+        return await submit(context, request, BoardEntries(board, (entry,), (0,)))
     except Refused as error:
         if error.errors:  # they name entries of a batch
             (only,) = error.errors
@@ -48,12 +48,15 @@ async def submit_one(
 
 
 def submit(
-    context: Context, request: WriteRequest, *groups: Group, refused: Sequence[EntryError] = ()
+    context: Context,
+    request: WriteRequest,
+    *by_board: BoardEntries,
+    refused: Sequence[EntryError] = (),
 ) -> Awaitable[Counted]:
     """Commit entries, atomically within each shard unless the request is `partial`.
 
     Args:
-        refused: with `partial`, entries that were already rejected; they are in no group.
+        refused: with `partial`, entries that were already rejected; they are not in `by_board`.
 
     Raises:
         Refused: nothing was stored or charged to a rate limit.
@@ -65,7 +68,7 @@ def submit(
     options = WriteOptions(
         request.data_format, request.partial, ack != "local", context.caller.name
     )
-    return write(context.services, groups, options, refused)
+    return write(context.services, by_board, options, refused)
 
 
 def listed_problems(

@@ -31,8 +31,8 @@ from agent.limits import TIME_MS_MAX
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.received import Import
 from agent.shards import ring_name
-from agent.store.archive import Progress
 from agent.store.backup import RESTORE_NOTE, SCHEDULED_FOLDER
+from agent.store.backup_format import Progress
 from agent.store.commit_queue import CommitQueue
 from agent.store.lock import DATABASE
 

@@ -6,7 +6,7 @@ information only: a file that is made from a backup gets a new incarnation and a
 as incomplete until the other agents' logs were read. The same format carries an empty region's
 first state from a seed.
 
-The format is agent/store/archive.py's. A file appears under its name whole or not at all.
+The format is agent/store/backup_format.py's. A file appears under its name whole or not at all.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import NamedTuple
 from agent.crdt.space import RING_SPACE
 from agent.errors import StoreError
 from agent.replica.membership import Ring
-from agent.store.archive import (
+from agent.store.backup_format import (
     MAGIC,
     SQLITE_MAGIC,
     AsOf,

@@ -25,8 +25,8 @@ from agent.replica.entries import Write
 from agent.replica.operation import Answer, Merged, Operation, StoreOperation
 from agent.replica.received import Mend
 from agent.replica.state import State
+from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit, Committer
-from agent.store.readers import Readers
 
 log = structlog.get_logger("tallyring.commit")
 
@@ -88,7 +88,7 @@ class CommitQueue:
         committer: used by the thread alone from `start` on.
         now_ms: the agent's clock.
         on_commit: called on the event loop after each batch, before its answers are given.
-        readers: of its own, to count large requests on; without, the writer thread counts them.
+        async_store: of its own, to count large requests on; without, the writer thread counts them.
         record: called on the writer thread with each durable batch, before it is published.
     """
 
@@ -97,7 +97,7 @@ class CommitQueue:
         committer: Committer,
         now_ms: Callable[[], int],
         on_commit: Callable[[Commit], None],
-        readers: Readers | None = None,
+        async_store: AsyncStore | None = None,
         record: Callable[[list[Operation], list[Answer]], None] | None = None,
     ) -> None:
         self._committer = committer
@@ -106,7 +106,7 @@ class CommitQueue:
         self._record = record
         self._small, self._large, self._internal = _Lane(), _Lane(), _Lane()
         self._turns = deque([self._small, self._large, self._small, self._internal])
-        self._readers = readers
+        self._async_store = async_store
         self._counting = asyncio.Lock()
         self._handover: queue.SimpleQueue[list[_Waiting]] = queue.SimpleQueue()
         self._thread_is_busy = False  # a batch is with the thread, or about to be
@@ -133,13 +133,13 @@ class CommitQueue:
         """
         if self.refusing or self.refusing_clients:
             self.check_refusing(from_client=operation.from_client)
-        if isinstance(operation, StoreOperation) and self._readers:
+        if isinstance(operation, StoreOperation) and self._async_store:
             # It writes the tables on the writer thread, which would wait for a flush.
             with suppress(StoreError):  # the writer meets it, too, and says so
                 if isinstance(operation, Mend):  # it comes behind all that was committed
-                    await self._readers.flush()
+                    await self._async_store.flush()
                 else:
-                    await self._readers.tables_written()
+                    await self._async_store.tables_written()
         cost = operation.cost
         lane = self._lane_of(operation, cost)
         why = self.why_busy(lane, cost)
@@ -147,11 +147,13 @@ class CommitQueue:
             wait_s = 1 + lane.cost // COST_PER_S
             hint = f"try again in {wait_s} s"
             raise Unavailable("busy", why, hint=hint, retry_after_s=wait_s)
-        if cost > COUNTED_BESIDE_COST_MIN and isinstance(operation, Write) and self._readers:
+        if cost > COUNTED_BESIDE_COST_MIN and isinstance(operation, Write) and self._async_store:
             lane.cost += cost
             try:
                 async with self._counting:  # the next one is to see what this one changes
-                    return await self._wait(await self._counted(operation, self._readers), 0, lane)
+                    return await self._wait(
+                        await self._counted(operation, self._async_store), 0, lane
+                    )
             finally:
                 lane.cost -= cost
         return await self._wait(operation, cost, lane)
@@ -162,12 +164,12 @@ class CommitQueue:
         for refusal in (*self.refusing.values(), *clients.values()):
             raise refusal()
 
-    async def _counted(self, write: Write, readers: Readers) -> Operation:
+    async def _counted(self, write: Write, async_store: AsyncStore) -> Operation:
         """A large write, counted beside the writer thread."""
         count, now_ms = self._committer.count, self._now_ms()
         operation: Operation = write
         with suppress(StoreError, DamagedCell):  # the writer thread meets it, too, and says so
-            operation = await readers.read(lambda snapshot: count(write, snapshot, now_ms))
+            operation = await async_store.read(lambda snapshot: count(write, snapshot, now_ms))
         if self._closed:
             raise Unavailable("busy", "this agent is stopping")
         return operation

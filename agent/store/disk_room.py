@@ -15,9 +15,9 @@ from typing import NoReturn
 
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.errors import StoreError
+from agent.store.async_store import AsyncStore
 from agent.store.committer import Committer
 from agent.store.disk_reserve import reserve_bytes
-from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 CHECK_S, SAMPLE_S = 1.0, 10.0
@@ -78,13 +78,13 @@ class DiskRoom:
         self.full_in_s = min((each for each in estimates if each is not None), default=None)
 
     async def watch(
-        self, readers: Readers, committer: Committer, free_min_bytes: int, local_shards: int
+        self, async_store: AsyncStore, committer: Committer, free_min_bytes: int, local_shards: int
     ) -> NoReturn:
         """Measure until cancelled, and tell the committer when to reject new keys."""
-        folder = readers.store.path.parent
+        folder = async_store.store.path.parent
         while True:
             with suppress(OSError, StoreError):  # reported by the disk check and the readers
-                reusable = await readers.read(_free_page_bytes)
+                reusable = await async_store.read(_free_page_bytes)
                 disk = await asyncio.to_thread(shutil.disk_usage, folder)
                 reserve = reserve_bytes(disk.total, local_shards)
                 self.note(time.monotonic(), disk.free - free_min_bytes, reusable, reserve)

@@ -25,7 +25,7 @@ from zlib import crc32
 
 import msgspec
 
-from agent.store.archive import Progress, in_silence
+from agent.store.backup_format import Progress, in_silence
 
 BLOCK_LSNS = 1_024  # part of the file format
 _CHECKSUM_BYTES = 4

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Concatenate, Generic, ParamSpec, TypeVar
 
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
 
 Arguments = ParamSpec("Arguments")
@@ -21,8 +21,8 @@ class RepeatedRead(Generic[Result]):
     Callers must not change the arguments or the result afterwards.
     """
 
-    def __init__(self, readers: Readers) -> None:
-        self._readers = readers
+    def __init__(self, async_store: AsyncStore) -> None:
+        self._async_store = async_store
         self._last: tuple[object, float, Result] | None = None  # inputs, expiry and result
 
     async def run(
@@ -32,12 +32,12 @@ class RepeatedRead(Generic[Result]):
         *arguments: Arguments.args,
         **options: Arguments.kwargs,
     ) -> Result:
-        """Return the function's result for the present cells. Raises as `Readers.read`."""
-        view, now_s = self._readers.store.look(), time.monotonic()
+        """Return the function's result for the present cells. Raises as `AsyncStore.read`."""
+        view, now_s = self._async_store.store.look(), time.monotonic()
         # A write or repair raises the lsn, and a deletion lowers the count.
         inputs = view.state.lsn, view.cells, function, arguments, options
         if self._last is None or now_s >= self._last[1] or inputs != self._last[0]:
-            result = await self._readers.read(
+            result = await self._async_store.read(
                 lambda snapshot: function(snapshot, *arguments, **options)
             )
             self._last = inputs, now_s + REUSE_S, result

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING
 
 from agent.crdt.fingerprint import fingerprint
 from agent.errors import StoreError
-from agent.store.archive import Progress, in_silence
+from agent.store.backup_format import Progress, in_silence
 from agent.store.key_index import rebuild_hashes
 from agent.store.log_blocks import rebuild_log
 from agent.store.migration_room import check_room

@@ -39,7 +39,7 @@ from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
 from agent.replica.received import Correction
 from agent.replica.state import Outcome, State, WorkingSet
-from agent.store.archive import Progress
+from agent.store.backup_format import Progress
 from agent.store.disk_reserve import missing_bytes
 from agent.store.flush import (
     DURABLE,

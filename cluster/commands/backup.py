@@ -13,7 +13,7 @@ from cluster.commands.terminal import config_option, file_errors, json_option, p
 
 if TYPE_CHECKING:
     from agent.config import Config
-    from agent.store.archive import AsOf, Backup
+    from agent.store.backup_format import AsOf, Backup
 
 
 @click.command(

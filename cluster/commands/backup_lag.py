@@ -13,7 +13,7 @@ from agent.config import Config
 from agent.errors import ConfigError
 from agent.gossip.ring_secret import read_secrets, shard_token
 from agent.region.shard_wire import LAG, PATH, SHARD, TIMEOUT_S
-from agent.store.archive import AsOf
+from agent.store.backup_format import AsOf
 
 
 def wait_for_shards(configs: Sequence[Config], now_ms: int) -> list[AsOf | None]:

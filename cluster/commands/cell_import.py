@@ -17,8 +17,8 @@ from agent.crdt.fingerprint import fingerprint
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.space import RING_SPACE, decode_space
 from agent.limits import IMPORT_ROWS_MAX
-from agent.store.archive import Backup
 from agent.store.backup import opened
+from agent.store.backup_format import Backup
 from agent.store.tables import Tables
 
 Send = Callable[[dict[str, Any]], dict[str, Any]]

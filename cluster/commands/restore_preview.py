@@ -19,8 +19,8 @@ from agent.gossip.ring_secret import read_secrets
 from agent.gossip.wire import LOOK, Offer, unpack_offer
 from agent.replica.exchange import Boot, Sender, VersionVector
 from agent.replica.membership import Ring
-from agent.store.archive import Backup, verify
 from agent.store.backup import opened, where_aside
+from agent.store.backup_format import Backup, verify
 from agent.store.identity import new_identity, random_id
 from agent.store.tables import Tables
 from agent.tls import tls_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.cell import MemberKey
 from agent.entry import Entry
 from agent.errors import Refused
@@ -55,7 +55,9 @@ class _Request:
         entry = Entry(
             event.member, score=plain.shown(self._definition, event.number), at=event.at_ms
         )
-        operation = ImportScores(Group(event.board, [entry], [0]), dry_run=False, window="all")
+        operation = ImportScores(
+            BoardEntries(event.board, [entry], [0]), dry_run=False, window="all"
+        )
         response = self._agent.run([operation], self._now_ms)[0]
         if not isinstance(response, Imported) or bool(response.refused) != self._erased:
             return f"the response is {response!r}"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition
-from agent.boards.rules.base import Group, Note
+from agent.boards.rules.base import BoardEntries, Note
 from agent.crdt.cell import Key, Value
 from agent.entry import Entry
 from agent.replica.entries import Write
@@ -74,18 +74,18 @@ class Batch:
 
     def operation(self, figures: tuple[Figure, ...]) -> Write | ImportResults:
         """A request, in the form that its boards' rules ask for."""
-        groups: dict[str, Group] = {}
+        by_board: dict[str, BoardEntries] = {}
         for index, figure in enumerate(figures):
-            group = groups.setdefault(figure.board, Group(figure.board, [], []))
-            assert isinstance(group.entries, list)
-            assert isinstance(group.indexes, list)
-            group.entries.append(self._entry(figure))
-            group.entries[-1].groups = dict(figure.groups) or None
-            group.entries[-1].skip_closed = figure.skips_closed or None
-            group.indexes.append(index)
+            board_entries = by_board.setdefault(figure.board, BoardEntries(figure.board, [], []))
+            assert isinstance(board_entries.entries, list)
+            assert isinstance(board_entries.indexes, list)
+            board_entries.entries.append(self._entry(figure))
+            board_entries.entries[-1].groups = dict(figure.groups) or None
+            board_entries.entries[-1].skip_closed = figure.skips_closed or None
+            board_entries.indexes.append(index)
         if figures[0].imported:
-            return ImportResults(groups[figures[0].board], dry_run=False)
-        return Write(tuple(groups.values()))
+            return ImportResults(by_board[figures[0].board], dry_run=False)
+        return Write(tuple(by_board.values()))
 
     def _entry(self, figure: Figure) -> Entry:
         timed = figure.ago_ms is not None or figure.at_ms is not None

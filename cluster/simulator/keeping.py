@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
 from agent.entry import Entry
@@ -156,7 +156,7 @@ def contrary(
         return
     for agent, now_ms, present in ((one, clocks[0], False), (other, clocks[1], True)):
         entry = Entry(event.member, actor=event.actor, present=present)
-        agent.run([Write((Group(event.board, [entry], [0]),))], now_ms)
+        agent.run([Write((BoardEntries(event.board, [entry], [0]),))], now_ms)
     value = other.disk.value(key)
     if value is not None and one.disk.value(key) != values[0]:
         seen["unlike here, like there"] += 1

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, ScoreRange
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import Refused
 from agent.replica import exchange
@@ -190,7 +190,7 @@ class AgentModel(RuleBasedStateMachine):
                 entries, indexes = groups.setdefault(name, ([], []))
                 entries.append(entry)
                 indexes.append(index)
-            operations.append(Write(tuple(Group(n, *group) for n, group in groups.items())))
+            operations.append(Write(tuple(BoardEntries(n, *group) for n, group in groups.items())))
         answers = self.run(agent, *operations)
         for figures, answer in zip(requests, answers, strict=True):
             order = list(dict.fromkeys(name for name, *_ in figures))

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from agent.boards.definition import Definition
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.adjustment import Action, Adjustment, adjustment_in
 from agent.crdt.slot import Kind
@@ -46,7 +46,7 @@ def correct(target, at=None, key=""):
 
 
 def load(value, at=None):
-    return ImportScores(Group("b", [Entry("m", score=value, at=at)], [0]), False, "all")
+    return ImportScores(BoardEntries("b", [Entry("m", score=value, at=at)], [0]), False, "all")
 
 
 @pytest.mark.parametrize("rule", RULES)

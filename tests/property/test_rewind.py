@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from agent.boards.definition import Definition
-from agent.boards.rules.base import Group, Standing
+from agent.boards.rules.base import BoardEntries, Standing
 from agent.boards.rules.rewind import Interval, finished_rewinds
 from agent.crdt.total import NEVER_MS
 from agent.entry import Entry
@@ -39,7 +39,7 @@ class History:
         elif kind == "set":
             operation = Correct("b", b"m", number)
         else:
-            rows = Group("b", [Entry("m", score=number, **fields)], [0])
+            rows = BoardEntries("b", [Entry("m", score=number, **fields)], [0])
             operation = ImportScores(rows, False, "all")
         self.run(operation, agent)
 

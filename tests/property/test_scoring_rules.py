@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from agent.boards.catalog import Board, Catalog
 from agent.boards.definition import Definition, ScoreRange, to_body
-from agent.boards.rules.base import Effect, Group, ReadSet, Writer, count_each, refusal
+from agent.boards.rules.base import BoardEntries, Effect, ReadSet, Writer, count_each, refusal
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock
@@ -103,7 +103,7 @@ class Cells:
         return name in self.gone
 
     def take(self, board: Board, entries: list[Entry], now_ms: int = NOW_MS) -> Effect:
-        group = Group("b", entries, range(len(entries)))
+        group = BoardEntries("b", entries, range(len(entries)))
         writer = Writer(
             agent="eu",
             inc=INC,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.cell import Row
 from agent.entry import Entry
 from agent.replica.entries import Write
@@ -29,7 +29,7 @@ def test_what_waits_behind_a_retiring_chunk_is_written_by_the_next_incarnation()
     committer = Committer(store, lambda _now_ms, _newest: (2_000, 6))
     committer.run([Announce("eu", "http://a0")], NOW_MS)
     used = Row(b"\xff", b"m", b"~", 1, 0, b"", 1_000, 9)
-    write = Write((Group("counters", [Entry("ada", add=1)], [0]),))
+    write = Write((BoardEntries("counters", [Entry("ada", add=1)], [0]),))
 
     commit = committer.run(
         [Merge("a1", Chunk(77, 0, 1, True, (used,)), {1_000: 9}), write, write], NOW_MS
@@ -69,7 +69,7 @@ def test_compensations_of_a_retiring_chunk_are_written_by_the_next_incarnation()
         its = Committer(store, lambda _now_ms, _newest: (9_000, 9))
         its.run([Announce("eu", name)], NOW_MS)
         entry = Entry("ada", add=1, key="k", at=NOW_MS)
-        its.run([Write((Group("counters", [entry], [0]),))], NOW_MS)
+        its.run([Write((BoardEntries("counters", [entry], [0]),))], NOW_MS)
         records += [
             row
             for _, row in store.snapshot().log_after(0, 100)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import Group, Note
+from agent.boards.rules.base import BoardEntries, Note
 from agent.boards.windows.series import Window
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.cell import Key, Row, Value
@@ -247,7 +247,7 @@ def refusal(agent: CoreAgent, operation: Operation) -> Refused:
 
 def write(board: str, *entries: Entry) -> Write:
     """One request of entries for one board."""
-    return Write((Group(board, entries, range(len(entries))),))
+    return Write((BoardEntries(board, entries, range(len(entries))),))
 
 
 def three(

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from agent.boards.definition import COUNTERS, Definition, ScoreRange
-from agent.boards.rules.base import Group, ReadSet
+from agent.boards.rules.base import BoardEntries, ReadSet
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hyperloglog
 from agent.crdt.cell import Row, Value
@@ -62,7 +62,7 @@ def agent() -> Agent:
 
 def add(*amounts: int, member: str = "m") -> Write:
     entries = [Entry(member, add=amount) for amount in amounts]
-    return Write((Group(COUNTERS, entries, range(len(entries))),))
+    return Write((BoardEntries(COUNTERS, entries, range(len(entries))),))
 
 
 def received(
@@ -91,8 +91,13 @@ def test_all_changes_of_a_batch_share_one_seq(agent: Agent) -> None:
 
 
 def test_a_request_that_fails_fails_alone_and_leaves_no_trace(agent: Agent) -> None:
-    two = Write((Group(COUNTERS, [Entry("m", add=5)], [0]), Group("no", [Entry("m", add=5)], [1])))
-    bad = Write((Group(COUNTERS, [Entry("m", add=7), Entry("", add=1)], [0, 1]),))
+    two = Write(
+        (
+            BoardEntries(COUNTERS, [Entry("m", add=5)], [0]),
+            BoardEntries("no", [Entry("m", add=5)], [1]),
+        )
+    )
+    bad = Write((BoardEntries(COUNTERS, [Entry("m", add=7), Entry("", add=1)], [0, 1]),))
     commit = agent.run(add(1), two, bad, Retire("nobody"), add(2))
     kinds = [type(answer) for answer in commit.answers]
     assert kinds == [Written, NotFound, Malformed, NotFound, Written]
@@ -246,7 +251,7 @@ def test_who_i_am_is_announced_once_and_each_boot(agent: Agent) -> None:
 
 
 def test_a_batch_meets_each_change_of_its_boards(agent: Agent) -> None:
-    write = Write((Group("b", [Entry("m", score=5)], [0]),))
+    write = Write((BoardEntries("b", [Entry("m", score=5)], [0]),))
     commit = agent.run(write, Define("b", Definition(rule="best")), write, Retire("b"), write)
     kinds = [type(answer).__name__ for answer in commit.answers]
     assert kinds == ["NotFound", "bool", "Written", "bool", "NotFound"]
@@ -398,7 +403,7 @@ def test_registers_of_an_incarnation_that_the_ring_does_not_know_yet_are_met(
     slots = agent.store.snapshot().slots_of(space, b"m")
     assert agent.store._totals[space, b"m"] == total_of(slots)
     before = agent.committer.state.lsn
-    seen = Write((Group("u", [Entry("m", actor=ranks[low].decode())], [0]),))
+    seen = Write((BoardEntries("u", [Entry("m", actor=ranks[low].decode())], [0]),))
     assert agent.run(seen).answers == [Written(([{"all": 1}],), ({},))]
     assert agent.committer.state.lsn == before, "another replica's register says it already"
 
@@ -411,7 +416,7 @@ def test_kept_results_that_add_up_stay_in_the_boards_range(agent: Agent) -> None
 
     def code(key: str, amount: int) -> str:
         entry = Entry("m", add=amount, key=key, at=NOW_MS)
-        (answer,) = agent.run(Write((Group("r", [entry], [0]),))).answers
+        (answer,) = agent.run(Write((BoardEntries("r", [entry], [0]),))).answers
         return answer.code if isinstance(answer, Refused) else ""
 
     said = [code("a", 8), code("b", 3), code("b", 2), code("b", 2), code("c", 1), code("d", -15)]

@@ -10,7 +10,7 @@ import pytest
 
 from agent.boards.definition import Definition, changeable, check
 from agent.boards.groupings import Grouping, groups_in, parse_group
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import body, group, recent_keys
 from agent.crdt.slot import Kind
@@ -110,7 +110,7 @@ def test_rejected_entries_of_a_partial_batch_take_no_group_or_seat():
     (agent,) = three(GROUPED, names="a")
     keyed = Entry("c", add=2, at=NOW_MS, key="k", groups={"league": "gold"})
     entries = [entry("a", clan="x"), Entry("b", add=0.5, groups={"league": "gold"}), keyed, keyed]
-    (answer,) = agent.must(Write((Group("b", entries, range(4)),), partial=True))
+    (answer,) = agent.must(Write((BoardEntries("b", entries, range(4)),), partial=True))
     assert [(error.index, error.field) for error in answer.refused] == [(0, "groups"), (1, "add")]
     assert [scores.get("all") for scores in answer.scores[0]] == [None, None, 2, 2]
     assert [*answer.notes[0]] == [3]
@@ -273,7 +273,7 @@ def test_imported_groups_replace_imports_and_yield_to_entries():
 
     def load(country, *, dry_run=False, replace=False):
         rows = [Entry("m", score=5, groups={"country": country, "league": "gold"})]
-        (summary,) = agent.must(ImportScores(Group("b", rows, [0]), dry_run, "all", replace))
+        (summary,) = agent.must(ImportScores(BoardEntries("b", rows, [0]), dry_run, "all", replace))
         return summary.imported, groups_of(agent).get("country")
 
     assert load("DE", dry_run=True) == (1, None)
@@ -295,7 +295,7 @@ def test_imported_results_carry_groups():
         Entry("m", score=1, at=NOW_MS - ago_ms, groups={"country": country})
         for ago_ms, country in ((1, "DE"), (2, "FR"))
     ]
-    agent.must(ImportResults(Group("b", rows, range(2)), dry_run=False))
+    agent.must(ImportResults(BoardEntries("b", rows, range(2)), dry_run=False))
     assert groups_of(agent) == {"country": "DE"}
 
 

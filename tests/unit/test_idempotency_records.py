@@ -10,7 +10,7 @@ import pytest
 
 from agent.boards.definition import Definition
 from agent.boards.due_marks import DueMark
-from agent.boards.rules.base import Group, Note
+from agent.boards.rules.base import BoardEntries, Note
 from agent.boards.windows.record_buckets import keys_series, keys_space
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import idempotency_record
@@ -211,7 +211,7 @@ def test_the_same_key_with_other_content_in_a_request_refuses_it_all(agent: Core
 def test_the_same_key_across_requests_of_one_batch_and_across_boards() -> None:
     (agent,) = three(DAILY, names="a")
     agent.define("c", DAILY)
-    two = Write((Group("b", [keyed("k")], [0]), Group("c", [keyed("k")], [1])))
+    two = Write((BoardEntries("b", [keyed("k")], [0]), BoardEntries("c", [keyed("k")], [1])))
     answers = agent.must(write("b", keyed("k")), two, two, write("b", keyed("k"), keyed("x")))
     notes = [answer.notes for answer in answers if isinstance(answer, Written)]
     twice = {0: Note((), NOW_MS)}
@@ -361,7 +361,12 @@ def test_the_cap_holds_within_a_batch_and_over_the_boards_of_a_request() -> None
     (agent,) = three(DAILY, names="a", records_max=2)
     agent.define("c", DAILY)
     agent.refused("b", keyed("k1"), keyed("k2"), keyed("k3"))
-    groups = Write((Group("b", [keyed("k1"), keyed("k2")], [0, 1]), Group("c", [keyed("k3")], [2])))
+    groups = Write(
+        (
+            BoardEntries("b", [keyed("k1"), keyed("k2")], [0, 1]),
+            BoardEntries("c", [keyed("k3")], [2]),
+        )
+    )
     answers = agent.run(groups, write("b", keyed("k1")), write("c", keyed("k1")), groups)
     assert [type(answer) for answer in answers] == [Unavailable, Written, Written, Unavailable]
     assert agent.state.records == 2

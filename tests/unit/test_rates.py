@@ -9,7 +9,7 @@ import pytest
 from agent.boards import definition_changes as change
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition, Rate
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.cell import Row
 from agent.entry import Entry
 from agent.errors import RateLimited
@@ -40,8 +40,8 @@ class Limited:
         self.rates.take(CATALOG, [group_of(members, board)])
 
 
-def group_of(members: Sequence[str], board: str = "slow") -> Group:
-    return Group(board, [Entry(member, add=1) for member in members], range(len(members)))
+def group_of(members: Sequence[str], board: str = "slow") -> BoardEntries:
+    return BoardEntries(board, [Entry(member, add=1) for member in members], range(len(members)))
 
 
 def test_a_bucket_empties_and_fills_up_again() -> None:

@@ -48,7 +48,7 @@ def restore_removed(counting: Counting, slot: bytes) -> None:
     `slot` is the writer's `+` slot.
     """
     effect = counting.effect
-    routed = counting.writer.routed(counting.board, counting.group.entries)
+    routed = counting.writer.routed(counting.board, counting.board_entries.entries)
     for place, (_, member, routes) in enumerate(routed):
         note = effect.notes.get(place)
         if not effect.scores[place] or (note is not None and note.counted_ms is not None):

@@ -1,6 +1,6 @@
 """The contract of scoring rules, and what all of them need to count entries.
 
-A group of entries is counted as a whole or refused as a whole. The work per entry is kept small,
+One board's entries are counted or rejected as a whole. The work per entry is kept small,
 since this is the hot path: all entries for one member and window fold into one new value of its
 cell, with the running score after each entry (tests hold the fold against entry-by-entry
 application).
@@ -96,7 +96,7 @@ class CountedBoard:
     )
 
 
-class Group(msgspec.Struct, frozen=True):
+class BoardEntries(msgspec.Struct, frozen=True):
     """The entries of one request for one board. `indexes` are their places in the request."""
 
     board: str
@@ -176,7 +176,7 @@ class Note(NamedTuple):
 
 
 class Effect(msgspec.Struct):
-    """The changes that a group of entries makes to its board.
+    """The changes that one board's entries make.
 
     hlc: the hybrid clock afterwards.
     records: the cells of new records; they come before the values, in this order.
@@ -184,7 +184,7 @@ class Effect(msgspec.Struct):
     counters: changed counters of `sum` and `mean` boards, whose totals are not in `totals`.
     implied: the cells whose values follow from these records.
     scores: by window, the member's score after each entry; of no meaning for a refused one.
-    notes: by place in the group, what else is to be said of an entry.
+    notes: by place in `BoardEntries`, what else is to be said of an entry.
     refused: the entries that were refused, by their index, and why. They change nothing.
     """
 
@@ -246,13 +246,18 @@ class ReadSet(msgspec.Struct):
 
 
 class Counting:
-    """Counts one group of entries, from the time `hlc` of the hybrid clock, into its `effect`."""
+    """Counts one board's entries, from the time `hlc` of the hybrid clock, into its `effect`."""
 
     def __init__(
-        self, board: CountedBoard, group: Group, cells: Cells, writer: Writer, hlc: int
+        self,
+        board: CountedBoard,
+        board_entries: BoardEntries,
+        cells: Cells,
+        writer: Writer,
+        hlc: int,
     ) -> None:
         self.board = board
-        self.group = group
+        self.board_entries = board_entries
         self.cells = cells
         self.writer = writer
         self.effect = Effect(hlc)
@@ -264,7 +269,7 @@ class Counting:
 
         What one raises as `Refused` refuses that entry alone; it must then have changed nothing.
         """
-        for place, entry in enumerate(self.group.entries):
+        for place, entry in enumerate(self.board_entries.entries):
             try:
                 self.effect.scores.append(count(place, entry))
             except Refused as error:
@@ -273,19 +278,19 @@ class Counting:
     def refuse(self, place: int, error: Refused) -> None:
         """Note why an entry is not counted."""
         drop_frames(error)  # they would keep the values of all refused entries in memory
-        self.effect.refused.append((self.group.indexes[place], error))
+        self.effect.refused.append((self.board_entries.indexes[place], error))
         self.effect.scores.append({})
 
     def value(self, key: Key) -> Value | None:
-        """The value of a cell as the group has left it so far."""
+        """The value of a cell as the entries have left it so far."""
         return self.effect.values.get(key) or self.cells.value(key)
 
     def total(self, owner: MemberKey) -> Total | None:
-        """The total of a member as the group has left it so far."""
+        """The total of a member as the entries have left it so far."""
         return self.effect.totals.get(owner) or self.cells.total(owner)
 
     def results(self, owner: MemberKey) -> ResultTotal:
-        """A member's kept results, read once per group. The caller adds those that it writes."""
+        """A member's kept results, read only once. The caller adds those that it writes."""
         if owner not in self._results:
             self._results[owner] = read_results(self.cells, owner)
         return self._results[owner]
@@ -453,7 +458,7 @@ class ScoringRule:
         raise NotImplementedError
 
     def count(self, counting: Counting) -> None:
-        """Count a group of entries: fill its `effect`."""
+        """Count one board's entries: fill their `effect`."""
         counting.each(partial(self.count_entry, counting))
 
     def count_entry(self, counting: Counting, place: int, entry: Entry) -> dict[str, int]:
@@ -541,10 +546,15 @@ def strongest(
 
 
 def count_each(
-    rule: ScoringRule, board: CountedBoard, group: Group, cells: Cells, writer: Writer, hlc: int
+    rule: ScoringRule,
+    board: CountedBoard,
+    board_entries: BoardEntries,
+    cells: Cells,
+    writer: Writer,
+    hlc: int,
 ) -> Effect:
-    """Count a group in which an entry may be refused alone: see `Effect.refused`."""
-    counting = Counting(board, group, cells, writer, hlc)
+    """Count entries of which each may be rejected alone: see `Effect.refused`."""
+    counting = Counting(board, board_entries, cells, writer, hlc)
     rule.count(counting)
     return counting.effect
 

@@ -130,7 +130,7 @@ class Mean(_Average, Sum):
     adjustable = False
 
     def count(self, counting: Counting) -> None:
-        """Add up a group of entries, and how many they are."""
+        """Add up one board's entries, and how many they are."""
         MeanCounting(self, counting).run()
 
     def part(self, row: Row) -> Sequence[Part]:
@@ -145,7 +145,7 @@ class Mean(_Average, Sum):
 
 
 class MeanCounting(SumCounting):
-    """The entries of one group on their way into counters."""
+    """The entries of one board on their way into counters."""
 
     slot_max = COUNTER_SLOT_MAX >> ENTRIES_BITS
 

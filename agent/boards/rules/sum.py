@@ -144,7 +144,7 @@ class Sum(ScoringRule):
         return reads
 
     def count(self, counting: Counting) -> None:
-        """Add up a group of entries."""
+        """Add up one board's entries."""
         SumCounting(self, counting).run()
 
     def parts(self, rows: Iterable[Row]) -> list[Part]:
@@ -191,11 +191,11 @@ def _with_resolved_discounts(rows: Iterable[Row]) -> Iterator[Row]:
 _Window: TypeAlias = tuple[
     str, bytes, bytes, bool, dict[bytes, OwnCounter], Mapping[bytes, OwnCounter]
 ]
-"""The parts of a `Route`, the counters that the group has changed, and those before the group."""
+"""The parts of a `Route`, the counters that the entries have changed, and those before them."""
 
 
 class SumCounting:
-    """The entries of one group on their way into counters.
+    """The entries of one board on their way into counters.
 
     slot_max: how much one slot holds, in the unit of `add`.
     """
@@ -240,7 +240,7 @@ class SumCounting:
         counting, effect = self._counting, self._effect
         scores, now_ms = effect.scores, counting.writer.now_ms
         current, formatted = counting.routing.at(now_ms), not self._rule.format.plain
-        for place, entry in enumerate(counting.group.entries):
+        for place, entry in enumerate(counting.board_entries.entries):
             try:
                 amount = entry.add
                 if (
@@ -392,7 +392,7 @@ class SumCounting:
         return amount
 
     def _member(self, name: str) -> bytes:
-        """Validate and encode a member's name, and remember it for the rest of the group."""
+        """Validate and encode a member's name, and remember it for the other entries."""
         member = name_bytes(name)
         self._counting.check_member(member)
         self._members[name] = member

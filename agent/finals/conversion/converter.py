@@ -39,11 +39,11 @@ from agent.region.shard_client import ShardCall, Shards
 from agent.replica.features import ONE_LIST
 from agent.replica.final_marks import AddMarks
 from agent.replica.state import State
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.list_file import Held
 from agent.store.lists.marks import final_in
 from agent.store.lists.old_rows import delete_chunks, old_chunk, old_copies, old_spaces
-from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
@@ -86,12 +86,12 @@ class Converter:
     def __init__(
         self,
         queue: CommitQueue,
-        readers: Readers,
+        async_store: AsyncStore,
         shards: Shards,
         calls: FinalCalls,
         changes: FinalChanges,
     ) -> None:
-        self._queue, self._readers, self._shards = queue, readers, shards
+        self._queue, self._async_store, self._shards = queue, async_store, shards
         self._calls, self._changes = calls, changes
         self._is_sharded = shards.count > 1
         self._revisions: Sequence[Revision | None] = [None] * shards.count
@@ -127,8 +127,8 @@ class Converter:
     async def keep_frozen_copies(self, supply: Supply) -> None:
         """Convert the copies without a certificate, before the certifier would find them lost."""
         if not self._are_frozen_kept:
-            for held in await self._readers.read(_uncertified_copies):
-                if held.hash not in self._readers.store.lists.of(held.space):
+            for held in await self._async_store.read(_uncertified_copies):
+                if held.hash not in self._async_store.store.lists.of(held.space):
                     await supply.obtain(held)
             self._are_frozen_kept = True
 
@@ -155,7 +155,7 @@ class Converter:
         changed = self._unconverted.union(*(each.spaces for each in results))
         if not is_mixed:
             changed |= self._unfinished
-        spaces = await self._readers.read(
+        spaces = await self._async_store.read(
             lambda snapshot: [
                 each for each in sorted(changed) if not snapshot.cell(finished_key(each))
             ]
@@ -217,8 +217,10 @@ class Converter:
     async def uses(self, spaces: list[bytes]) -> list[Use]:
         """What the old rows of some windows are needed for, in any shard."""
         is_converting = [self.is_converting(space) for space in spaces]
-        is_mixed, lists = self._is_mixed, self._readers.store.lists
-        finals = await self._readers.read(lambda snapshot: [final_in(snapshot, s) for s in spaces])
+        is_mixed, lists = self._is_mixed, self._async_store.store.lists
+        finals = await self._async_store.read(
+            lambda snapshot: [final_in(snapshot, s) for s in spaces]
+        )
         uses = []
         for space, final, is_unknown in zip(spaces, finals, is_converting, strict=True):
             held = lists.of(space)
@@ -252,12 +254,12 @@ class Converter:
             return [each for each in changed if each in snapshot.marked(kinds, each)]
 
         is_mixed = bool(state.ring.agents_lacking(ONE_LIST))
-        return OldMarks(revision, await self._readers.read(read), is_mixed)
+        return OldMarks(revision, await self._async_store.read(read), is_mixed)
 
     async def old_windows(self, spaces: list[bytes]) -> list[OldWindow]:
         """What this shard has of some windows."""
         state = self._queue.state  # first, so that the snapshot has all that it covers
-        return await self._readers.read(
+        return await self._async_store.read(
             lambda snapshot: [_old_window(snapshot, space, state) for space in spaces]
         )
 
@@ -265,7 +267,7 @@ class Converter:
         """A chunk of this shard, from a peer if necessary. Raises NotFound if it is lost."""
         try:
             chunk = await self._calls.chunk(*request)
-            return await self._readers.read(partial(_with_positions, chunk))
+            return await self._async_store.read(partial(_with_positions, chunk))
         except ValueError as error:
             if self._calls.has_heard_all():
                 raise NotFound("not_certified", str(error)) from error
@@ -273,7 +275,7 @@ class Converter:
 
     async def _delete_rows(self) -> None:
         if self._uses is None:
-            stored = await self._readers.read(lambda snapshot: old_spaces(snapshot.connection))
+            stored = await self._async_store.read(lambda snapshot: old_spaces(snapshot.connection))
             self._uses = dict.fromkeys(stored, Use.ORDER)
         spaces = [*self._uses]
         for start in range(0, len(spaces), WINDOWS_AT_ONCE):
@@ -286,7 +288,7 @@ class Converter:
                 self._uses[space] = use
                 if use == Use.NOTHING:
                     delete = partial(delete_chunks, space=space)
-                    while await asyncio.to_thread(self._readers.store.change_derived, delete):
+                    while await asyncio.to_thread(self._async_store.store.change_derived, delete):
                         pass
         self._uses = {space: use for space, use in self._uses.items() if use != Use.NOTHING}
         if spaces and not self._uses:

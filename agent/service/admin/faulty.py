@@ -134,7 +134,7 @@ async def discount(context: Context, request: DiscountContribution) -> DiscountA
     services, selection = context.services, request.selection
     state, name = services.queue.state, name_bytes(selection.member)
     prefix = board_prefix(state.catalog.board(selection.board).name)
-    spaces = await services.readers.read(lambda snapshot: tuple(snapshot.spaces_of(prefix)))
+    spaces = await services.async_store.read(lambda snapshot: tuple(snapshot.spaces_of(prefix)))
     receipt = await services.queue.submit(
         Discount(selection.board, name, selection.agent, spaces, selection.dry_run)
     )

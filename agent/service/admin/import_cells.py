@@ -72,7 +72,7 @@ async def import_rows(context: Context, request: ImportCells) -> ImportAnswer:
     def read(snapshot: SqliteSnapshot) -> list[Value | None]:
         return [None if (at := snapshot.cell(row.key)) is None else at[0].value for row in rows]
 
-    here = await services.readers.read(read)
+    here = await services.async_store.read(read)
     greater = [
         (index, row, value)
         for index, (row, value) in enumerate(zip(rows, here, strict=True))

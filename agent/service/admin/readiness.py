@@ -78,7 +78,7 @@ async def _is_leaving(services: Services, _request: None) -> bool:
 async def _store_reasons(services: Services) -> list[str]:
     try:
         async with asyncio.timeout(STORE_LOOK_S):
-            await services.readers.read(lambda snapshot: snapshot.newest_lsn)
+            await services.async_store.read(lambda snapshot: snapshot.newest_lsn)
     except TimeoutError:
         return [f"store: no response within {STORE_LOOK_S:g} s"]
     except (sqlite3.Error, RuntimeError):

@@ -423,7 +423,7 @@ class ShowRing(Request):
 async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
     """Get ring membership, replication lag and alarms."""
     services = context.services
-    stamps = await services.readers.read(stamps_of_agents)
+    stamps = await services.async_store.read(stamps_of_agents)
     state, now_ms, shards = services.queue.state, services.now_ms(), services.shards
     contacts = {peer.name: peer for peer in services.peers.status()}
     members = [
@@ -571,13 +571,13 @@ def _matrix(
     regions: dict[str, list[str]] = {}
     for agent in state.ring.active():
         regions.setdefault(agent.region, []).append(agent.name)
-    for region, readers in regions.items():
+    for region, async_store in regions.items():
         for of, writers in regions.items():
-            if region == of and len(readers) == 1:
+            if region == of and len(async_store) == 1:
                 continue
             known = [
                 _known(state, contacts, reader, writer, now_ms)
-                for reader in readers
+                for reader in async_store
                 for writer in writers
                 if reader != writer
             ]

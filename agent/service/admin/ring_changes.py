@@ -303,7 +303,7 @@ async def _change(
     if not dry_run:
         receipt = await services.queue.submit(change)
         done = bool(receipt.changed)
-        stamps = await services.readers.read(stamps_of_agents)
+        stamps = await services.async_store.read(stamps_of_agents)
         waits = unconfirmed(services, change.name, stamps.get(change.name))
     agent = services.queue.state.ring.agent(change.name)
     return _answer(agent, dry_run, done, says, waits)

@@ -116,7 +116,7 @@ async def list_overruled(context: Context, request: ListOverruled) -> OverruledE
         page = _entries(snapshot, spaces[chosen], rule, start, request.limit)
         return OverruledEntriesAnswer(board.name, agent, generations[chosen], window.id, *page)
 
-    return await services.readers.read(read)
+    return await services.async_store.read(read)
 
 
 def _entries(
@@ -169,7 +169,7 @@ async def overruled_definitions(services: Services, board: Board) -> list[Overru
 async def _overruled_here(services: Services, name: str) -> list[OverruledDefinition]:
     """The overruled definitions of a board, with the members that this shard has of them."""
     overruled = services.queue.state.catalog.board(name).overruled
-    return await services.readers.read(lambda snapshot: _overruled(snapshot, overruled))
+    return await services.async_store.read(lambda snapshot: _overruled(snapshot, overruled))
 
 
 def _overruled(

@@ -95,12 +95,12 @@ async def _check_shard(services: Services, shard: int, placed: BoardWindow, old_
 
 @SHARD_SPACES
 async def _spaces_here(services: Services, prefix: bytes) -> list[bytes]:
-    return await services.readers.read(lambda snapshot: snapshot.spaces_of(prefix))
+    return await services.async_store.read(lambda snapshot: snapshot.spaces_of(prefix))
 
 
 @SHARD_SCAN
 async def _scan_here(services: Services, scan: Scan) -> ScanPage:
-    return await services.readers.read(partial(_scan, scan=scan))
+    return await services.async_store.read(partial(_scan, scan=scan))
 
 
 def _scan(snapshot: SqliteSnapshot, scan: Scan) -> ScanPage:

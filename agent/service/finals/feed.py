@@ -98,16 +98,18 @@ async def list_finals(context: Context, request: ListFinals) -> FinalsAnswer:
         listed = (msgspec.msgpack.decode(body, type=FeedFinal) for body in bodies)
         return FinalsAnswer([_refreshed(snapshot, each) for each in listed], following.text(board))
 
-    return await services.readers.read(read)
+    return await services.async_store.read(read)
 
 
 async def _update(services: Services, progress: _Progress) -> None:
     async with progress.lock:
         changes = services.final_changes
         revision, changed = changes.revision, changes.since(progress.revision)
-        if changed != [] and (entries := await services.readers.read(partial(_unlisted, changed))):
+        if changed != [] and (
+            entries := await services.async_store.read(partial(_unlisted, changed))
+        ):
             store = partial(append, entries=entries)
-            await asyncio.to_thread(services.readers.store.change_derived, store)
+            await asyncio.to_thread(services.async_store.store.change_derived, store)
         progress.revision = revision
 
 

@@ -52,5 +52,5 @@ async def read_list(
 
 
 def _read(services: Services, held: Held, read: Callable[[ListReader], Result]) -> Result:
-    with services.readers.store.lists.open(held, services.queue.state.erased.closed) as reader:
+    with services.async_store.store.lists.open(held, services.queue.state.erased.closed) as reader:
         return read(reader)

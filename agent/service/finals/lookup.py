@@ -171,7 +171,7 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
         empty = space not in snapshot.spaces_of(space)
         return RequestedFinal(board, generation, window + suffix, space, placed, final, empty)
 
-    requested = await services.readers.read(read)
+    requested = await services.async_store.read(read)
     if requested is None:
         check_converted(services, b"")
         raise refused or NotFound(

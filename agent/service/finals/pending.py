@@ -49,7 +49,7 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
             if not (final := final_in(snapshot, space)).certified_by(())
         }
 
-    finals, windows = await services.readers.read(read), []
+    finals, windows = await services.async_store.read(read), []
     parts = await other_parts(services.shards, [*map(PartQuery, finals)])
     for (space, (name, final)), others in zip(finals.items(), parts, strict=True):
         if (placed := state.catalog.placed(space)) is not None:

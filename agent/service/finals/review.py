@@ -126,7 +126,7 @@ async def list_reviews(context: Context, request: ListReviews) -> ReviewsAnswer:
 
     reviews = [
         await _review(services, each, current)
-        for each in await services.readers.read(read)
+        for each in await services.async_store.read(read)
         if (current := each.final.in_force)
     ]
     due = (each for each in reviews if each.held or each.needs_revision)

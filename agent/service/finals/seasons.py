@@ -23,7 +23,9 @@ async def check_seasons_are_new(services: Services, current: Board, proposed: Bo
     if any(name.startswith("season:") for name in added):
         check_converted(services, b"")
     prefix = prefix_of(proposed.name, proposed.generation)
-    for space in await services.readers.read(lambda snapshot: certified_spaces(snapshot, prefix)):
+    for space in await services.async_store.read(
+        lambda snapshot: certified_spaces(snapshot, prefix)
+    ):
         decoded = decode_space(space)
         counted = None if decoded is None else added.get(name_of_id(decoded.window))
         if decoded is None or counted is None or space.startswith(counted.prefix):

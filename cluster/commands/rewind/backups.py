@@ -16,7 +16,7 @@ from agent.backups.lineage import History
 from agent.entry import rfc3339, time_ms
 from agent.errors import Refused
 from agent.limits import TIME_MS_MAX
-from agent.store.archive import AsOf
+from agent.store.backup_format import AsOf
 from agent.store.scratch import scratch_folder
 from cluster.commands.rewind.states import BackupState
 from cluster.commands.terminal import CommandError, file_errors, progress_bar, safe, say

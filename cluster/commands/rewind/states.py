@@ -20,8 +20,8 @@ from agent.crdt.cell import Row
 from agent.crdt.space import BOARDS_SPACE
 from agent.errors import NotFound
 from agent.shards import OF_SHARD, name_of_shard, ring_name
-from agent.store.archive import Backup
 from agent.store.backup import opened
+from agent.store.backup_format import Backup
 from agent.store.tables import Tables
 from cluster.commands.api import Api, segment
 from cluster.commands.rewind.windows import SLIDING_REMEDY, is_sliding, list_windows

@@ -13,7 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from agent.boards.leagues import BoardLeague, leagues_of
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import TallyringError, Unavailable
 from agent.leagues.keeper import Keeper
@@ -166,7 +166,9 @@ class LeagueWorld(ShardedWorld):
                 self._assigned[self._open_space()].append((event.member, tier))
         else:
             entry = Entry(event.member, groups={COUNTRY.name: f"c{event.number}"})
-            if isinstance(agent.run([Write((Group(BOARD, [entry], [0]),))], event.at)[0], Written):
+            if isinstance(
+                agent.run([Write((BoardEntries(BOARD, [entry], [0]),))], event.at)[0], Written
+            ):
                 self._countries.setdefault((self._open_space(), event.member), f"c{event.number}")
 
     def _tasks(self, node: Node, r: Random | None) -> Iterator[Callable[[], object]]:

@@ -10,7 +10,7 @@ from random import Random
 
 from agent.boards.bans import ban_key
 from agent.boards.definition import check
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.finals.parts import stranded
 from agent.finals.shard_calls import PartQuery
@@ -132,7 +132,7 @@ class ShardedWorld:
         entry = Entry(event.member, score=event.number)
         if self._layout.definition.rule == "sum":
             entry = Entry(event.member, add=event.number)
-        if isinstance(agent.run([Write((Group(BOARD, [entry], [0]),))], now_ms)[0], Written):
+        if isinstance(agent.run([Write((BoardEntries(BOARD, [entry], [0]),))], now_ms)[0], Written):
             (frame,) = plain.frames(self._layout.definition, now_ms)
             space = agent.state.catalog.board(BOARD).counted[0].prefix + frame.id.encode()
             self._oracle.results[space].append(Result(agent.name, member, event.number))

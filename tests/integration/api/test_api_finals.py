@@ -251,7 +251,7 @@ async def test_a_final_outlives_its_window(api: Api) -> None:
     await set_clock(api, GONE)
 
     async def collected() -> bool:
-        spaces = await api.readers.read(lambda snapshot: snapshot.spaces())
+        spaces = await api.async_store.read(lambda snapshot: snapshot.spaces())
         return not any(space.endswith(DAY.encode()) for space in spaces)
 
     await eventually(collected)

@@ -126,8 +126,8 @@ async def test_a_signed_url_is_bound_to_its_group(tmp_path):
 async def test_open_divisions_are_not_counted_as_members(api):
     placed = api.services.window("cup", None)
     lost = Overruled("cup", "us", 0, 1, placed.definition, 0)
-    assert await api.readers.read(lambda snapshot: count_ranked(snapshot, placed)) == 4
-    assert await api.readers.read(lambda snapshot: overruled._members(snapshot, lost)) == 4
+    assert await api.async_store.read(lambda snapshot: count_ranked(snapshot, placed)) == 4
+    assert await api.async_store.read(lambda snapshot: overruled._members(snapshot, lost)) == 4
 
 
 async def test_imports_carry_groups(api):

@@ -43,7 +43,7 @@ async def score_of(api: Api, board: str, window: str) -> int | None:
     found = counted.series.at(NOON_MS)
     assert found is not None
     key = (counted.space_of(found), b"ann")
-    totals = await api.readers.read(lambda snapshot: snapshot.totals_of([key]))
+    totals = await api.async_store.read(lambda snapshot: snapshot.totals_of([key]))
     return None if key not in totals else totals[key].score
 
 

@@ -67,7 +67,7 @@ async def test_a_set_clamped_by_an_earlier_version_is_repaired(agent):
         assert await direct_scores(agent) == [("ann", 180), ("bob", 140), ("cy", 3)]
         client, log = agent.rank_store.reads, agent.committer.state.log
         result = await WindowComparer(
-            agent.readers, client, agent.placed("points"), log
+            agent.async_store, client, agent.placed("points"), log
         ).compare_all()
         assert (result.members, result.count, result.unsettled) == (3, 0, 0)
         windows = agent.projector.windows

@@ -20,8 +20,8 @@ from agent.backups.download import download_part
 from agent.backups.erasure_list import ErasureTask
 from agent.backups.upload import Task, Upload
 from agent.errors import StoreError
-from agent.store.archive import unpack, verify
 from agent.store.backup import SCHEDULED_FOLDER
+from agent.store.backup_format import unpack, verify
 from agent.store.gradual_files import STEP_BYTES
 from agent.store.lock import DATABASE
 from tests.integration.fixtures.command_rig import Cli

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
@@ -68,7 +68,7 @@ async def test_a_sum_of_all_regions_is_certified(tmp_path: Path) -> None:
     async with ring_of(tmp_path) as ring:
         for number, agent in enumerate(ring.agents.values(), 1):
             entries = [Entry("m", add=number, at=NOON), Entry(agent.name, add=1, at=NOON)]
-            await agent.do(Write((Group("daily", entries, range(2)),)))
+            await agent.do(Write((BoardEntries("daily", entries, range(2)),)))
         ring.clock.ms = CLOSED
         await certified(ring, "daily")
         found = shown(await rows(ring.agents["b"], "daily"))
@@ -95,7 +95,7 @@ async def test_an_agent_copies_one_window_at_a_time(
         await with_cup(ring)
         a = ring.agents["a"]
         await a.do(scores(p=100))
-        await a.do(Write((Group("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
+        await a.do(Write((BoardEntries("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
         await same_state(ring)
         ring.clock.ms = CLOSED
         for board in ("cup", "daily"):  # their days end together
@@ -133,7 +133,7 @@ async def test_more_rows_than_one_chunk_keep_their_order(tmp_path: Path) -> None
         await with_cup(ring)
         names = [f"m{number:04}" for number in range(1_234)]
         entries = [Entry(name, score=number % 100, at=NOON) for number, name in enumerate(names)]
-        await ring.agents["a"].do(Write((Group("cup", entries, range(len(entries))),)))
+        await ring.agents["a"].do(Write((BoardEntries("cup", entries, range(len(entries))),)))
         ring.clock.ms = CLOSED
         told = await certified(ring)
         assert told.members == len(names)
@@ -246,8 +246,8 @@ async def test_a_window_is_collected_only_when_all_have_certified_it(tmp_path: P
             space = space_of(agent)
 
             async def gone(agent: Agent = agent, space: bytes = space) -> bool:
-                found = await agent.readers.read(lambda its: its.spaces())
-                marks = await agent.readers.read(lambda its: its.slots_of(MARKS_SPACE, space))
+                found = await agent.async_store.read(lambda its: its.spaces())
+                marks = await agent.async_store.read(lambda its: its.slots_of(MARKS_SPACE, space))
                 kinds = {slot[0] for slot, _ in marks}
                 return space not in found and kinds == {Kind.OVERRIDE, Kind.CERTIFICATE}
 
@@ -268,7 +268,7 @@ async def test_a_window_without_certify_is_collected_without_a_final(tmp_path: P
         await ring.all(lambda agent: lacks(agent, DAY_ID))
 
         async def gone(agent: Agent) -> bool:
-            return space not in await agent.readers.read(lambda its: its.spaces())
+            return space not in await agent.async_store.read(lambda its: its.spaces())
 
         await ring.all(gone)
         assert (await final(ring.agents["b"])).in_force is None
@@ -282,7 +282,7 @@ async def test_marks_of_a_final_are_dropped_by_nobody_before(tmp_path: Path) -> 
         ring.clock.ms = CLOSED
         await certified(ring)
         space = space_of(a)
-        said = await a.readers.read(lambda found: found.slots_of(MARKS_SPACE, space))
+        said = await a.async_store.read(lambda found: found.slots_of(MARKS_SPACE, space))
         keys = tuple((MARKS_SPACE, space, slot) for slot, _ in said)
         await a.do(DeleteCells(keys))
-        assert await a.readers.read(lambda found: found.slots_of(MARKS_SPACE, space)) == said
+        assert await a.async_store.read(lambda found: found.slots_of(MARKS_SPACE, space)) == said

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.boards.finals.protocol import final_of
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, RING_SPACE
@@ -61,10 +61,10 @@ async def complete(agent: Agent) -> int:
         number = 0
         for space in found.marked([Kind.CERTIFICATE]):
             told = final_of(found.slots_of(MARKS_SPACE, space)).in_force
-            number += told is not None and told.hash in agent.readers.store.lists.of(space)
+            number += told is not None and told.hash in agent.async_store.store.lists.of(space)
         return number
 
-    return await agent.readers.read(read)
+    return await agent.async_store.read(read)
 
 
 async def leave(agent: Agent) -> None:
@@ -89,7 +89,7 @@ async def fill(agent: Agent, chunks: int) -> None:
     """Results of the day, for so many chunks of its final."""
     for chunk in range(chunks):
         entries = [Entry(f"m{chunk}-{n}", score=n, at=NOON) for n in range(1_000)]
-        await agent.do(Write((Group("cup", entries, range(len(entries))),)))
+        await agent.do(Write((BoardEntries("cup", entries, range(len(entries))),)))
 
 
 async def test_an_agent_that_leaves_hands_its_finals_over(tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ async def test_an_agent_that_leaves_hands_its_finals_over(tmp_path: Path) -> Non
         a = ring.agents["a"]
         for day in range(DAYS):
             ring.clock.ms = NOON + day * DAY
-            await a.do(Write((Group("daily", [Entry("m", add=1)], range(1)),)))
+            await a.do(Write((BoardEntries("daily", [Entry("m", add=1)], range(1)),)))
         ring.clock.ms = NOON + DAYS * DAY
 
         async def all_certified(agent: Agent = a) -> bool:
@@ -151,7 +151,7 @@ async def test_list_without_disk_space_delays_no_other_window(tmp_path, monkeypa
         await with_cup(ring)
         a = ring.agents["a"]
         await fill(a, 1)
-        await a.do(Write((Group("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
+        await a.do(Write((BoardEntries("daily", [Entry("m", add=1, at=NOON)], range(1)),)))
         disk = SimpleNamespace(total=0, free=1_000)
         monkeypatch.setattr(disk_reserve, "shutil", SimpleNamespace(disk_usage=lambda _: disk))
         ring.clock.ms = CLOSED
@@ -267,7 +267,7 @@ async def test_a_final_is_certified_while_members_are_banned(
         ring.clock.ms = CLOSED
         await certified(ring)
         assert len(banned) == 2
-        assert len(a.readers.store.lists.of(space_of(a))) == 1
+        assert len(a.async_store.store.lists.of(space_of(a))) == 1
 
 
 @pytest.mark.parametrize("names", [("a",), ("a", "b")])
@@ -326,7 +326,7 @@ async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -
         ring.clock.ms = CLOSED + 3 * DAY
         b = await ring.start("b")
         state = b.queue.state
-        due = await b.readers.read(lambda its: look(its, state, ring.clock.ms, ring.clock.ms))
+        due = await b.async_store.read(lambda its: look(its, state, ring.clock.ms, ring.clock.ms))
         for operation in due.operations:
             await b.do(operation)
         await ring.start("a")

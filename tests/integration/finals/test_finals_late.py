@@ -67,10 +67,10 @@ async def test_a_ban_that_is_lifted_later_is_listed_by_itself(tmp_path: Path, bo
         told = await certified(ring)
         assert shown(await rows(a)) == [(1, "q", 4)]
         await a.do(LiftBan(b"x", board, "", "op"))
-        await a.readers.flush()
+        await a.async_store.flush()
         assert a.services.late_changes.scans == 0
         held = [Held(space_of(a), told.hash, told.members)]
-        assert not await a.readers.read(partial(possibly_late, lists=held))
+        assert not await a.async_store.read(partial(possibly_late, lists=held))
         await a.do(LiftBan(b"p", board, "it was its brother", "op"))
 
         def late(agent: Agent) -> bool:
@@ -141,7 +141,7 @@ async def test_rows_are_fetched_again_also_of_a_board_that_was_reset(
         monkeypatch.setattr(FinalCalls, "fetch", fails_at_first)
         c = await ring.start("c")
 
-        await eventually(lambda: [*c.readers.store.lists.of(space)], equals=[told.hash])
+        await eventually(lambda: [*c.async_store.store.lists.of(space)], equals=[told.hash])
         assert failed == [space, space]
 
 
@@ -169,7 +169,7 @@ async def test_late_results_are_kept_for_a_list_and_a_revision(tmp_path: Path) -
 
         async def collects(now_ms: int) -> bool:
             state = a.queue.state
-            due = await a.readers.read(lambda its: look(its, state, now_ms, now_ms))
+            due = await a.async_store.read(lambda its: look(its, state, now_ms, now_ms))
             marks = [
                 its for each in due.operations for its in each.marks if its.kind == Kind.COLLECTED
             ]

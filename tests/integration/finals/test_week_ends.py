@@ -16,7 +16,7 @@ import pytest
 from agent.boards.definition import Definition, check
 from agent.boards.finals.protocol import Final, final_of
 from agent.boards.finals.rows import FinalRow
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.retention_marks import series_window_of
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind
@@ -73,7 +73,7 @@ class Week:
         """Write an entry, of now or of a time; the windows that it counts in."""
         at_ms = None if at is None else self.end_ms + int(at * 1000)
         entry = Entry(member, add=add, at=at_ms)
-        answer = await self.agents[name].do(Write((Group("cup", [entry], range(1)),)))
+        answer = await self.agents[name].do(Write((BoardEntries("cup", [entry], range(1)),)))
         assert isinstance(answer, Written), answer
         ((scores,),) = answer.scores
         return set(scores)
@@ -86,8 +86,8 @@ class Week:
 
     async def final(self, name: str) -> tuple[Final, list[FinalRow]]:
         space, agent = self.space(name), self.agents[name]
-        final = final_of(await agent.readers.read(lambda its: its.slots_of(MARKS_SPACE, space)))
-        certificate, lists = final.in_force, agent.readers.store.lists
+        final = final_of(await agent.async_store.read(lambda its: its.slots_of(MARKS_SPACE, space)))
+        certificate, lists = final.in_force, agent.async_store.store.lists
         if certificate is None or certificate.hash not in lists.of(space):
             return final, []
         with lists.open(Held(space, certificate.hash, certificate.members)) as reader:

@@ -19,7 +19,7 @@ from structlog.testing import capture_logs
 from agent.api.http.problem import Problem
 from agent.boards.definition import Definition, check
 from agent.boards.possible import aside_in
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.cell import Row
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind as SlotKind
@@ -87,7 +87,7 @@ async def test_a_backlog_is_sent_about_once(tmp_path, monkeypatch, both_call):
         running(tmp_path, "b", [a.url]) as b,
     ):
         await eventually(lambda: a.queue.state.ring.peers_of("a") and b.queue.state.caught_up)
-        await b.do(Write((Group("counters", entries, range(members)),)))
+        await b.do(Write((BoardEntries("counters", entries, range(members)),)))
         await eventually(lambda: a.queue.state.vv == b.queue.state.vv)
         assert await same_cells(a, b)
     assert members <= len(packed) < 1.5 * members
@@ -104,7 +104,7 @@ async def test_agents_find_each_other_and_add_up(ring: list[Agent]) -> None:
 async def test_many_rows_cross_in_small_chunks(ring: list[Agent]) -> None:
     await ring[0].do(Define("b", check(Definition(rule="best", order="low"))))
     entries = [Entry(f"m{i}", score=i, data={"i": i}) for i in range(500)]
-    await ring[0].do(Write((Group("b", entries, range(500)),)))
+    await ring[0].do(Write((BoardEntries("b", entries, range(500)),)))
 
     async def arrived() -> bool:
         states = [agent.queue.state for agent in ring]
@@ -115,7 +115,8 @@ async def test_many_rows_cross_in_small_chunks(ring: list[Agent]) -> None:
     assert len(spaces) == 1
     (space,) = spaces
     found = [
-        await agent.readers.read(lambda s: s.members_after(space, b"", 10_000)) for agent in ring
+        await agent.async_store.read(lambda s: s.members_after(space, b"", 10_000))
+        for agent in ring
     ]
     assert len(found[0]) == 500
     assert found[0] == found[1] == found[2]
@@ -329,7 +330,7 @@ async def test_what_no_correct_agent_writes_holds_up_nothing(ring: list[Agent]) 
         state = agent.queue.state
         assert len(state.ring.active()) == 3
         assert state.catalog.board("counters").generation == 0
-        rows_ = await agent.readers.read(lambda snapshot: list(snapshot.log_after(0, 10_000)))
+        rows_ = await agent.async_store.read(lambda snapshot: list(snapshot.log_after(0, 10_000)))
         asides = [its for _, row in rows_ if row is not None and (its := aside_in(row))]
         assert [its.peer for its in asides] == ["stranger"] * len(worst)
     assert [agent.queue.state.inc for agent in ring] == incs

@@ -76,7 +76,7 @@ async def test_of_two_agents_at_one_address_the_one_that_answers_is_called(tmp_p
         third = await agents.enter_async_context(running(tmp_path, "c", [first.url], calls=False))
         await third.do(Announce("c", second.url))
         log = third.queue.state.log
-        news = await third.readers.read(lambda s: build_chunk(s, log, 0, {}, {}, ChunkLimits()))
+        news = await third.async_store.read(lambda s: build_chunk(s, log, 0, {}, {}, ChunkLimits()))
         await second.do(Merge("c", news, None))  # c itself stays silent
         await eventually(lambda: "c" in first.queue.state.ring.agents)
         late = await agents.enter_async_context(running(tmp_path, "d", [first.url]))

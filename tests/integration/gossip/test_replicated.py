@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.region.consistency import Position
 from agent.replica.entries import Write
@@ -121,7 +121,7 @@ async def test_an_agent_of_the_same_region_does_not_count(session: aiohttp.Clien
 
 async def test_a_retry_waits_for_the_write_that_it_repeats(tmp_path: Path) -> None:
     entry = Entry("ann", add=30, key="match-1", at=now_ms())
-    write = Write((Group("counters", [entry], range(1)),))
+    write = Write((BoardEntries("counters", [entry], range(1)),))
     async with running(tmp_path, "a") as a, running(tmp_path, "b", [a.url]) as b:
         async with running(tmp_path, "c", [a.url]) as c:
             await b.add("first", 1)

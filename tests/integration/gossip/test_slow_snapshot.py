@@ -12,8 +12,8 @@ from agent.gossip import snapshots
 from agent.gossip.frame import Call, Frame, Kind, frame
 from agent.gossip.peer_connection import PeerConnection
 from agent.startup import bootstrap
-from agent.store.archive import verify
 from agent.store.backup import write_backup
+from agent.store.backup_format import verify
 from tests.integration.fixtures.gossip_rig import now_ms, running
 from tests.integration.fixtures.loops import running_loops
 

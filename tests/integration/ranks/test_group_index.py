@@ -47,7 +47,7 @@ async def shows(agent, expected):
 
 async def differences(agent):
     placed, log = agent.placed("b"), agent.committer.state.log
-    result = await WindowComparer(agent.readers, agent.client, placed, log).compare_all()
+    result = await WindowComparer(agent.async_store, agent.client, placed, log).compare_all()
     return result.reason or (result.count, result.unsettled)
 
 
@@ -209,7 +209,7 @@ async def test_the_scrubber_repairs_the_index(agent, fault):
     agent.define("b", rule="sum", ties="shared", groups=(COUNTRY,))
     add(agent, "ann", country="DE")
     scrubber = RedisScrubber(
-        agent.readers, agent.client, agent.projector, agent.now_ms, round_s=1, scan_s=3_600
+        agent.async_store, agent.client, agent.projector, agent.now_ms, round_s=1, scan_s=3_600
     )
     async with agent.projecting():
         await shows(agent, {"country:DE": {"ann": 1}})

@@ -25,7 +25,7 @@ BOARD = KEYS.board("points", "all")
 async def compare(agent: Rig, board: str, page: int = 50) -> Comparison:
     placed = agent.placed(board)
     comparer = WindowComparer(
-        agent.readers, agent.client, placed, agent.committer.state.log, page=page
+        agent.async_store, agent.client, placed, agent.committer.state.log, page=page
     )
     return await comparer.compare_all()
 
@@ -134,7 +134,7 @@ async def test_what_can_not_be_compared_is_skipped(agent: Rig) -> None:
     async with agent.projecting():
         await agent.projected("points")
         other = await WindowComparer(
-            agent.readers,
+            agent.async_store,
             agent.client,
             agent.placed("points"),
             agent.committer.state.log + 1,
@@ -159,4 +159,4 @@ async def test_members_with_too_few_entries_are_in_neither(agent: Rig) -> None:
         await agent.serving({"b": 1_000}, "form")
         placed = agent.placed("form")
         count = partial(count_ranked, placed=placed)
-        assert await agent.readers.read(count) == 1
+        assert await agent.async_store.read(count) == 1

@@ -261,7 +261,7 @@ async def test_the_audit_sees_a_banned_member_that_was_put_back(agent: Rig) -> N
 
         async def compare() -> list[str]:
             found = await WindowComparer(
-                agent.readers, agent.client, placed, agent.committer.state.log
+                agent.async_store, agent.client, placed, agent.committer.state.log
             ).compare_all()
             assert found.skipped == ""
             return list(map(str, found.differences))

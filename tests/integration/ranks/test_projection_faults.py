@@ -14,7 +14,7 @@ import structlog
 from redis._parsers.base import BaseParser
 from redis.exceptions import RedisError
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.errors import ConfigError, Unavailable
@@ -73,7 +73,7 @@ async def test_a_window_that_a_ban_emptied_is_not_lost(
         follower = agent.projector._follower
         assert follower is not None
         entries = (Entry("bob", add=1),)
-        agent.committer.run([Write((Group("points", entries, (0,)),))], agent.now_ms())
+        agent.committer.run([Write((BoardEntries("points", entries, (0,)),))], agent.now_ms())
         await follower.refill_lost()  # a member, and no set yet
         agent.ban("bob")
         await agent.projected("points")
@@ -118,7 +118,7 @@ async def test_a_damaged_value_is_left_out(agent: Rig, damage: str, *, followed:
         agent.write("kept", [Entry(name, add=5, key=name, at=agent.at_ms)])
         for board in ("best", "latest"):
             agent.write(board, [Entry(name, score=5)])
-    await agent.readers.flush()
+    await agent.async_store.flush()
     assert edit(agent.path, f"UPDATE cells SET {damage} WHERE member = x'616e6e'")
     assert edit(agent.path, "UPDATE totals SET score = 'x' WHERE member = x'616e6e'")
     async with agent.projecting():

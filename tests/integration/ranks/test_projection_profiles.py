@@ -55,7 +55,7 @@ async def holds(agent, names):
 
 
 async def looked_up(agent, *members):
-    lookup = ProfileLookup(agent.rank_store.reads, agent.readers, Shards(), OWNERS)
+    lookup = ProfileLookup(agent.rank_store.reads, agent.async_store, Shards(), OWNERS)
     return [each and each.name for each in await lookup.of(members)]
 
 
@@ -255,7 +255,7 @@ async def test_erasure_works_with_and_without_hdel_in_the_acl(tmp_path, rules):
 async def test_scrubber_repairs_wrong_missing_and_foreign_profiles(agent, wrong):
     rename(agent, NAMES)
     scrubber = RedisScrubber(
-        agent.readers, agent.client, agent.projector, agent.now_ms, round_s=1.0, scan_s=3_600.0
+        agent.async_store, agent.client, agent.projector, agent.now_ms, round_s=1.0, scan_s=3_600.0
     )
     async with agent.projecting():
         await holds(agent, NAMES)

@@ -19,7 +19,7 @@ from agent.ranks import scripts
 from agent.ranks.client import RankClient
 from agent.ranks.keys import Guard
 from agent.ranks.scripts import Change
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 from tests.integration.fixtures.projection_rig import Rig, rig, valkey
 from tests.waiting import eventually
 
@@ -213,13 +213,13 @@ async def test_small_windows_share_the_reads_and_writes_of_a_rebuild(agent, monk
     for number, board in enumerate(boards):
         agent.define(board, rule="sum", windows=WINDOWS)
         agent.add(board, {"ann": number + 1, "bo": 1_000})
-    reads, read = [], Readers.read
+    reads, read = [], AsyncStore.read
 
-    def counted(readers, function):
+    def counted(async_store, function):
         reads.append(function)
-        return read(readers, function)
+        return read(async_store, function)
 
-    monkeypatch.setattr(Readers, "read", counted)
+    monkeypatch.setattr(AsyncStore, "read", counted)
     async with agent.projecting():
         await agent.in_phase(Phase.FOLLOWING)
         assert len(reads) + agent.projector.status().counts.batches < len(boards)

@@ -11,7 +11,7 @@ import pytest
 
 from agent.boards.definition import ScoreRange
 from agent.boards.due_marks import DueMark
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind
 from agent.entry import Entry
@@ -54,7 +54,7 @@ class Model:
         self.windows: dict[tuple[str, str], dict[str, int]] = {}
 
     def write(self, board: str, entries: list[Entry]) -> None:
-        group = Group(board, entries, range(len(entries)))
+        group = BoardEntries(board, entries, range(len(entries)))
         (answer,) = self._agent.run(Write((group,)))
         assert isinstance(answer, Written)
         for entry, scores in zip(entries, answer.scores[0], strict=True):

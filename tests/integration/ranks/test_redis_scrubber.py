@@ -41,7 +41,7 @@ async def scrubbed(
     async with rig(folder, server.url, clock=clock) as agent:
         scores = agent.fill(members)
         redis_scrubber = RedisScrubber(
-            agent.readers,
+            agent.async_store,
             agent.client,
             agent.projector,
             agent.now_ms,
@@ -299,6 +299,6 @@ async def test_members_are_counted_only_once_most_are_flushed(server, tmp_path, 
     async with scrubbed(server, tmp_path / "eu", 10) as (agent, redis_scrubber, _scores):
         await round_of(agent, redis_scrubber)
         assert (counts, redis_scrubber.counts.members) == ([], 10)
-        await agent.readers.flush()
+        await agent.async_store.flush()
         await round_of(agent, redis_scrubber)
         assert counts == [10]

@@ -43,7 +43,7 @@ async def use_everything(agent):
             assert (await agent.ranks.member(placed, "m5", 1)).member.score == 6
             assert (await agent.ranks.among(placed, [b"m1", b"m2"])).total == 2
             assert (await read_outliers(agent.ranks, placed, 0, 5)).total == 29
-            comparer = WindowComparer(agent.readers, client, placed, agent.committer.state.log)
+            comparer = WindowComparer(agent.async_store, client, placed, agent.committer.state.log)
             assert (await comparer.compare_all()).count == 0
             assert (await comparer.compare_sample(Random(1))).count == 0
             windows = agent.projector.windows

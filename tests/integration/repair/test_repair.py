@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from agent.boards.definition import Definition
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.space import RING_SPACE
 from agent.entry import Entry
@@ -58,9 +58,9 @@ async def fill(folder: Path, agents: dict[str, Agent]) -> None:
     for name, agent in agents.items():
         entries = [Entry(f"m{number}", add=number + len(name)) for number in range(40)]
         entries.append(Entry(f"only-{name}", add=1000))
-        await agent.do(Write((Group("counters", entries, range(len(entries))),)))
+        await agent.do(Write((BoardEntries("counters", entries, range(len(entries))),)))
     entry = Entry("ann", score=61_234, at=1_700_000_000_000, data={"kart": 7})
-    await first.do(Write((Group("laps", [entry], range(1)),)))
+    await first.do(Write((BoardEntries("laps", [entry], range(1)),)))
     await equal(folder, agents)
     await eventually(lambda: all_read(agents), PATIENCE_S)
 
@@ -80,7 +80,7 @@ async def equal(folder: Path, agents: dict[str, Agent]) -> None:
 
     async def same() -> bool:
         for agent in agents.values():
-            await agent.readers.flush()
+            await agent.async_store.flush()
         held = [cells(file_of(folder, name)) for name in agents]
         kept = [sums(file_of(folder, name)) for name in agents]
         if any(each != held[0] for each in held) or any(each != kept[0] for each in kept):
@@ -249,7 +249,7 @@ async def _is(agent: Agent, member: str, total: int) -> bool:
 async def test_one_byte_of_an_agent_alone_is_worked_out(tmp_path: Path) -> None:
     async with running(tmp_path, "eu", repairs=True) as eu:
         await eu.add("m", 7)
-        await eu.readers.flush()
+        await eu.async_store.flush()
         held = cells(file_of(tmp_path, "eu"))
         edit(file_of(tmp_path, "eu"), "UPDATE cells SET major = major | 65536 WHERE member = x'6d'")
         await eventually(lambda: cells(file_of(tmp_path, "eu")) == held)
@@ -266,7 +266,7 @@ async def test_a_damaged_cell_that_no_agent_has_costs_that_cell_alone(
     async with running(tmp_path, "eu", repairs=True) as eu:
         for member, number in (("first", 1), ("m", 7), ("last", 5)):
             await eu.add(member, number)
-        await eu.readers.flush()
+        await eu.async_store.flush()
         assert edit(file_of(tmp_path, "eu"), f"UPDATE cells SET {change} WHERE member = x'6d'") == 1
         async with running(tmp_path, "us", [eu.url], repairs=True) as us:
             agents = {"eu": eu, "us": us}
@@ -285,7 +285,7 @@ async def test_an_agent_writes_its_place_in_the_ring_anew_where_that_decayed(
     tmp_path: Path,
 ) -> None:
     async with running(tmp_path, "eu", repairs=True) as eu:
-        await eu.readers.flush()
+        await eu.async_store.flush()
         wrong = "UPDATE cells SET major = 99999, minor = 7 WHERE member = x'6575' AND slot = x'52'"
         assert edit(file_of(tmp_path, "eu"), wrong) == 1
         eu.cell_scrubber.recount_soon()
@@ -299,7 +299,7 @@ async def test_a_slot_is_worked_out_from_its_total(tmp_path: Path) -> None:
     async with running(tmp_path, "eu", repairs=True) as eu:
         await eu.add("m", 7)
         await eu.add("m", -3)
-        await eu.readers.flush()
+        await eu.async_store.flush()
         held = cells(file_of(tmp_path, "eu"))
         edit(
             file_of(tmp_path, "eu"),
@@ -370,7 +370,7 @@ async def test_a_pass_ends_while_new_spaces_fill_faster_than_it_reads(tmp_path):
 
         async def add_space(board):
             await eu.do(Define(board, Definition(rule="sum")))
-            await eu.do(Write((Group(board, entries, range(len(entries))),)))
+            await eu.do(Write((BoardEntries(board, entries, range(len(entries))),)))
 
         await add_space("b00")
         walk, steps = eu.cell_scrubber.walk(None), 0

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 
 from agent.boards.bans import BY_ITSELF, ban_key, ban_of
 from agent.boards.finals.rows import FinalRow, pack_chunk, unpack_chunk
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
@@ -59,7 +59,7 @@ def marked(agent: Agent, kind: Kind, series: bytes, window: str) -> set[str]:
 
 async def days(agent: Agent) -> bytes:
     """The series of days, as the member of its marks."""
-    found = await agent.readers.read(lambda snapshot: snapshot.spaces())
+    found = await agent.async_store.read(lambda snapshot: snapshot.spaces())
     places = [series_window_of(space) for space in found]
     return next(p.series for p in places if p is not None and p.window.startswith("day:"))
 
@@ -112,13 +112,13 @@ async def test_with_a_member_away_everything_stays_and_writes_continue(tmp_path:
             assert agent.queue.state.records == 3
             assert await has(agent, DAY_ID)
         fresh = Entry("m", add=1, key="key-9", at=ring.clock.ms)
-        await ring.agents["a"].do(Write((Group("daily", [fresh], range(1)),)))
+        await ring.agents["a"].do(Write((BoardEntries("daily", [fresh], range(1)),)))
         await ring.agents["a"].do(entry("m"))
 
         await ring.start("c")
         await ring.all(lambda agent: agent.queue.state.records == 1)
         await ring.all(lambda agent: lacks(agent, DAY_ID))
-        await ring.agents["a"].do(Write((Group("daily", [fresh], range(1)),)))
+        await ring.agents["a"].do(Write((BoardEntries("daily", [fresh], range(1)),)))
         await same_state(ring)
         assert await ring.agents["c"].total("m", "daily") == 5
 
@@ -171,7 +171,7 @@ async def test_a_ban_ends_by_itself_and_is_lifted_alike_everywhere(tmp_path: Pat
         await ring.all(lambda agent: not agent.queue.state.bans.hides(b"m", "daily"))
         await same_state(ring)
         for agent in ring.agents.values():
-            values = await agent.readers.read(lambda at: at.values_of([ban_key(b"m", "daily")]))
+            values = await agent.async_store.read(lambda at: at.values_of([ban_key(b"m", "daily")]))
             ban = ban_of("daily", *values.values())
             assert (ban.length, ban.by, ban.at_ms) == (2, BY_ITSELF, NOON + MINUTE)
 
@@ -185,10 +185,10 @@ async def test_bans_that_end_together_are_lifted_by_the_batch(tmp_path: Path) ->
             *(a.do(SetBan(name, "", NOON + MINUTE, "cheats", "me")) for name in names)
         )
         clock.ms = NOON + MINUTE
-        before = a.readers.store.view.number
+        before = a.async_store.store.view.number
         await a.collector.turn()
         assert a.queue.state.bans.standing == 0
-        assert a.readers.store.view.number == before + 2
+        assert a.async_store.store.view.number == before + 2
 
 
 async def test_collecting_waits_while_nothing_can_be_stored(tmp_path: Path) -> None:
@@ -230,7 +230,7 @@ async def test_an_agent_that_ends_while_it_removes_something_goes_on(tmp_path, m
     async with ring_of(tmp_path, ("a",)) as ring:
         a = ring.agents["a"]
         entries = [Entry(f"m{number}", add=1) for number in range(1_000)]
-        await a.do(Write((Group("daily", entries, range(1_000)),)))
+        await a.do(Write((BoardEntries("daily", entries, range(1_000)),)))
         ring.clock.ms = NOON + 3 * DAY
         await eventually(lambda: a.collector.counts.dropped >= 1_000)
         await a.do(Erase(b"m7", b"k" * 16))
@@ -243,9 +243,9 @@ async def test_an_agent_that_ends_while_it_removes_something_goes_on(tmp_path, m
         await eventually(lambda: lacks(a, DAY_ID))
         await eventually(lambda: a.queue.state.erased.all()[0].name is None)
         key = (a.queue.state.catalog.board("daily").space, b"m7")
-        found = await a.readers.read(lambda snapshot: snapshot.totals_of([key]))
+        found = await a.async_store.read(lambda snapshot: snapshot.totals_of([key]))
         assert found == {}
-        assert not await a.readers.read(lambda snapshot: garbage(snapshot.connection))
+        assert not await a.async_store.read(lambda snapshot: garbage(snapshot.connection))
         assert await a.total("m8", "daily") == 1
 
 
@@ -255,7 +255,7 @@ async def test_a_turn_drops_a_whole_window(tmp_path: Path) -> None:
         await eventually(lambda: a.queue.state.caught_up)
         await a.do(Define("daily", DAILY))
         entries = [Entry(f"m{number}", add=1) for number in range(3 * DROP_CELLS)]
-        await a.do(Write((Group("daily", entries, range(len(entries))),)))
+        await a.do(Write((BoardEntries("daily", entries, range(len(entries))),)))
         clock.ms = NOON + 3 * DAY
         async with running_loops({"sorting": a.services.own_part.loop.run}, []):
             while await has(a, DAY_ID):
@@ -280,7 +280,7 @@ async def test_marks_of_a_window_go_though_all_its_members_were_erased(tmp_path:
         a = ring.agents["a"]
 
         async def marked_windows() -> list[str]:
-            spaces = await a.readers.read(lambda snapshot: snapshot.marked([Kind.FROZEN]))
+            spaces = await a.async_store.read(lambda snapshot: snapshot.marked([Kind.FROZEN]))
             return [place.window for place in map(series_window_of, spaces) if place is not None]
 
         await a.do(entry("m"))
@@ -309,7 +309,7 @@ async def test_a_disk_without_room_for_a_vacuum_stops_no_collection(
         def full() -> bool:
             raise sqlite3.OperationalError("database or disk is full")
 
-        monkeypatch.setattr(agent.readers.store, "vacuum", full)
+        monkeypatch.setattr(agent.async_store.store, "vacuum", full)
         await agent.do(entry("m"))
         await agent.do(Erase(b"gone", b"k" * 16))
         await same_state(ring)
@@ -322,10 +322,10 @@ async def test_erasure_that_waits_for_old_standings_delays_no_other(tmp_path, mo
     monkeypatch.setattr("agent.retention.waits.GRACE_S", 0)
     async with ring_of(tmp_path, ("a",)) as ring:
         agent, unconverted = ring.agents["a"], set()
-        eraser, store = agent.collector.eraser, agent.readers.store
+        eraser, store = agent.collector.eraser, agent.async_store.store
         await agent.do(entry("m"))
         await agent.do(entry("other"))
-        space, *_ = await agent.readers.read(lambda snapshot: snapshot.spaces())
+        space, *_ = await agent.async_store.read(lambda snapshot: snapshot.spaces())
         await eventually(lambda: agent.services.converter._uses, equals={})
         row = space, b"hash", pack_chunk([FinalRow(1, 1, None, b"m", b"salt")])
         store.change_derived(
@@ -346,5 +346,7 @@ async def test_erasure_that_waits_for_old_standings_delays_no_other(tmp_path, mo
         unconverted.clear()
         await eventually(lambda: is_confirmed(b"m") and not agent.collector.status().purging)
         assert not eraser.waits.lasting()
-        chunk = await agent.readers.read(lambda its: old_chunk(its.connection, space, b"hash", 0))
+        chunk = await agent.async_store.read(
+            lambda its: old_chunk(its.connection, space, b"hash", 0)
+        )
         assert [row.member for row in unpack_chunk(chunk)] == [None]

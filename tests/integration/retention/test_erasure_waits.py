@@ -27,7 +27,7 @@ async def api(tmp_path, monkeypatch):
     async with running_api(tmp_path, keeps=True, stopped=["disk_room"]) as api:
         await api.define("b", rule="sum")
         assert (await api.post("/v1/boards/b/entries", {"member": NAME, "add": 1})).status == 200
-        await api.readers.flush()
+        await api.async_store.flush()
         yield api
 
 
@@ -63,12 +63,12 @@ async def wait_until_purged(api):
 
     await eventually(is_purged)
     assert not raised(api.services)["erasure_waits"]
-    assert NAME.encode() not in bytes_of(api.readers.store.path.parent.glob("tallyring.db*"))
+    assert NAME.encode() not in bytes_of(api.async_store.store.path.parent.glob("tallyring.db*"))
 
 
 @pytest.mark.parametrize("is_reading_first", [True, False])
 async def test_outside_reader_causes_no_repeated_rewrite(api, rewrites, is_reading_first):
-    path = api.readers.store.path
+    path = api.async_store.store.path
     with closing(sqlite3.connect(path, check_same_thread=False, isolation_level=None)) as reader:
 
         def read():
@@ -79,7 +79,7 @@ async def test_outside_reader_causes_no_repeated_rewrite(api, rewrites, is_readi
         if is_reading_first:
             read()
             await api.post("/v1/boards/b/entries", {"member": "other", "add": 1})
-            await api.readers.flush()
+            await api.async_store.flush()
         else:
             rewrites.before = read
         await erase_until_blocked(api, f"transaction open on {path}")
@@ -102,7 +102,7 @@ async def test_rewrite_keeps_the_disk_reserve(api, rewrites, monkeypatch):
 
 
 async def test_older_copy_is_reported(api):
-    copy = api.readers.store.path.with_name("tallyring.db.before-restore-1")
+    copy = api.async_store.store.path.with_name("tallyring.db.before-restore-1")
     copy.write_text(NAME)
     await erase_until_blocked(api, str(copy))
     copy.unlink()

@@ -8,7 +8,7 @@ from pathlib import Path
 from agent.boards.definition import Definition, check
 from agent.boards.erasures import PURGED, confirmation_cell
 from agent.boards.groupings import Grouping
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.crdt.space import BANS_SPACE
@@ -47,7 +47,7 @@ async def named(agent: Agent) -> list[str]:
                     found.append(f"{space!r} {row.member!r} {row.slot!r} {row.body!r}")
         return found
 
-    return await agent.readers.read(look)
+    return await agent.async_store.read(look)
 
 
 async def nowhere(agent: Agent) -> bool:
@@ -64,7 +64,7 @@ async def purged_by(agent, names, member=ERASED):
     """Whether an agent knows that a member's name is in no file of these agents."""
     tombstone = agent.queue.state.erased.find(member.encode())
     keys = [confirmation_cell(tombstone.id, name) for name in names]
-    values = await agent.readers.read(lambda snapshot: snapshot.values_of(keys))
+    values = await agent.async_store.read(lambda snapshot: snapshot.values_of(keys))
     return [value[0] for value in values.values()] == [PURGED] * len(names)
 
 
@@ -72,7 +72,7 @@ async def candidates(agent: Agent) -> set[bytes]:
     """The names of the trend's candidates that an agent itself has written; empty: free."""
     space = agent.queue.state.catalog.board("hot").space
     prefix = slot_of_replica(Kind.TOP, agent.queue.state.inc)
-    found = await agent.readers.read(
+    found = await agent.async_store.read(
         lambda snapshot: snapshot.slots_from(space, SKETCH_MEMBER, prefix, b"", 100)
     )
     return {value[2] for _, value in found}
@@ -81,7 +81,7 @@ async def candidates(agent: Agent) -> set[bytes]:
 def like(member: str, *actors: str) -> Operation:
     """Likes of a member."""
     entries = [Entry(member, actor=actor) for actor in actors]
-    return Write((Group("likes", entries, range(len(entries))),))
+    return Write((BoardEntries("likes", entries, range(len(entries))),))
 
 
 async def _let_it_be_known(ring: Ring) -> None:
@@ -93,7 +93,7 @@ async def _let_it_be_known(ring: Ring) -> None:
     await same_state(ring)
     # The window's first member has recent keys, but no flag.
     unliked = Entry("a", actor="x", present=False, key="k", groups={"clan": "red"})
-    await a.do(Write((Group("grouped", [unliked, Entry("b", actor=ERASED)], range(2)),)))
+    await a.do(Write((BoardEntries("grouped", [unliked, Entry("b", actor=ERASED)], range(2)),)))
     for name in NAMES:
         agent = ring.agents[name]
         await agent.do(entry(ERASED, f"key-{name}"))
@@ -144,7 +144,7 @@ async def test_an_erased_member_goes_everywhere_and_stays_gone(tmp_path: Path) -
             assert await agent.total("picture", "likes") == 1
         await eventually(lambda: unwritten(c))
         assert [agent.collector.counts.dropped for agent in (a, b)] == dropped
-        assert await a.readers.read(lambda snapshot: snapshot.rows_in(BANS_SPACE)) == []
+        assert await a.async_store.read(lambda snapshot: snapshot.rows_in(BANS_SPACE)) == []
 
 
 async def test_a_new_member_of_a_ring_purges_and_confirms(tmp_path: Path) -> None:
@@ -183,7 +183,7 @@ async def test_erasures_are_confirmed_though_others_come_before_a_pass_is_over(
         await a.do(Define("likes", check(Definition(rule="distinct"))))
         for start in range(0, 10_000, 1_000):  # a pass reads them all
             entries = [Entry("clip", actor=f"p{start + n}") for n in range(1_000)]
-            await a.do(Write((Group("likes", entries, range(len(entries))),)))
+            await a.do(Write((BoardEntries("likes", entries, range(len(entries))),)))
         erased = 0
 
         async def confirmed() -> bool:

@@ -7,7 +7,7 @@ import pytest
 import structlog
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import DamagedCell
 from agent.repair.comparer import Difference
@@ -34,7 +34,7 @@ NAME = ERASED.encode()
 async def fill(agent, keys=30):
     await agent.do(Define("likes", check(Definition(rule="distinct"))))
     entries = [Entry(ERASED, add=1, key=f"k{n}", at=now_ms()) for n in range(keys)]
-    await agent.do(Write((Group("counters", entries, range(len(entries))),)))
+    await agent.do(Write((BoardEntries("counters", entries, range(len(entries))),)))
     await agent.do(like(ERASED, "x", "y", "z"))
     await agent.do(like("photo", ERASED, "x"))
 
@@ -43,13 +43,13 @@ async def erase_partly(agent):
     """Erase the name and delete every second cell of it."""
     await agent.do(Erase(NAME, bytes(16)))
     erased = agent.queue.state.erased
-    rows = await agent.readers.read(
+    rows = await agent.async_store.read(
         lambda snapshot: [row for space in snapshot.spaces() for row in snapshot.rows_in(space)]
     )
     keys = [row.key for row in rows if erased.forbids(row)]
     assert len(keys) > 30
     await agent.do(DeleteCells((*keys[::2], keys[-1])))
-    await agent.readers.flush()
+    await agent.async_store.flush()
 
 
 async def findings(agent, peer):
@@ -90,7 +90,7 @@ async def test_corrupt_cells_of_an_erased_name_are_reported_without_it(tmp_path)
     async with running(tmp_path, "eu") as eu:
         await fill(eu)
         await eu.do(Erase(NAME, bytes(16)))
-        await eu.readers.flush()
+        await eu.async_store.flush()
         named = "instr(member, ?1) OR instr(slot, ?1) OR instr(body, ?1)"
         statement = f"UPDATE cells SET minor = minor + 70000 WHERE {named}"
         assert edit(tmp_path / "eu" / "tallyring.db", statement, NAME) > 30

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.replica.entries import Write
 from tests.integration.fixtures.ring_rig import MINUTE, NOON, ring_of, same_state
@@ -12,12 +12,12 @@ HOUR = 60 * MINUTE
 
 def keys_at(hour):
     entries = [Entry("m", add=1, key=f"{hour}-{n}", at=NOON + hour * HOUR) for n in range(3)]
-    return Write((Group("daily", entries, range(3)),))
+    return Write((BoardEntries("daily", entries, range(3)),))
 
 
 async def indexed(agent):
-    await agent.readers.flush()
-    return len(agent.readers.store._index)
+    await agent.async_store.flush()
+    return len(agent.async_store.store._index)
 
 
 @pytest.mark.parametrize("search_cost", [0, 4_096], ids=["search", "hashes"])

@@ -17,20 +17,20 @@ async def test_a_restarted_shard_copies_only_new_changes(tmp_path, monkeypatch):
     async with running(tmp_path, "a", calls=False) as first:
 
         async def ask(_shards, _shard, asked):
-            source = PolicyCopies(SimpleNamespace(own=0), first.queue, first.readers)
+            source = PolicyCopies(SimpleNamespace(own=0), first.queue, first.async_store)
             answer = await source.answer(asked)
             copied.append({row.member for row in answer.rows})
             return answer
 
         async def start_and_copy():
             async with running(tmp_path, "b", calls=False) as second:
-                await PolicyCopies(SimpleNamespace(own=1), second.queue, second.readers)._turn()
+                await PolicyCopies(SimpleNamespace(own=1), second.queue, second.async_store)._turn()
                 return second.queue.state
 
         monkeypatch.setattr(policy_copies, "SHARD_POLICY", SimpleNamespace(ask=ask))
         for number in range(20):
             await first.do(Erase(b"p%d" % number, bytes(16)))
-        await first.readers.flush()
+        await first.async_store.flush()
         await start_and_copy()
         await first.do(SetBan(b"bot", "", None, "", "ops"))
         state = await start_and_copy()
@@ -44,7 +44,7 @@ async def test_change_waits_for_a_remote_shard_that_has_not_polled_yet(tmp_path,
     monkeypatch.setattr(policy_copies, "HOLD_S", 0)
     async with running(tmp_path, "a", calls=False) as agent:
         shards, state = SimpleNamespace(own=0, local=(0,), count=2, read_s=300), agent.queue.state
-        copies = PolicyCopies(shards, agent.queue, agent.readers)
+        copies = PolicyCopies(shards, agent.queue, agent.async_store)
         await copies.run()
         waiting = asyncio.create_task(copies.copied())
         await asyncio.sleep(0)

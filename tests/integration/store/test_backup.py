@@ -19,9 +19,9 @@ from agent.errors import StoreError
 from agent.replica.exchange import Chunk, Reading
 from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import Announce
-from agent.store import archive, backup
-from agent.store.archive import Backup, verify
+from agent.store import backup, backup_format
 from agent.store.backup import adopt, opened, write_backup
+from agent.store.backup_format import Backup, verify
 from agent.store.committer import Committer
 from agent.store.identity import Identity, new_identity
 from agent.store.journal import SUFFIX, segments
@@ -115,7 +115,7 @@ def test_nothing_of_the_identity_is_in_a_backup(bench: Bench, tmp_path: Path) ->
     bench.write(1)
     file, database = tmp_path / "a.backup", tmp_path / "content.db"
     done = write_backup(bench.database, file, 1_700_000_000_000)
-    archive.unpack(file, done, database, archive.in_silence)
+    backup_format.unpack(file, done, database, backup_format.in_silence)
     said = state_of(database)
     assert {said[name] for name in ("inc", "log", "boot", "nonce", "clean", "seq")} == {0}
     assert (said["ring"], said["lsn"], said["complete"]) == ("demo", done.lsn, 0)

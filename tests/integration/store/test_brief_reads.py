@@ -67,11 +67,11 @@ async def test_requests_are_served_while_a_rank_read_waits_for_the_disk(api, mon
 
 async def test_other_reads_bypass_a_slow_one_and_a_cancelled_result_is_dropped(api, monkeypatch):
     monkeypatch.setattr(brief_reader, "PAUSE_S", 0.0)
-    readers, disk = api.services.readers, HungDisk()
-    slow = asyncio.create_task(readers.read_briefly(lambda _: disk.wait()))
+    async_store, disk = api.services.async_store, HungDisk()
+    slow = asyncio.create_task(async_store.read_briefly(lambda _: disk.wait()))
     try:
         await disk.has_blocked(1)
-        other = await readers.read_briefly(lambda _: threading.current_thread())
+        other = await async_store.read_briefly(lambda _: threading.current_thread())
         assert other is not disk.threads[0]
         slow.cancel()
         await asyncio.wait([slow])
@@ -79,23 +79,25 @@ async def test_other_reads_bypass_a_slow_one_and_a_cancelled_result_is_dropped(a
         disk.released.set()
 
     async def thread():
-        return await readers.read_briefly(lambda _: threading.current_thread())
+        return await async_store.read_briefly(lambda _: threading.current_thread())
 
     await eventually(thread, equals=disk.threads[0])
 
 
 async def test_errors_reach_the_caller(api):
-    readers = api.services.readers
+    async_store = api.services.async_store
     with pytest.raises(ZeroDivisionError):
-        await readers.read_briefly(lambda _: 1 / 0)
+        await async_store.read_briefly(lambda _: 1 / 0)
     with pytest.raises(StoreError) as raised:
-        await readers.read_briefly(lambda snapshot: snapshot.connection.execute("SELECT nothing"))
+        await async_store.read_briefly(
+            lambda snapshot: snapshot.connection.execute("SELECT nothing")
+        )
     assert isinstance(raised.value.__cause__, sqlite3.Error)
 
 
 async def test_a_lookup_that_is_overtaken_by_a_flush_sees_one_state(api):
     await api.define("cup", rule="sum")
-    readers, disk = api.services.readers, HungDisk()
+    async_store, disk = api.services.async_store, HungDisk()
     keys = [(api.services.window("cup", None).space, name) for name in (b"ann", b"bob")]
 
     async def add_to_both():
@@ -103,7 +105,7 @@ async def test_a_lookup_that_is_overtaken_by_a_flush_sees_one_state(api):
         assert (
             await api.call("POST", "/v1/boards/cup/entries", {"entries": entries})
         ).status == 200
-        await readers.flush()
+        await async_store.flush()
 
     def scores(snapshot):
         first = snapshot.totals_of(keys[:1])
@@ -111,7 +113,7 @@ async def test_a_lookup_that_is_overtaken_by_a_flush_sees_one_state(api):
         return [total.score for total in (first | snapshot.totals_of(keys[1:])).values()]
 
     await add_to_both()
-    reading = asyncio.create_task(readers.read_briefly(scores))
+    reading = asyncio.create_task(async_store.read_briefly(scores))
     try:
         await disk.has_blocked(1)
         await add_to_both()
@@ -130,15 +132,15 @@ async def test_many_moderately_slow_reads_do_not_add_up_in_one_turn(api, monkeyp
         return threading.current_thread().name
 
     async def blocking_reads():
-        reads = [api.services.readers.read_briefly(read) for _ in range(30)]
+        reads = [api.services.async_store.read_briefly(read) for _ in range(30)]
         return (await asyncio.gather(*reads)).count("tallyring-brief")
 
     for _ in range(2):
         assert 1 <= await blocking_reads() <= 4
 
 
-async def lookup_thread(readers, action=lambda: None):
-    return await readers.read_briefly(lambda _: (action(), threading.current_thread())[1])
+async def lookup_thread(async_store, action=lambda: None):
+    return await async_store.read_briefly(lambda _: (action(), threading.current_thread())[1])
 
 
 @pytest.fixture
@@ -156,7 +158,7 @@ def blocks(monkeypatch):
 async def test_lookups_run_on_the_event_loop_only_while_they_are_cached(
     api, blocks, monkeypatch, cause
 ):
-    readers, loop = api.services.readers, threading.current_thread()
+    async_store, loop = api.services.async_store, threading.current_thread()
 
     def miss():
         if cause == "disk read":
@@ -165,14 +167,14 @@ async def test_lookups_run_on_the_event_loop_only_while_they_are_cached(
             monkeypatch.setattr(brief_reader, "SLOW_S", 0.0)
 
     for _ in range(2):
-        assert [await lookup_thread(readers) is loop for _ in range(5)] == [0, 0, 0, 1, 1]
-        await lookup_thread(readers, miss)
+        assert [await lookup_thread(async_store) is loop for _ in range(5)] == [0, 0, 0, 1, 1]
+        await lookup_thread(async_store, miss)
         monkeypatch.setattr(brief_reader, "SLOW_S", 60.0)
 
 
 async def test_lookups_never_run_on_the_event_loop_if_disk_reads_are_not_reported(api, blocks):
     blocks[0] = None
-    threads = {await lookup_thread(api.services.readers) for _ in range(5)}
+    threads = {await lookup_thread(api.services.async_store) for _ in range(5)}
     assert threading.current_thread() not in threads
 
 

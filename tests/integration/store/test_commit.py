@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.boards.definition import COUNTERS, Definition
-from agent.boards.rules.base import Group, ReadSet
+from agent.boards.rules.base import BoardEntries, ReadSet
 from agent.entry import Entry
 from agent.errors import Conflict, Indefinite, Malformed, StoreError, Unavailable
 from agent.replica.board_changes import Define
@@ -34,7 +34,7 @@ IDENTITY = Identity("ring", "eu", "eu", 5, 50)
 
 
 def add(amount: int, member: str = "m") -> Write:
-    return Write((Group(COUNTERS, [Entry(member, add=amount)], [0]),))
+    return Write((BoardEntries(COUNTERS, [Entry(member, add=amount)], [0]),))
 
 
 class Gated(MemoryStore):
@@ -158,7 +158,7 @@ async def test_small_writes_and_peers_take_turns_with_large_ones(
         await running.queue.submit(operation)
         done.append(name)
 
-    large = Write((Group(COUNTERS, [Entry("m", add=1)] * 200, range(200)),))
+    large = Write((BoardEntries(COUNTERS, [Entry("m", add=1)] * 200, range(200)),))
     async with started() as running:
         async with asyncio.TaskGroup() as tasks:
             running.store.gate.clear()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import Group, ReadSet
+from agent.boards.rules.base import BoardEntries, ReadSet
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock
 from agent.crdt.idempotency_record import IdempotencyRecord, unpack
@@ -22,8 +22,8 @@ from agent.replica.board_changes import Define, Reset
 from agent.replica.entries import CountedWrite, Write
 from agent.replica.moderation import Erase
 from agent.replica.operation import Answer, Written
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import COUNTED_BESIDE_COST_MIN, CommitQueue, Receipt
-from agent.store.readers import Readers
 from agent.store.schema import open_reader
 from agent.store.sqlite import SqliteStore
 from tests.integration.fixtures.store_rig import NOW_MS, SqliteBench, log_of
@@ -59,7 +59,7 @@ def entries(board: str, members: range, turn: int) -> list[Entry]:
 
 def write(board: str, members: range, turn: int) -> Write:
     listed = entries(board, members, turn)
-    return Write((Group(board, listed, range(len(listed))),))
+    return Write((BoardEntries(board, listed, range(len(listed))),))
 
 
 def small(board: str, number: int) -> Callable[[SqliteBench], Any]:
@@ -180,9 +180,9 @@ def test_the_clock_stays_with_the_time(tmp_path: Path) -> None:
         listed = [Entry(f"m{i}", add=1, key=f"later {i}", at=now_ms) for i in members]
         with closing(open_reader(bench.path)) as reader, bench.store.snapshot(reader) as snapshot:
             large = bench.committer.count(
-                Write((Group("keyed", listed, members),)), snapshot, now_ms
+                Write((BoardEntries("keyed", listed, members),)), snapshot, now_ms
             )
-        small = Write((Group("keyed", [Entry("z", add=1, key="z", at=now_ms)], range(1)),))
+        small = Write((BoardEntries("keyed", [Entry("z", add=1, key="z", at=now_ms)], range(1)),))
         for operation in (small, large):
             assert not bench.committer.run([operation], now_ms).failures
         assert hybrid_clock.ms_of(bench.committer.state.hlc) == now_ms
@@ -202,7 +202,7 @@ def test_a_refusal_is_found_beside(tmp_path: Path) -> None:
         changed = entries("keyed", range(MEMBERS), 1)
         changed[2].add = 77
         with pytest.raises(Conflict):
-            counted(bench, Write((Group("keyed", changed, range(MEMBERS)),)))
+            counted(bench, Write((BoardEntries("keyed", changed, range(MEMBERS)),)))
 
 
 async def refused_or(answer: Awaitable[Receipt]) -> Receipt | Unavailable:
@@ -216,15 +216,15 @@ async def refused_or(answer: Awaitable[Receipt]) -> Receipt | Unavailable:
 async def test_large_and_small_writes_add_up_also_while_the_queue_ends(tmp_path: Path) -> None:
     with bench_at(tmp_path / "a.db") as bench:
         assert isinstance(bench.store, SqliteStore)
-        readers = Readers(bench.store)
-        queue = CommitQueue(bench.committer, lambda: NOW_MS, lambda _: None, readers)
+        async_store = AsyncStore(bench.store)
+        queue = CommitQueue(bench.committer, lambda: NOW_MS, lambda _: None, async_store)
         queue.start()
         names = [f"n{number}" for number in range(COUNTED_BESIDE_COST_MIN + 1)]
         wrong = [*(Entry(name, add=1) for name in names), Entry("n", add=None)]
 
         def adding(members: Sequence[str]) -> Write:
             listed = [Entry(name, add=1) for name in members]
-            return Write((Group("points", listed, range(len(listed))),))
+            return Write((BoardEntries("points", listed, range(len(listed))),))
 
         async def small() -> None:
             for _ in range(50):
@@ -240,7 +240,7 @@ async def test_large_and_small_writes_add_up_also_while_the_queue_ends(tmp_path:
                 group.create_task(large())
                 group.create_task(small())
             with pytest.raises(Malformed):
-                await queue.submit(Write((Group("points", wrong, range(len(wrong))),)))
+                await queue.submit(Write((BoardEntries("points", wrong, range(len(wrong))),)))
         async with asyncio.TaskGroup() as group:
             last = group.create_task(refused_or(queue.submit(adding(names))))
             group.create_task(queue.stop())  # while it is counted
@@ -250,4 +250,4 @@ async def test_large_and_small_writes_add_up_also_while_the_queue_ends(tmp_path:
         totals = bench.store.load(ReadSet(totals={(space, name.encode()) for name in names})).totals
         scores = {name.decode(): total and total.score for (_, name), total in totals.items()}
         assert scores == {name: 9 + stored + 150 * (name == "n7") for name in names}
-        readers.close()
+        async_store.close()

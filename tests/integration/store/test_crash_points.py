@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from agent.boards.definition import COUNTERS, Definition, check
-from agent.boards.rules.base import Group, ReadSet
+from agent.boards.rules.base import BoardEntries, ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.entry import Entry
@@ -76,10 +76,10 @@ def commit(bench: SqliteBench, chance: Random) -> None:
         case 2 | 3:
             at = NOW_MS - chance.randrange(10**6)
             entry = Entry(member, add=chance.randint(-3, 9), key=f"{chance.random()}", at=at)
-            bench.run(Write((Group("b", [entry], [0]),)))
+            bench.run(Write((BoardEntries("b", [entry], [0]),)))
         case _:
             entries = [Entry(chance.choice("abcdef"), add=chance.randint(-3, 9)) for _ in range(3)]
-            bench.run(Write((Group(COUNTERS, entries, range(3)),)))
+            bench.run(Write((BoardEntries(COUNTERS, entries, range(3)),)))
 
 
 def cells_of(bench: SqliteBench) -> Cells:

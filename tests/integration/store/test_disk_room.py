@@ -55,7 +55,7 @@ async def test_low_disk_space_rejects_only_new_keys_until_there_is_room(tmp_path
     monkeypatch.setattr("agent.store.disk_room.CHECK_S", 0.01)
     async with running_api(tmp_path, stopped=["disk_room"]) as api, asyncio.TaskGroup() as tasks:
         room, at = api.services.disk, rfc3339(now_ms())
-        watch = tasks.create_task(room.watch(api.readers, api.queue._committer, 10 * MB, 1))
+        watch = tasks.create_task(room.watch(api.async_store, api.queue._committer, 10 * MB, 1))
 
         async def add(**fields):
             return await api.post("/v1/boards/b/entries", {"member": "m", "add": 1, **fields})

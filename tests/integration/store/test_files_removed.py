@@ -12,11 +12,11 @@ import aiohttp
 import pytest
 
 from agent.replica.ring_changes import Announce
+from agent.store.async_store import AsyncStore
 from agent.store.committer import Committer
 from agent.store.disk import Disk
 from agent.store.identity import Identity
 from agent.store.lock import DATABASE
-from agent.store.readers import Readers
 from agent.store.sqlite import SqliteStore
 from cluster.expected import BoardSpec
 from cluster.local_ring.ring import LocalRing
@@ -69,7 +69,7 @@ class Open:
         self.store.begin(nonce=7)
         self._committer = Committer(self.store, lambda _now_ms, inc: (inc + 1, inc + 1))
         self.write()
-        self.readers = Readers(self.store)
+        self.async_store = AsyncStore(self.store)
         self.disk = Disk(self.path, 0)
 
     def write(self) -> None:
@@ -80,7 +80,7 @@ class Open:
 
     def end(self) -> Path | None:
         """End as an agent does; returns where the database was written back."""
-        self.readers.close()
+        self.async_store.close()
         written = self.disk.write_back(self.store.copy_to)
         self.store.close()
         return written
@@ -102,7 +102,7 @@ async def test_a_removed_file_is_written_back(used: Open, suffixes: list[str]) -
     assert "was removed" in fault.detail
     used.write()  # before it was noticed
     newest = used.store.life
-    reads = (used.readers.read(lambda snapshot: snapshot.newest_lsn) for _ in range(4))
+    reads = (used.async_store.read(lambda snapshot: snapshot.newest_lsn) for _ in range(4))
     assert await asyncio.gather(*reads) == [newest.lsn] * 4
     assert used.end() == used.path
     again = SqliteStore(used.path, IDENTITY)

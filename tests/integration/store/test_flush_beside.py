@@ -21,18 +21,18 @@ import pytest
 import structlog
 
 from agent.boards.definition import COUNTERS
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import StoreError
 from agent.replica.entries import Write
 from agent.replica.final_marks import MarkUnchanged
-from agent.store import readers as readers_module
+from agent.store import async_store as async_store_module
 from agent.store import sqlite as sqlite_module
+from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.flush import flush
 from agent.store.journal import UNUSED, opened
-from agent.store.readers import Readers
 from agent.store.schema import BUSY_MS, open_flusher, open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
@@ -316,9 +316,9 @@ def test_a_vacuum_waits_for_no_reader(beside: SqliteStore) -> None:
 async def test_a_copy_of_a_final_holds_up_no_writer_while_a_flush_runs(
     beside: SqliteStore,
 ) -> None:
-    readers = Readers(beside)
+    async_store = AsyncStore(beside)
     committer = Committer(beside, lambda _now_ms, inc: (inc + 1, inc + 1))
-    queue = CommitQueue(committer, lambda: NOW_MS, lambda _: None, readers)
+    queue = CommitQueue(committer, lambda: NOW_MS, lambda _: None, async_store)
     queue.start()
     flushed = threading.Event()
     flush_running = beside._tables.submit(flushed.wait)
@@ -329,19 +329,19 @@ async def test_a_copy_of_a_final_holds_up_no_writer_while_a_flush_runs(
             await asyncio.sleep(0)
         try:
             async with asyncio.timeout(30):
-                await queue.submit(Write((Group(COUNTERS, [Entry("m", add=1)], [0]),)))
+                await queue.submit(Write((BoardEntries(COUNTERS, [Entry("m", add=1)], [0]),)))
         finally:
             flushed.set()
     assert flush_running.result()
     assert kept.result().answer is True
     await queue.stop()
-    readers.close()
+    async_store.close()
 
 
 async def test_a_full_disk_ends_no_agent_and_a_damaged_table_does(
     beside: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    readers = Readers(beside)
+    async_store = AsyncStore(beside)
     full, torn = OSError(28, "No space left on device"), sqlite3.DatabaseError("malformed")
     torn.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
     for error in (full, torn):
@@ -351,22 +351,22 @@ async def test_a_full_disk_ends_no_agent_and_a_damaged_table_does(
 
         monkeypatch.setattr(beside, "flush", fail)
         with pytest.raises(StoreError):
-            await readers.flush()
-        assert readers._damaged.is_set() == (error is torn)
+            await async_store.flush()
+        assert async_store._damaged.is_set() == (error is torn)
     with pytest.raises(StoreError, match="corrupt"):
-        await readers.watch()
+        await async_store.watch()
     monkeypatch.undo()
-    readers.close()
+    async_store.close()
 
 
 async def test_the_tables_follow_also_where_it_is_never_quiet(
     on_disk: SqliteBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(readers_module, "LOOKS_MAX", 3)
+    monkeypatch.setattr(async_store_module, "LOOKS_MAX", 3)
     assert isinstance(on_disk.store, SqliteStore)
-    readers = Readers(on_disk.store)
+    async_store = AsyncStore(on_disk.store)
     async with asyncio.TaskGroup() as group:
-        flushing = group.create_task(readers.flush_when_quiet(0.001))
+        flushing = group.create_task(async_store.flush_when_quiet(0.001))
 
         def goes_on() -> bool:
             on_disk.add("m", 1)
@@ -374,7 +374,7 @@ async def test_the_tables_follow_also_where_it_is_never_quiet(
 
         await eventually(goes_on, steady=True)
         flushing.cancel()
-    readers.close()
+    async_store.close()
 
 
 def test_one_that_outlives_its_agent_does_not_write_for_the_next(

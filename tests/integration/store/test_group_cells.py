@@ -7,7 +7,7 @@ import pytest
 
 from agent.boards.definition import Definition, check
 from agent.boards.groupings import Grouping
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.replica.board_changes import Define
@@ -24,7 +24,7 @@ def define(bench, board, *groupings):
 
 
 def write(board, *entries):
-    return Write((Group(board, entries, range(len(entries))),))
+    return Write((BoardEntries(board, entries, range(len(entries))),))
 
 
 @pytest.mark.parametrize("seed", range(6))

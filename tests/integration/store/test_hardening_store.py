@@ -10,7 +10,7 @@ import pytest
 
 from agent.boards.definition import Definition, check
 from agent.boards.due_marks import DueMark
-from agent.boards.rules.base import Group
+from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.retention_marks import cell_of
 from agent.boards.windows.series import Window
 from agent.crdt import hybrid_clock, hyperloglog
@@ -50,7 +50,7 @@ def merge(*rows: Row) -> Merge:
 
 
 def write(board: str, entry: Entry) -> Write:
-    return Write((Group(board, [entry], range(1)),))
+    return Write((BoardEntries(board, [entry], range(1)),))
 
 
 def scores(commit: Commit) -> list[int]:
@@ -187,7 +187,7 @@ def test_visitors_of_an_imported_file_count_once(committer: Committer) -> None:
 
     def visit(some: list[str]) -> int:
         entries = [Entry("m", actor=visitor) for visitor in some]
-        group = Group("visits", entries, range(len(entries)))
+        group = BoardEntries("visits", entries, range(len(entries)))
         (answer,) = committer.run([Write((group,))], NOW_MS).answers
         assert isinstance(answer, Written)
         return answer.scores[0][-1]["all"]

@@ -4,7 +4,7 @@ import threading
 
 from agent.replica.exchange import ChunkLimits, build_chunk
 from agent.store import snapshot
-from agent.store.readers import Readers
+from agent.store.async_store import AsyncStore
 from tests.integration.fixtures.gossip_rig import running
 
 
@@ -20,22 +20,22 @@ async def test_only_short_reads_of_unflushed_entries_run_on_the_event_loop(tmp_p
     async def never_flush(*_):
         pass
 
-    monkeypatch.setattr(Readers, "flush_when_quiet", never_flush)
+    monkeypatch.setattr(AsyncStore, "flush_when_quiet", never_flush)
     loop_thread = threading.current_thread()
     async with running(tmp_path, "a", calls=False) as agent:
-        readers, read = agent.readers, reader_from(agent.queue.state.lsn)
+        async_store, read = agent.async_store, reader_from(agent.queue.state.lsn)
         for member in ("ann", "bob", "ann"):
             await agent.add(member, 1)
-        _, expected = await readers.read(read)
+        _, expected = await async_store.read(read)
         assert [row.member for row in expected[0].rows] == [b"bob", b"ann"]
-        assert await readers.read_log(read) == (loop_thread, expected)
+        assert await async_store.read_log(read) == (loop_thread, expected)
 
         with monkeypatch.context() as patch:
             patch.setattr(snapshot, "SHORT_ROWS", 2)
-            thread, result = await readers.read_log(read)
+            thread, result = await async_store.read_log(read)
         assert (thread is loop_thread, result) == (False, expected)
 
-        await readers.flush()
-        thread, (_, _, root) = await readers.read_log(reader_from(agent.queue.state.lsn))
+        await async_store.flush()
+        thread, (_, _, root) = await async_store.read_log(reader_from(agent.queue.state.lsn))
         assert thread is not loop_thread
         assert root != 0  # peers compare it to detect divergence

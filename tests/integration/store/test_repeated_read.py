@@ -15,7 +15,7 @@ async def test_read_repeats_after_a_write_a_deletion_or_new_arguments(tmp_path, 
         return {(space, member, slot): value for slot, value in snapshot.slots_of(space, member)}
 
     async with running(tmp_path, "a", calls=False) as agent:
-        read = RepeatedRead(agent.readers)
+        read = RepeatedRead(agent.async_store)
         await agent.add("ann", 1)
         first = await read.run(cells_of, b"ann")
         assert await read.run(cells_of, b"ann") == first
@@ -28,5 +28,5 @@ async def test_read_repeats_after_a_write_a_deletion_or_new_arguments(tmp_path, 
         assert await read.run(cells_of, b"bob") == {}
         assert await read.run(cells_of, b"ann") == second
 
-        assert agent.readers.store.drop_spaces([key[0] for key in second]) == 1
+        assert agent.async_store.store.drop_spaces([key[0] for key in second]) == 1
         assert await read.run(cells_of, b"ann") == {}

@@ -14,7 +14,7 @@ import pytest
 import sqlite_utils
 
 from agent.boards.definition import COUNTERS, Definition
-from agent.boards.rules.base import Group, ReadSet
+from agent.boards.rules.base import BoardEntries, ReadSet
 from agent.crdt.fingerprint import fingerprint
 from agent.entry import Entry
 from agent.errors import DamagedCell, StoreError, Unavailable
@@ -25,9 +25,9 @@ from agent.replica.operation import Merged, Operation, Written
 from agent.replica.received import Mend, Merge
 from agent.replica.ring_changes import Fence
 from agent.store import schema
+from agent.store.async_store import AsyncStore
 from agent.store.committer import Committer
 from agent.store.identity import Identity
-from agent.store.readers import Readers
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 from tests.integration.fixtures.store_rig import (
@@ -73,7 +73,7 @@ def test_a_flush_that_fails_at_any_statement_changes_nothing_and_is_repeated(
     store.flush()
     rows = (cell("n", 3, space=b"\xffnew"), cell("u", 2, b"~unknown", 2))
     operations: list[Operation] = [
-        Write((Group(COUNTERS, [Entry("m", add=1)], [0]),)),
+        Write((BoardEntries(COUNTERS, [Entry("m", add=1)], [0]),)),
         Merge("us", Chunk(60, 12, 20, False, rows), None),
         Fence(77, Boot(3, 4)),
     ]
@@ -115,7 +115,7 @@ def test_a_write_that_the_disk_has_no_room_for_is_refused_and_leaves_nothing(
     before = everything(on_disk)
     on_disk.add("m", 1)
     failing_disk(monkeypatch, 1)
-    add = Write((Group(COUNTERS, [Entry("m", add=100)], [0]),))
+    add = Write((BoardEntries(COUNTERS, [Entry("m", add=100)], [0]),))
     (answer,) = on_disk.committer.run([add], NOW_MS).answers
     assert isinstance(answer, Unavailable)
     assert "No space left" in answer.text
@@ -138,7 +138,7 @@ def test_where_it_is_unknown_whether_a_write_was_stored_the_agent_ends(
 def test_no_reader_ever_misses_a_cell(on_disk: SqliteBench, flushes: float) -> None:
     chance = Random(3)
     newest: dict[bytes, int] = {}
-    readers: dict[int, tuple[int, dict[bytes, int]]] = {}
+    async_store: dict[int, tuple[int, dict[bytes, int]]] = {}
     for step in range(1, 600):
         member = f"m{chance.randint(0, 40)}"
         on_disk.merge(cell(member, step, seq=step))
@@ -146,8 +146,8 @@ def test_no_reader_ever_misses_a_cell(on_disk: SqliteBench, flushes: float) -> N
         if chance.random() < flushes:
             store_of(on_disk).flush()
         if step % 100 == 0:  # a reader that has read up to here, and comes back later
-            readers[step] = (on_disk.committer.state.lsn, dict(newest))
-    for lsn, seen in [(0, {}), *readers.values()]:
+            async_store[step] = (on_disk.committer.state.lsn, dict(newest))
+    for lsn, seen in [(0, {}), *async_store.values()]:
         caught_up = dict(seen)
         for _, row in log_of(on_disk.snapshot(), lsn):
             caught_up[row.member] = row.major
@@ -157,16 +157,16 @@ def test_no_reader_ever_misses_a_cell(on_disk: SqliteBench, flushes: float) -> N
 async def test_readers_see_what_was_committed_before_they_were_asked(
     on_disk: SqliteBench,
 ) -> None:
-    readers = Readers(store_of(on_disk))
+    async_store = AsyncStore(store_of(on_disk))
     for step in range(1, 20):
         on_disk.merge(cell("m", step, seq=step))
-        assert await readers.read(lambda snapshot: snapshot.newest_lsn) == step
-    rows = await readers.read(lambda snapshot: snapshot.rows_in(SPACE))
+        assert await async_store.read(lambda snapshot: snapshot.newest_lsn) == step
+    rows = await async_store.read(lambda snapshot: snapshot.rows_in(SPACE))
     assert [row.major for row in rows] == [19]
     with pytest.raises(StoreError, match="readonly"):
-        await readers.read(lambda snapshot: snapshot._db.execute("DELETE FROM cells"))
-    assert await readers.read(lambda snapshot: snapshot.newest_lsn) == 19
-    readers.close()
+        await async_store.read(lambda snapshot: snapshot._db.execute("DELETE FROM cells"))
+    assert await async_store.read(lambda snapshot: snapshot.newest_lsn) == 19
+    async_store.close()
 
 
 def test_another_agents_file_is_refused_and_left_as_it_was(tmp_path: Path) -> None:
@@ -283,7 +283,7 @@ def test_a_total_that_is_no_number_refuses_its_member_and_nobody_else(
     store_of(on_disk).flush()
     store_of(on_disk)._db.execute("UPDATE totals SET score = 'many'")
     on_disk.committer = Committer(on_disk.store, lambda _, inc: (inc, inc))
-    operations = [Write((Group(COUNTERS, [Entry(member, add=1)], [0]),)) for member in "mo"]
+    operations = [Write((BoardEntries(COUNTERS, [Entry(member, add=1)], [0]),)) for member in "mo"]
     for operation, answer in zip(operations, (Unavailable, Written), strict=True):
         commit = on_disk.committer.run([operation], NOW_MS)
         assert [type(each) for each in commit.answers] == [answer]

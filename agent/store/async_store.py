@@ -1,4 +1,4 @@
-"""Readers: run functions over a snapshot on threads; flush the store when it is quiet."""
+"""The store as coroutines use it: reads over snapshots, flushes and vacuums, all on threads."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LOOKS_MAX = 240
 READS_MAX = 2 * THREADS  # begun at once: else results pile up where the event loop is busy
 
 
-class Readers:
+class AsyncStore:
     """A bounded pool of threads, each with a read-only connection to the agent's file.
 
     All are opened at once: later another file may stand there.
