@@ -1,12 +1,13 @@
 """An agent that starts from nothing regains the writes in every region's backup."""
 
 import shutil
+from functools import partial
 
 import pytest
 
 from agent.entry import rfc3339
 from tests.integration.backups.test_backup_rings import ALARM
-from tests.integration.backups.test_restores import bad_day, site_of
+from tests.integration.backups.test_restores import bad_day, fails_with, site_of
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import add, answer, metric, send, show
@@ -47,7 +48,8 @@ async def is_exact(site, score):
     await show(site.session, site.ring, {"ann": score})
     await settled(site.ring)
     for name in REGIONS:
-        assert not await metric(site.session, site.ring[name], ALARM)
+        # After the outage, backups are overdue until the next one has been uploaded.
+        await eventually(partial(metric, site.session, site.ring[name], ALARM), equals=0)
         assert "covered_changed" not in site.ring[name].log.read_text()
     return (await Cli(site.ring["eu"]).call("audit")).exit_code == 0
 
@@ -104,8 +106,7 @@ async def test_a_corrupt_backup_raises_the_alarm_until_it_is_merged(shards, tmp_
         for _ in range(2):  # a restart does not forget the merge
             await ring.stop("eu")
             await ring.start("eu")
-            await eventually(lambda: metric(site.session, eu, ALARM))
-            assert "corrupt" in (await Cli(eu).call("status")).output
+            await eventually(lambda: fails_with(site.session, eu, "corrupt"))
         assert (await ann(site, "eu"), site.backups("eu")) == (42, before)
 
         for file, content in contents.items():

@@ -36,6 +36,12 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.parametrize("shards", [1, 2])
 
 
+async def fails_with(session, agent, text):
+    """Whether the backup alarm gives this cause. A slow first attempt is reported as overdue."""
+    status = await Cli(agent).call("status")
+    return text in status.output and await metric(session, agent, ALARM)
+
+
 class Site:
     """A ring with scheduled backups in a folder."""
 
@@ -280,8 +286,7 @@ async def test_an_empty_ring_replaces_no_backup_and_can_restore_itself(shards, t
         shutil.rmtree(eu.data_dir)
         await ring.start("eu")
         started_ms = time.time_ns() // 1_000_000
-        await eventually(lambda: metric(session, eu, ALARM))
-        assert "this ring started empty" in (await Cli(eu).call("status")).output
+        await eventually(lambda: fails_with(session, eu, "this ring started empty"))
         assert site.backups("eu", started_ms) == []
 
         ring.kill("eu")
