@@ -33,7 +33,7 @@ from bench.load import LoadError
 from bench.match import match
 from bench.outage import outage
 from bench.profiles import profiles
-from bench.rank_change import rank_change
+from bench.rank_change import rank_change, yesterday
 from bench.readers import readers
 from bench.reads import reads
 from bench.replication import peer, regions
@@ -68,6 +68,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "finals": finals,
     "history": history,
     "rank-change": rank_change,
+    "yesterday": yesterday,
 }
 DAILY_GROUPS = ("match", "expiry", "peer")
 

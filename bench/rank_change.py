@@ -1,6 +1,6 @@
-"""Latency of uncached pages of 100 with `compare`, against a large certified list.
+"""Latency of uncached pages of 100 with `compare`, against a certified list or yesterday.
 
-The members of a page are scattered over the whole list, so nearly every row needs another chunk.
+The members of a page are scattered over the whole certified list, so most rows need another chunk.
 """
 
 from __future__ import annotations
@@ -31,27 +31,56 @@ COMPARED = f"{PAGE}&compare={WINDOW}"
 
 
 async def rank_change(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Each round reads new pages, one at a time: without `compare`, with it, and with it again."""
+    """Pages compared with a certified window."""
     active = Random(1).sample(range(scale.population), min(ACTIVE_MEMBERS, scale.population))
     for shards in (1, SHARDS):
         async with AsyncExitStack() as stack:
             agent = await _certified(stack, folder / str(shards), shards, scale.population)
             await _play(agent, active)
-            cursors, clients = await _cursors(agent), stack.enter_context(Clients())
-            port = agent.port + shards - 1  # with several shards, one that must call shard 0
-            p99s_ms = []
-            for number, path in product(range(ROUNDS), (PAGE, COMPARED, COMPARED)):
-                load = Load(_pages, (path, cursors[number::ROUNDS]), 1, again=False)
-                p99s_ms.append((await clients.drive(load.at(port, ROUND_S_MAX))).p99_ms)
-        plain, first, repeated = (tuple(p99s_ms[at::3]) for at in range(3))
-        name = f"p99 of a page compared with {scale.population:,} rows, shards: {shards}"
-        others = {"repeated": repeated, "without compare": plain}
-        yield Figure(name, "ms", first, Aim(30, at_least=False), others)
+            yield await _latency(agent, COMPARED, f"{scale.population:,} rows")
+
+
+async def yesterday(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Pages compared with yesterday, in a window with many ties, and the time to copy it."""
+    for shards in (1, SHARDS):
+        async with AsyncExitStack() as stack:
+            settings = {"ring": {"shards": shards}}
+            ring = await workload.start_ring(
+                stack, folder / str(shards), (AGENT,), settings=settings
+            )
+            agent, board = ring[AGENT], f"{ring[AGENT].url}/v1/boards/{BOARD}"
+            await call(board, "PUT", {"rule": "sum"})
+            await ring.stop(AGENT)
+            await workload.fill_shards(agent, partial(score_rows, ["all"], scale.population))
+            await ring.start(AGENT, workload.START_S)
+            await until_included([agent], time.time_ns() // 1_000_000, BOARD)
+            await call(board, "PATCH", {"windows": [{"name": "all", "keep_yesterday": True}]})
+            began_s, path = time.monotonic(), f"{PAGE}&compare=yesterday"
+            async with asyncio.timeout(workload.START_S):
+                while "taken_at" not in (await call(agent.url + path))["compared"]:  # noqa: ASYNC110 -- another process
+                    await asyncio.sleep(POLL_S)
+            name = f"time to copy {scale.population:,} members, shards: {shards}"
+            yield Figure(name, "s", (time.monotonic() - began_s,))
+            yield await _latency(agent, path, f"yesterday's {scale.population:,} members")
+
+
+async def _latency(agent: LocalAgent, compared: str, subject: str) -> Figure:
+    """Each round reads new pages, one at a time: without `compare`, with it, and with it again."""
+    cursors, p99s_ms = await _cursors(agent), []
+    port = agent.port + agent.shards - 1  # with several shards, not shard 0
+    with Clients() as clients:
+        for number, path in product(range(ROUNDS), (PAGE, compared, compared)):
+            load = Load(_pages, (path, cursors[number::ROUNDS]), 1, again=False)
+            p99s_ms.append((await clients.drive(load.at(port, ROUND_S_MAX))).p99_ms)
+    plain, first, repeated = (tuple(p99s_ms[at::3]) for at in range(3))
+    name = f"p99 of a page compared with {subject}, shards: {agent.shards}"
+    others = {"repeated": repeated, "without compare": plain}
+    return Figure(name, "ms", first, Aim(30, at_least=False), others)
 
 
 async def _cursors(agent: LocalAgent) -> list[str]:
-    cursors, page = [], await call(agent.url + PAGE)
-    while page["next"]:
+    cursors, page = list[str](), await call(agent.url + PAGE)
+    while page["next"] and len(cursors) * PAGE_ROWS < ACTIVE_MEMBERS:
         cursors.append(page["next"])
         page = await call(f"{agent.url}{PAGE}&cursor={page['next']}")
     if len(cursors) < ROUNDS:

@@ -46,7 +46,7 @@ def win(
 
 
 async def start_league(url: str, players: Sequence[str]) -> str:
-    """Add groups and bands to TROPHY_BOARD, and play two days and today's first matches.
+    """Add groups, bands and arrows to TROPHY_BOARD, and play two days and today's first matches.
 
     The earlier days are then closed, so the agents certify them in turn, and seat the players in
     the tiers that follow. Returns yesterday's ID.
@@ -66,7 +66,7 @@ async def start_league(url: str, players: Sequence[str]) -> str:
             board, json={"bands": BANDS, "groups": GROUPINGS[:1], "review": "manual"}
         )
         await session.post(f"{board}/entries", json={"entries": entries})
-        windows = [{"name": "all"}, {"name": "day", "grace": "0s"}]
+        windows = [{"name": "all", "keep_yesterday": True}, {"name": "day", "grace": "0s"}]
         await session.patch(board, json={"windows": windows, "groups": GROUPINGS})
     return time.strftime("day:%Y-%m-%d", time.gmtime((now_ms - DAY_MS) // 1000))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 import random
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
@@ -92,6 +93,7 @@ class Workload:
     backup_minutes: int = 15
     backup_days: int = 14
     details: bool = False
+    keep_yesterday: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,12 +182,13 @@ def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None
     redis_cores = (results_per_s * update_us + reads_per_s * redis_read_us) / 1e6
     scores, scores_per_day, largest_window, final_rows = _stored_rows(load)
     rank_bytes = costs.rank_bytes + load.groupings * costs.group_rank_bytes
+    copied_bytes = rank_bytes * _copied_scores(load)  # copies have no details
     rank_bytes += DETAILS_BYTES if load.details else 0
     score_bytes = costs.score_bytes + load.groupings * costs.group_score_bytes
     profiles_in_redis = load.profiles * (load.profile_bytes + costs.profile_redis_bytes)
     profiles_on_disk = load.profiles * (load.profile_bytes + costs.profile_disk_bytes)
     rebuilt_bytes = max(rank_bytes * largest_window, profiles_in_redis)  # room for one rebuild
-    redis_bytes = rank_bytes * scores + profiles_in_redis + rebuilt_bytes
+    redis_bytes = rank_bytes * scores + copied_bytes + profiles_in_redis + rebuilt_bytes
     usable_bytes = MEMORY_BYTES * MEMORY_USED_MAX
     redis_servers = math.ceil(max(redis_cores / BUSY_MAX, redis_bytes / usable_bytes))
     agents_bytes = shards * costs.agent_mib * 2**20 + live_keys * KEY_INDEX_BYTES
@@ -254,12 +257,23 @@ def _backups_kept(load: Workload) -> int:
     return len(kept_times(range(0, keep_ms + 1, load.backup_minutes * 60_000), keep_ms, keep_ms))
 
 
+def _windows(load: Workload) -> Iterator[tuple[int, int, int]]:
+    """Each ranking's length in days, its members, and how many of its windows are retained."""
+    kinds = ((1, 1, load.days), (7, 2, load.weeks), (SEASON_DAYS, 4, load.seasons))
+    for length_days, members_per_daily_player, retained in islice(cycle(kinds), load.boards):
+        yield length_days, load.players * members_per_daily_player, retained
+
+
+def _copied_scores(load: Workload) -> int:
+    """The scores in the copies of the current weeks and seasons."""
+    members = sum(members for length_days, members, _ in _windows(load) if length_days > 1)
+    return load.modes * members if load.keep_yesterday else 0
+
+
 def _stored_rows(load: Workload) -> tuple[int, int, int, int]:
     """Count scores (retained, new per day, in the largest window) and rows of final standings."""
-    kinds = ((1, 1, load.days), (7, 2, load.weeks), (SEASON_DAYS, 4, load.seasons))
     scores = scores_per_day = largest_window = final_rows = 0
-    for length_days, members_per_daily_player, retained in islice(cycle(kinds), load.boards):
-        members = load.players * members_per_daily_player
+    for length_days, members, retained in _windows(load):
         scores += load.modes * members * retained
         scores_per_day += load.modes * members // length_days
         final_rows += load.modes * members * (load.history_days // length_days)

@@ -100,8 +100,9 @@ PREVIOUS = Query("previous", "boolean", "Include the member's rank in the previo
 COMPARE = Query(
     "compare",
     "string",
-    "Add each row's rank in this certified window as `compared_rank`: a window ID, `previous:NAME`,"
-    " or `previous` for the window before the one that is read.",
+    "Add each row's earlier rank as `compared_rank`. `yesterday`: in the same window when today"
+    " began; requires `keep_yesterday`. Otherwise in a certified window: an ID, `previous:NAME`, or"
+    " `previous` for the window before the one that is read.",
     least=1,
 )
 JUMP_RULE = (

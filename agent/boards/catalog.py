@@ -55,6 +55,7 @@ class BoardWindow(NamedTuple):
     """A window of a board in use.
 
     expires_ms: when it is kept no longer; None: never.
+    day: if set, this is the copy of the window from that day's start; see yesterday.py.
     """
 
     board: Board
@@ -62,6 +63,12 @@ class BoardWindow(NamedTuple):
     window: Window
     encoding: ScoreEncoding
     expires_ms: int | None
+    day: Window | None = None
+
+    @property
+    def set_id(self) -> str:
+        """Its ID in Redis keys."""
+        return self.window.id if self.day is None else f"{self.window.id}@{self.day.start_ms}"
 
     @property
     def definition(self) -> Definition:

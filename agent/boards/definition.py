@@ -431,6 +431,10 @@ def _checked_windows(definition: Definition) -> tuple[WindowSpec, ...]:
             raise Malformed(
                 f"windows[{index}].certify_after: rule {definition.rule!r} has no final standings"
             )
+        if spec.keep_yesterday and definition.rule_type.sketched:
+            raise Malformed(
+                f"windows[{index}].keep_yesterday: rule {definition.rule!r} has no exact ranks"
+            )
         counted = buckets_of(spec)[0].name if spec.slides else spec.name
         other = zones.setdefault(counted, spec)
         if other.zone != spec.zone:  # two series of one name: ids would mean two things

@@ -71,7 +71,7 @@ export function RankPage({ title, intro, page: loaded, problem, paging, noun, gr
       ${page && intro && html`<p class="note">${intro(page)}</p>`}
       ${isPastEnd && html`<p role="status">The ranking ends at position ${number(page.total)}.</p>`}
       ${page && !isPastEnd && html`<${Ranks} entries=${page.entries} noun=${noun} groupLink=${groupLink}
-        extra=${extra} marked=${paging.rank && page.entries[paging.rank - 1 - page.offset]} />`}
+        compared=${page.compared} extra=${extra} marked=${paging.rank && page.entries[paging.rank - 1 - page.offset]} />`}
       <div class="actions"><${Pager} page=${loaded} paging=${paging} />${actions}</div>
     </article>`;
 }

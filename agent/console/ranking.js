@@ -6,7 +6,7 @@ import { html, useEffect, useState } from "./html.js";
 import { PAGE, RankPage, usePaging } from "./paging.js";
 import { ProblemBox } from "./parts.js";
 import { Ranks } from "./table.js";
-import { number, plural, span } from "./words.js";
+import { isWindowOf, number, plural, span } from "./words.js";
 
 const EVERY_MS = 10_000;
 const RECONNECT_MS = 2_000;
@@ -15,6 +15,11 @@ const AROUND = 5; // rows on each side of a member
 
 const queryOf = ({ window, group }) =>
   new URLSearchParams({ profiles: true, window, ...(group && { group }) });
+
+function comparedQueryOf(view) {
+  const keeps = view.definition.windows.some((its) => its.keep_yesterday && isWindowOf(view.window, its.name));
+  return `${queryOf(view)}${keeps ? "&compare=yesterday" : ""}`;
+}
 
 // The first page from the agent's live stream. EventSource cannot send a token, so each connection
 // requests a single-use URL. `oldSince` is when updates stopped.
@@ -69,9 +74,10 @@ function useTop(path) {
 // The first page is streamed; later pages are polled. `stage` is unknown for an unlisted window.
 export function Current({ view, stage }) {
   const paging = usePaging();
-  const url = `${pathOf("boards", view.board, "entries")}?${queryOf(view)}`;
-  const top = useTop(!paging.query && `${pathOf("boards", view.board, "live")}?${queryOf(view)}&limit=${PAGE}`);
-  const load = async () => paging.query && get(`${url}&limit=${PAGE}&${paging.query}`);
+  const url = `${pathOf("boards", view.board, "entries")}?`;
+  const query = `${comparedQueryOf(view)}&limit=${PAGE}`;
+  const top = useTop(!paging.query && `${pathOf("boards", view.board, "live")}?${query}`);
+  const load = async () => paging.query && get(`${url}${query}&${paging.query}`);
   const later = usePolled(load, EVERY_MS, paging.query);
   const { data: page, problem, oldSince } = paging.query ? later : top;
   let state = stage && html`<span class="tag muted">closed</span>`;
@@ -81,12 +87,12 @@ export function Current({ view, stage }) {
     ? plural(total, view.noun)
     : html`Top of ${plural(total, view.noun)} ${state}`);
   return html`<${RankPage} title=${title} page=${page} problem=${problem} paging=${paging}
-    noun=${view.noun} actions=${html`<${CsvDownload} url=${url} view=${view} />`} />`;
+    noun=${view.noun} actions=${html`<${CsvDownload} url=${url + queryOf(view)} view=${view} />`} />`;
 }
 
 export function Around({ view, member }) {
   const path = pathOf("boards", view.board, "entries", member);
-  const load = () => get(`${path}?${queryOf(view)}&neighbors=${AROUND}`);
+  const load = () => get(`${path}?${comparedQueryOf(view)}&neighbors=${AROUND}`);
   const { data: own, problem } = usePolled(load, EVERY_MS);
   if (!own) return html`<${ProblemBox} problem=${problem} />`;
   const entries = [...own.neighbors, own].sort((one, two) => one.rank - two.rank);
@@ -95,6 +101,6 @@ export function Around({ view, member }) {
     <article>
       <h2><bdi>${member}</bdi>: ${number(own.rank)} of ${number(own.total)}
         ${own.group && html` in <bdi>${own.group}</bdi>`}</h2>
-      <${Ranks} entries=${entries} noun=${view.noun} marked=${own} />
+      <${Ranks} entries=${entries} noun=${view.noun} marked=${own} compared=${own.compared} />
     </article>`;
 }

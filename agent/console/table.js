@@ -21,6 +21,15 @@ export const Band = ({ name }) => name && html`<bdi class="tag">${name}</bdi>`;
 const Move = ({ move }) => move
   && html` <span class=${move === "up" ? "tag" : "tag warning"}>${move === "up" ? "↑" : "↓"} ${move}</span>`;
 
+// The change since `compared_rank`, if the row has one.
+function Arrow({ row: { rank, compared_rank: before } }) {
+  if (before === null) return html` <small class="muted">new</small>`;
+  if (before === undefined || before === rank) return "";
+  const [direction, sign] = before > rank ? ["up", "▲"] : ["down", "▼"];
+  const places = number(Math.abs(before - rank));
+  return html` <span class="arrow ${direction}" role="img" aria-label="${direction} ${places}">${sign}${places}</span>`;
+}
+
 export const Uncertain = ({ row }) =>
   row.rank_uncertain && html` <span class="tag warning">rank uncertain</span>`;
 
@@ -40,12 +49,12 @@ export function GroupPlace({ place, href }) {
 
 // `marked` is the highlighted row. `groupLink` returns the URL of a group in certified rows.
 // `extra` is the last column, as [title, function of a row, kind].
-export function Ranks({ entries, noun, marked, groupLink, extra }) {
+export function Ranks({ entries, noun, marked, groupLink, extra, compared }) {
   if (!entries.length) return html`<p>No scores in this window yet.</p>`;
   const groupings = [...new Set(entries.flatMap((row) => Object.keys(row.groups ?? {})))].sort();
   const member = (row) => html`
     ${row.member === null ? "erased" : html`<${PlayerLink} name=${row.member} profile=${row.profile} />`}
-    <${Excluded} row=${row} />${row.jump && !row.banned && html` <span class="tag warning">jump</span>`}`;
+    <${Arrow} row=${row} /><${Excluded} row=${row} />${row.jump && !row.banned && html` <span class="tag warning">jump</span>`}`;
   const place = (name) => ({ groups = {} }) => Object.hasOwn(groups, name)
     && html`<${GroupPlace} place=${groups[name]} href=${groupLink(groups[name].group)} />`;
   const columns = [
@@ -62,5 +71,7 @@ export function Ranks({ entries, noun, marked, groupLink, extra }) {
   return html`
     <${Table} columns=${columns} rows=${entries} marked=${marked} stacks
       keyOf=${(row) => row.member ?? row.member_digest} />
-    <${ClampedNote} rows=${entries} />`;
+    <${ClampedNote} rows=${entries} />
+    ${compared?.state === "late"
+      && html`<p class="note">Today's rank changes count from <${Time} at=${compared.taken_at} />.</p>`}`;
 }

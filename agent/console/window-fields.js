@@ -9,6 +9,7 @@ const CALENDAR = ["all", "hour", "day", "week", "month", "year"];
 const WEEKDAYS = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
   .map((day) => [day, capitalized(day)]);
 const HOURS = Array.from({ length: 24 }, (_, hour) => [hour, `${String(hour).padStart(2, "0")}:00`]);
+const ARROWS = [[false, "not kept"], [true, "since yesterday"]];
 const ZONE_OPTIONS = ZONES.map((zone) => [zone, zone]);
 
 // `stored` are the board's current windows. If `fixed`, their boundaries cannot be edited.
@@ -35,11 +36,16 @@ export function WindowFields({ windows, stored, fixed, set }) {
 }
 
 function Window({ window, change, remove, makeDefault, disabled }) {
-  const { name, zone, week_start: weekday, reset_hour: hour, ...others } = window;
+  const { name, zone, week_start: weekday, reset_hour: hour, keep_yesterday: keeps, ...others } = window;
   const { start, end, every, duration, ...notOfSeason } = others;
   const [kind] = name.split(":");
   const title = windowWords(name).trim();
   const hasDays = ["day", "week", "month", "year"].includes(kind) || /^last:\d+d$/.test(name);
+  const onlyForArrows = ["all", "season"].includes(kind); // its reset hour, and the zone unless it repeats
+  const setKeeps = (value) => change({
+    keep_yesterday: value || undefined,
+    ...(!value && onlyForArrows && { reset_hour: undefined, zone: every ? zone : undefined }),
+  });
   const suffix = {
     value: name.slice(kind.length + 1),
     set: (text = "") => change({ name: `${kind}:${text}` }),
@@ -56,10 +62,12 @@ function Window({ window, change, remove, makeDefault, disabled }) {
         <${Field} label="Season name" maxlength="32" ...${suffix} />
         <${Season} window=${window} change=${change} disabled=${disabled} />`}
       ${kind === "last" && html`<${Field} label="Length" placeholder="such as 7d or 24h" ...${suffix} />`}
-      ${!["all", "season"].includes(kind) && html`<${Choice} label="Time zone" value=${zone ?? "UTC"}
-        options=${ZONE_OPTIONS} disabled=${disabled} set=${(value) => change({ zone: value })} />`}
-      ${(hasDays || hour > 0) && html`<${Choice} label="Reset hour" value=${hour ?? 0} options=${HOURS}
-        disabled=${disabled} set=${(value) => change({ reset_hour: value || undefined })} />`}
+      ${(kind === "all" ? keeps : kind !== "season") && html`<${Choice} label="Time zone" value=${zone ?? "UTC"}
+        options=${ZONE_OPTIONS} disabled=${disabled && !onlyForArrows} set=${(value) => change({ zone: value })} />`}
+      ${(hasDays || hour > 0 || (keeps && onlyForArrows)) && html`<${Choice} label="Reset hour" value=${hour ?? 0}
+        options=${HOURS} disabled=${disabled && !onlyForArrows} set=${(value) => change({ reset_hour: value || undefined })} />`}
+      ${!["hour", "day"].includes(kind) && html`<${Choice} label="Rank changes" value=${Boolean(keeps)}
+        options=${ARROWS} set=${setKeeps} />`}
       ${kind === "week" && html`<${Choice} label="First day" value=${weekday ?? "monday"}
         options=${WEEKDAYS} disabled=${disabled} set=${(value) => change({ week_start: value })} />`}
     </div>
@@ -67,20 +75,21 @@ function Window({ window, change, remove, makeDefault, disabled }) {
   </section>`;
 }
 
-// Only a repeating season stores a zone. For any other, the zone just says how to read the times.
-function Season({ window: { start, end, every, duration, zone: storedZone }, change, disabled }) {
+// A season stores a zone if it repeats or has arrows. Otherwise the zone just says how to read the times.
+function Season({ window, change, disabled }) {
+  const { start, end, every, duration, zone: storedZone, keep_yesterday: keeps } = window;
   const [inputZone, setInputZone] = useState("UTC");
-  const zone = every ? storedZone ?? "UTC" : inputZone;
+  const zone = every || keeps ? storedZone ?? "UTC" : inputZone;
   const usable = (name) => (isKnownZone(name) ? name : "UTC");
   const shownZone = usable(zone);
   const setZone = (value) => {
     const moved = (instant) => fromWallClock(toWallClock(instant, shownZone), usable(value));
     setInputZone(value);
-    change({ zone: every ? value : undefined, start: moved(start), end: moved(end) });
+    change({ zone: every || keeps ? value : undefined, start: moved(start), end: moved(end) });
   };
   const setEvery = (value) => {
     setInputZone(zone);
-    change({ every: value, zone: value ? zone : undefined });
+    change({ every: value, zone: value || keeps ? zone : undefined });
   };
   const time = {
     type: "datetime-local",

@@ -154,7 +154,8 @@ class Backfill:
             window = self._window_of(filling)
             window.outdated, window.begun_s = False, asyncio.get_running_loop().time()
             filling.since = self._included()
-            filling.at_ms = self._parts.clock.now_ms()
+            day = filling.placed.day
+            filling.at_ms = self._parts.clock.now_ms() if day is None else day.start_ms - 1
             if filling.placed.slides:
                 buckets = filling.placed.spaces(filling.at_ms)
                 filling.scan = SlidingScan(filling.placed, buckets)

@@ -49,6 +49,7 @@ class Follower:
         self._computed_windows = ComputedWindows(parts, windows)
         self.windows = windows
         self.profiles = self._policy_changes.profiles
+        self.yesterday = self._policy_changes.yesterday
         self.backfill = Backfill(parts, windows, self._computed_windows, self._stored)
         # Complete windows include this version vector, and this agent's log up to `_head_lsn`.
         # Windows that were taken over include the watermark's vector, and the log above
@@ -161,6 +162,7 @@ class Follower:
         done = self.windows.update_due(change)
         if change:
             await self._writer.write(change)
+        await self.yesterday.update()
         if not self._writer.holding:
             self._computed_windows.begin_due(asyncio.get_running_loop().time())
         return done
@@ -315,4 +317,5 @@ async def _follower(
             await parts.writer.write(change)
     follower = Follower(parts, windows)
     await follower.profiles.adopt()
+    await follower.yesterday.update()  # before the log is followed, so that no erasure misses them
     return follower

@@ -20,6 +20,7 @@ from agent.projection.parts import Parts
 from agent.projection.profiles import ProfileHash
 from agent.projection.window import Included
 from agent.projection.windows import MaterialisedWindows
+from agent.projection.yesterday import YesterdayCopies
 from agent.ranks.scripts import Change
 from agent.store.snapshot import SqliteSnapshot
 
@@ -34,6 +35,7 @@ class PolicyChanges:
         self._writer = parts.writer
         self._windows = windows
         self.profiles = ProfileHash(parts)
+        self.yesterday = YesterdayCopies(parts, windows)
 
     async def apply(self, rows: Sequence[Row], before: Included) -> None:
         """Apply definitions, marks, erasures and profiles, before the members of the same read."""
@@ -63,6 +65,8 @@ class PolicyChanges:
             change = await self._fill_all(change)
         if change:
             await self._writer.write(change)
+        if nameless:
+            await self.yesterday.schedule_purge()
         if nameless and self.profiles.is_used:
             await self.profiles.refill(serve=False)
         await self.profiles.apply(rows, erased_names, windows.policy.erased)
@@ -73,6 +77,9 @@ class PolicyChanges:
             self._windows.remove_member(window, name, change)
             if window.placed.computed:
                 self._windows.fall_behind(window, before, change)
+            change = await self._flush_full(change)
+        for copy in self._windows.copies.values():
+            self._windows.remove_member(copy, name, change)
             change = await self._flush_full(change)
         change.unlink(self._writer.client.keys.counter(name))
         return change

@@ -202,7 +202,7 @@ class Projector:
         follows = self._behind_since_s is None or self._phase == Phase.WAITING  # then another does
         behind_s = 0.0 if follows else now_s - (self._behind_since_s or now_s)
         queue = None if self._follower is None else self._follower.windows.rebuild_queue
-        fillings = [each for each in queue.fillings() if not each.refreshes] if queue else []
+        fillings = [each for each in queue.fillings() if not each.is_routine] if queue else []
         done, total = progress_of(fillings)
         watermark = self._theirs if self._follower is None else self._writer.watermark
         return Status(
@@ -253,6 +253,13 @@ class Projector:
                 while not self._includes(id_, lsn, stamp):
                     await self.moved.wait()
         return self._includes(id_, lsn, stamp)
+
+    async def wait_for_copies(self, timeout_s: float) -> None:
+        """Wait until today's copies for `keep_yesterday` are taken, if this agent projects."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self.follows and self._follower and not self._follower.yesterday.is_complete:
+                    await self.moved.wait()
 
     @property
     def follows(self) -> bool:
@@ -445,6 +452,7 @@ class Projector:
             if self._phase == Phase.REBUILDING and not self._writer.holding:
                 self._enter(Phase.FOLLOWING)
             busy = await follower.profiles.fill() or busy
+            busy = await follower.yesterday.purge() or busy
             busy = await follower.backfill.sweep() or busy
             if not (busy or follower.has_backlog):
                 await self._pace.pause()

@@ -16,7 +16,7 @@ from itertools import islice
 from agent.projection.memory import Memory
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Filling, MaterialisedWindow
-from agent.ranks.keys import AS_OF, as_of_text, meta_of
+from agent.ranks.keys import AS_OF, TAKEN, as_of_text, meta_of
 from agent.ranks.scripts import Change
 
 
@@ -37,7 +37,7 @@ class RebuildQueue:
         key = window.keys.filling(*window.id, secrets.token_hex(6))
         filling = Filling(window.placed, key, served, wide=window.needs_wide)
         window.filling = filling
-        if not filling.refreshes:
+        if not filling.is_routine:
             self._counts.refills += 1
         self._fillings.appendleft(filling)  # a new board is small: it does not wait for large ones
         self._to_count(filling)
@@ -130,6 +130,8 @@ class RebuildQueue:
         fields = meta_of(filling.placed, wide=filling.wide) | window.filled_in(self.tenure)
         if window.outdated and filling.since is not None:
             fields[AS_OF] = as_of_text(filling.since.as_of)
+        if filling.placed.day is not None:
+            fields[AS_OF] = as_of_text({TAKEN: window.taken_ms or self._clock.now_ms()})
         change.fields(window.meta, fields)
         window.expire(change, self._clock)
 

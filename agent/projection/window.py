@@ -95,7 +95,12 @@ class Filling:
     @property
     def id(self) -> WindowId:
         """The window's id."""
-        return self.placed.board.name, self.placed.window.id
+        return self.placed.board.name, self.placed.set_id
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether this is a refresh or the day's copy of a window, and not a rebuild."""
+        return self.refreshes or self.placed.day is not None
 
     @property
     def refreshes(self) -> bool:
@@ -115,6 +120,7 @@ class MaterialisedWindow:
     wide: the served set uses the headroom of the score encoding. needs_wide: new sets must.
     reached_limit: a score at the limit was written since the last check for clamping began.
     regrouping: its groupings changed, so the served set has no group index until it is refilled.
+    taken_ms: of a day's copy, the time that it shows if that is not when its backfill ends.
 
     Of a computed window:
     outdated: whether it must be computed again.
@@ -133,6 +139,7 @@ class MaterialisedWindow:
     needs_wide: bool = False
     reached_limit: bool = False
     regrouping: bool = False
+    taken_ms: int | None = None
     outdated: bool = False
     included: Included | None = None
     begun_s: float = -inf
@@ -141,7 +148,7 @@ class MaterialisedWindow:
     @property
     def id(self) -> WindowId:
         """The board's name and the window's id."""
-        return self.placed.board.name, self.placed.window.id
+        return self.placed.board.name, self.placed.set_id
 
     @property
     def key(self) -> str:

@@ -66,6 +66,7 @@ class ClockWentBack(Exception):
 class MaterialisedWindows:
     """All materialised windows, as of the watermark's lsn.
 
+    copies: of windows with `keep_yesterday`. Only `find` includes them; see yesterday.py.
     clamp_suspects: windows to check for clamped scores, each with the offset to continue at.
     clamped: windows with a score beyond their headroom.
     """
@@ -84,6 +85,7 @@ class MaterialisedWindows:
         self._keys = keys
         self._details = details
         self.rebuild_queue = RebuildQueue(counts, clock, memory)
+        self.copies: dict[WindowId, MaterialisedWindow] = {}
         self.outdated: dict[WindowId, None] = {}
         self.clamp_suspects: dict[WindowId, int] = {}
         self.clamped: set[WindowId] = set()
@@ -107,7 +109,7 @@ class MaterialisedWindows:
 
     def find(self, window: WindowId) -> MaterialisedWindow | None:
         """A window by its id, if it is materialised."""
-        return self._boards.get(window[0], {}).get(window[1])
+        return self._boards.get(window[0], {}).get(window[1]) or self.copies.get(window)
 
     def uses(self, board: str) -> bool:
         """Whether a board is in use."""
@@ -503,6 +505,8 @@ class MaterialisedWindows:
         if not rows:
             return
         if window.placed.definition.groups and not (window.regrouping and key == window.key):
+            if window.placed.day is not None:  # a search of the set then finds every name
+                rows = [row for row in rows if row.composite is not None]
             updates = index_updates(window.placed, rows)
             change.index(key, [self._hidden(u[0], u[2]) if u[0] in hidden else u for u in updates])
         if window.has_details:
@@ -526,7 +530,8 @@ class MaterialisedWindows:
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
     ) -> None:
         """Add the steps that set scores in one of a window's sets."""
-        self.column_ranges.observe(window, pairs)
+        if window.placed.day is None:
+            self.column_ranges.observe(window, pairs)
         change.add(key, self._encoded(window, key, pairs))
         ttl_ms = window.ttl_ms(self.clock)
         if ttl_ms is not None:
@@ -537,7 +542,7 @@ class MaterialisedWindows:
         declared, filling = window.placed.encoding, window.filling
         composites = list(map(int, pairs[::2]))
         greatest = max(declared.score_of(max(composites)), -declared.score_of(min(composites)))
-        if greatest >= declared.score_limit:
+        if greatest >= declared.score_limit and window.placed.day is None:
             window.reached_limit = True
             self.clamp_suspects.setdefault(window.id, 0)
         wide = filling.wide if filling is not None and key == filling.key else window.wide

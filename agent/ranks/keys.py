@@ -53,6 +53,8 @@ TENURE = "tenure"
 NO_TENURE = "-"
 # Also in the meta of a computed window: what it includes, while that is less than the watermark.
 AS_OF = "as_of"
+# In the meta of a day's copy, `as_of` has this in place of regions: the board's time that it shows.
+TAKEN = "taken"
 # Also in a meta: "1" if the sorted set should exist, else "0". Older agents do not write it.
 POPULATED = "populated"
 # Also in a meta: "1" if the set was filled together with its hash of details.

@@ -129,12 +129,17 @@ class Ranks:
         return await self.member(placed, member, 0, profiles=profiles)
 
     def members(
-        self, placed: BoardWindow, members: Sequence[str], *, profiles: bool = False
+        self,
+        placed: BoardWindow,
+        members: Sequence[str],
+        group: Selection | None = None,
+        *,
+        profiles: bool = False,
     ) -> Awaitable[list[View]]:
-        """Several members without neighbors."""
+        """Several members without neighbors. With `group`, it may raise NoIndex."""
         names, count = map(str.encode, members), len(self.sets.shards)
-        steps = [Step("rank", shard_of(name, count), name) for name in names]
-        return self._views(self.sets.source(placed, profiles), steps)
+        steps = [Step("rank", shard_of(name, count), name, group=group) for name in names]
+        return self._views(self.sets.source(placed, profiles, group is not None), steps)
 
     async def among(
         self, placed: BoardWindow, members: Sequence[bytes], *, profiles: bool = False

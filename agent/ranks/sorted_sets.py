@@ -57,8 +57,8 @@ class Source:
         self.decoded: tuple[Mapping[int, ShardSet], int, int, Mapping[str, int | None]]
         self._keys: list[bytes] = []
         for keys in map(Keys, shards):
-            set_key = keys.board(placed.board.name, placed.window.id)
-            names = [keys.watermark, set_key, keys.meta(placed.board.name, placed.window.id)]
+            set_key = keys.board(placed.board.name, placed.set_id)
+            names = [keys.watermark, set_key, keys.meta(placed.board.name, placed.set_id)]
             names += [set_key + DETAILS_SUFFIX] if has_details else []
             names += [profile_keys(keys.shard).served] if has_profiles else []
             self._keys += map(str.encode, [*names, *(index_keys(set_key) if is_grouped else ())])
@@ -156,12 +156,12 @@ class SortedSets:
     ) -> Source:
         """A window in all shards, or in some that include this one."""
         # The source keeps the board alive, so its ID identifies the definition.
-        key = id(placed.board), placed.window, has_profiles, is_grouped, shards
+        key = id(placed.board), placed.window, placed.day, has_profiles, is_grouped, shards
         source = self._sources.get(key)
         if source is None:
             if len(self._sources) >= SOURCES_MAX:
                 del self._sources[next(iter(self._sources))]
-            has_details = self._has_details and needs_details(placed)
+            has_details = self._has_details and needs_details(placed) and placed.day is None
             source = Source(placed, shards or self.shards, has_details, has_profiles, is_grouped)
             self._sources[key] = source
         return source
@@ -362,13 +362,13 @@ class SortedSets:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""
         unconfirmed = []
         for shard, each in sets.items():
-            if each.is_outdated:
+            if each.is_outdated or (placed.day is not None and not each.has_meta):
                 raise rebuilding(f"{_name(placed)} is being rebuilt")
             if each.size:
                 continue
             if each.populated:
                 raise rebuilding(f"Redis has evicted or lost {_name(placed)}")
-            if self._own is not None and shard == self.own:
+            if self._own is not None and shard == self.own and placed.day is None:
                 await _check_empty(self._own, placed, each.progress.lsn, has_meta=each.has_meta)
             elif each.populated is None:
                 unconfirmed.append(shard)

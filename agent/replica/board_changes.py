@@ -70,6 +70,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.SCHEDULES, any(spec.every for spec in definition.windows)),
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
+        (features.YESTERDAY, any(spec.keep_yesterday for spec in definition.windows)),
         (features.PUBLIC, definition.public),
         (features.REVIEW, definition.review),
         (features.GROUPS, definition.groups),

@@ -34,6 +34,7 @@ SEATS = "seats"  # a tier's `size`, vacant seats, and revisions that keep the ce
 BAND_TOTALS = "band_totals"  # in the rows of a revision
 REVIEW = "review"  # the board option, and certificates that are held
 BRIDGE = "bridge"  # replication between shard counts
+YESTERDAY = "yesterday"  # the window option `keep_yesterday`
 
 FEATURES = frozenset(
     {
@@ -64,5 +65,6 @@ FEATURES = frozenset(
         BAND_TOTALS,
         REVIEW,
         BRIDGE,
+        YESTERDAY,
     }
 )

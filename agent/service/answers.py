@@ -39,17 +39,21 @@ def about(placed: BoardWindow, fresh: Freshness) -> dict[str, Any]:
 
 
 class ComparedWindow(msgspec.Struct):
-    """The window that `compare` selected. Rows have `compared_rank` only if it is `certified`.
+    """The window that `compare` selected.
 
     window: its ID; null if there is no earlier window.
-    state: `not_certified` if it has no final standings, or none with the requested grouping;
-        `unavailable` if they cannot be read at the moment.
+    state: rows have `compared_rank` if it is `certified`, `taken` or `late`. `not_certified`: the
+        window has no final standings, or none with the requested grouping. For `yesterday`, the
+        ranks were `taken` when today began, or over five minutes `late`, or are `not_taken`.
+        `unavailable`: they cannot be read at the moment.
     version: of the final standings, if they were read.
+    taken_at: when yesterday's ranks were taken, if they were read.
     """
 
     window: str | None
-    state: Literal["certified", "not_certified", "unavailable"]
+    state: Literal["certified", "not_certified", "unavailable", "taken", "late", "not_taken"]
     version: int | None
+    taken_at: str | UnsetType = UNSET
 
 
 class RankedEntry(msgspec.Struct):

@@ -1,10 +1,9 @@
-"""Implements `compare`: adds each member's rank in a certified window to the rows of a read."""
+"""Implements `compare`: adds each member's earlier rank to the rows of a read."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
-from typing import Protocol
 
 from msgspec import UNSET, UnsetType
 
@@ -22,20 +21,16 @@ from agent.service.finals.past_results import (
     past_results,
 )
 from agent.service.services import RankServices
+from agent.service.yesterday import YESTERDAY, ComparedRow, compare_with_yesterday
 
 PRECEDING = "previous"
-
-
-class _Row(Protocol):
-    member: str
-    compared_rank: int | UnsetType | None
 
 
 async def compare_ranks(
     services: RankServices,
     placed: BoardWindow,
     compare: str | None,
-    rows: Sequence[_Row],
+    rows: Sequence[ComparedRow],
     *,
     group: str | None = None,
     among: Sequence[str] | None = None,
@@ -47,6 +42,8 @@ async def compare_ranks(
     """
     if compare is None:
         return UNSET
+    if compare == YESTERDAY:
+        return await compare_with_yesterday(services, placed, rows, group, among)
     if (window := _window_id(placed, compare, services.board_now_ms())) is None:
         return ComparedWindow(None, "not_certified", None)
     members, grouping = among or [row.member for row in rows], group and group.partition(":")[0]

@@ -150,7 +150,7 @@ class RankedEntry:
         and the order among such members may be wrong.
     tier, move: set in a league's division. `move` applies if the window ends like this.
     compared_rank: its rank in the `compared` window. None means that it had none only if that
-        window's `state` is "certified".
+        window's `state` is "certified", "taken" or "late".
     """
 
     rank: int
@@ -169,11 +169,16 @@ class RankedEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComparedWindow:
-    """The window that `compare` selected. Rows have `compared_rank` only if it is certified."""
+    """The window that `compare` selected.
+
+    state: rows have `compared_rank` only if it is "certified", "taken" or "late".
+    taken_at: with `compare="yesterday"`, when the ranks were taken.
+    """
 
     window: str | None
-    state: Literal["certified", "not_certified", "unavailable"]
+    state: Literal["certified", "not_certified", "unavailable", "taken", "late", "not_taken"]
     version: int | None
+    taken_at: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -333,6 +338,7 @@ class Window(TypedDict, total=False):
     certify: bool
     certify_after: str | None
     reset_hour: int
+    keep_yesterday: bool
     week_start: Literal[
         "monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"
     ]

@@ -10,6 +10,7 @@ import click
 
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.arrows import arrow, comparison, since
 from cluster.commands.display_names import display_name, profiles_option
 from cluster.commands.groups import entry_groups_option, window_option
 from cluster.commands.score_cells import (
@@ -134,22 +135,18 @@ def top(  # noqa: PLR0913, PLR0917 -- one per option
     live: bool,
     profiles: str | None,
 ) -> None:
-    """Show the top-ranked members of BOARD."""
+    """Show the top-ranked members of BOARD, with arrows if the window keeps yesterday's ranks."""
+    if live and offset:
+        raise CommandError("--offset cannot be used with --live")
     path = f"/v1/boards/{segment(board)}"
+    query = {"window": window, "profiles": profiles, "compare": comparison(api, board, window)}
     if live:
-        if offset:
-            raise CommandError("--offset cannot be used with --live")
         if group_of is not None:
             page = api.get(f"{path}/entries", window=window, group=group, group_of=group_of)
             group = page["group"]
-        _follow(
-            api,
-            board,
-            f"{path}/live",
-            {"window": window, "limit": limit, "group": group, "profiles": profiles},
-        )
+        _follow(api, board, f"{path}/live", query | {"limit": limit, "group": group})
         return
-    query = {"window": window, "group": group, "group_of": group_of, "profiles": profiles}
+    query |= {"group": group, "group_of": group_of}
     answer = api.get(f"{path}/entries", limit=limit, offset=offset, **query)
     api.show(answer, lambda: _page(board, answer))
 
@@ -159,7 +156,7 @@ def _page(board: str, answer: dict[str, Any]) -> Table:
     behind = "lag unknown" if lag_ms is None else f"at most {lag_text(lag_ms)} behind"
     members = plural(answer["total"], "member")
     title = f"{_of_window(board, answer)}: {members}, {behind}"
-    return _ranked(answer["entries"], title)
+    return _ranked(answer["entries"], title + since(answer))
 
 
 def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
@@ -220,6 +217,7 @@ def rank(  # noqa: PLR0913, PLR0917 -- one per option
         group=group,
         previous="true" if previous else None,
         profiles=profiles,
+        compare=comparison(api, board, window),
     )
     title = (
         f"{safe(member)} is {answer['rank']} of {answer['total']} on {_of_window(board, answer)}"
@@ -234,7 +232,7 @@ def rank(  # noqa: PLR0913, PLR0917 -- one per option
         )
     around = [line for line in answer["neighbors"] if line["member"] != member]
     lines = sorted([*around, answer], key=lambda line: int(line["rank"]))
-    api.show(answer, lambda: _ranked(lines, title))
+    api.show(answer, lambda: _ranked(lines, title + since(answer)))
 
 
 @click.command(epilog="Example: tallyring among trophies ann bob zoe")
@@ -248,11 +246,12 @@ def among(
 ) -> None:
     """Rank MEMBERS of BOARD relative to each other, as in a friends list."""
     path = f"/v1/boards/{segment(board)}/among"
-    answer = api.send("POST", path, {"members": members}, {"window": window, "profiles": profiles})
+    query = {"window": window, "profiles": profiles, "compare": comparison(api, board, window)}
+    answer = api.send("POST", path, {"members": members}, query)
     title = f"{_of_window(board, answer)}: {plural(answer['total'], 'member')}"
     if answer["missing"]:
         title += f"; not ranked: {', '.join(map(safe, answer['missing']))}"
-    api.show(answer, lambda: _ranked(answer["entries"], title))
+    api.show(answer, lambda: _ranked(answer["entries"], title + since(answer)))
 
 
 @click.command(epilog="Example: tallyring counter visits --by 2")
@@ -287,7 +286,9 @@ def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
     more += ["data"] * with_data
     title += f"; marked scores are {CLAMPED_NOTE}" * clamps
     named = any("profile" in line for line in lines)
-    made = Table(">rank", "member", *["name"] * named, *score_headers(lines), *more, title=title)
+    moves = any("compared_rank" in line for line in lines)
+    first = [">rank", *["today"] * moves, "member", *["name"] * named]
+    made = Table(*first, *score_headers(lines), *more, title=title)
     for line in lines:
         data = [] if line["data"] is None else [safe(json.dumps(line["data"], ensure_ascii=False))]
         data = data or [""] * with_data
@@ -296,6 +297,7 @@ def _ranked(lines: list[dict[str, Any]], title: str) -> Table:
         cells += [line.get("rounded", "")] * rounds + [line["reached_at"] or ""]
         made.add_row(
             str(line["rank"]),
+            *([arrow(line)] if moves else []),
             safe(line["member"]),
             *[safe(display_name(line))] * named,
             *score_cells(line["score"]),

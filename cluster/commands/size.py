@@ -83,6 +83,9 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     "--readers", is_flag=True, help="Plan readers even if the agents could serve the reads."
 )
 @click.option("--details", is_flag=True, help="Plan memory for redis.details. Implied by --helm.")
+@click.option(
+    "--keep-yesterday", is_flag=True, help="Plan memory for yesterday's ranks in weeks and seasons."
+)
 @click.option("--redundant", is_flag=True, help="Add machines, so that any one of them may fail.")
 @click.option("--helm", is_flag=True, help="Print a values file for the Helm chart.")
 @json_option

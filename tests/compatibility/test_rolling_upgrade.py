@@ -87,6 +87,9 @@ def test_review_and_revisions_wait_until_the_last_agent_of_0_4_is_upgraded(tmp_p
         certified_rows(ring, "cup", MONDAY, 0)
         with pytest.raises(CommandError, match="feature_unsupported"):
             eu.api.send("PUT", "/v1/boards/cup", board | {"review": "manual"})
+        arrows = {"rule": "sum", "windows": [{"name": "all", "keep_yesterday": True}]}
+        with pytest.raises(CommandError, match="feature_unsupported"):
+            eu.api.send("PUT", "/v1/boards/arrows", arrows)
         for member in "cd":
             eu.api.send("PUT", f"/v1/bans/{member}", {"reason": "bot"})
         revise = final("cup", MONDAY).replace("/final", "/certify")

@@ -186,3 +186,10 @@ def test_bad_numbers_are_refused_with_their_limit() -> None:
         assert (result.exit_code, "positive" in result.output) == (2, True)
     result = CliRunner().invoke(size, ["--players", "900M", "--matches", "100"])
     assert "maximum is 64" in result.output
+
+
+def test_yesterdays_ranks_are_one_more_copy_of_each_week_and_season() -> None:
+    load = Workload(1_000, boards=5, modes=3, details=True)  # two weeks and a season
+    added = size_of(replace(load, keep_yesterday=True), COSTS).redis_bytes
+    added -= size_of(load, COSTS).redis_bytes
+    assert added == pytest.approx(3 * (2_000 + 4_000 + 2_000) * COSTS.rank_bytes, abs=1)

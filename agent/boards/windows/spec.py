@@ -68,6 +68,8 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
         unreachable ones; by default, certification waits for every agent.
     every: repeats a season at this interval, in the wall-clock time of its zone.
     duration: the length of each occurrence; by default it lasts until the next one.
+    keep_yesterday: keep the ranks from the start of today, for `compare=yesterday`. With it, `all`
+        and seasons also have a `zone` and a `reset_hour`, which say when a day starts.
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
@@ -82,6 +84,7 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     certify_after: Duration | None = None
     every: Duration | None = None
     duration: Duration | None = None
+    keep_yesterday: bool = False
 
     @property
     def slides(self) -> bool:
@@ -119,7 +122,12 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
     """
     kind = _kind_of(spec.name, field)
     every, duration = _repetition(spec, kind, field)
-    if kind in SPAN_MS or kind == "last" or every:
+    if spec.keep_yesterday and kind in ("hour", "day"):
+        raise Malformed(
+            f"{field}.keep_yesterday: not allowed for {spec.name!r}, which starts empty every day",
+            hint="use compare=previous for the ranks of the window before it",
+        )
+    if kind in SPAN_MS or kind == "last" or every or spec.keep_yesterday:
         if not is_zone(spec.zone):
             raise Malformed(
                 f"{field}.zone: {spec.zone[:80]!r} is not a time zone of the IANA database",
@@ -128,8 +136,8 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
     elif spec.zone != "UTC":
         raise Malformed(
             f"{field}.zone: not allowed for {spec.name!r}",
-            hint="hours, days, weeks, months, years, sliding windows and seasons with `every` have"
-            " a zone",
+            hint="`all` has a zone only with `keep_yesterday`, and a season only with that or"
+            " `every`",
         )
     for name, value in (("grace", spec.grace), ("keep", spec.keep)):
         if value is not None and kind in ("all", "last"):
@@ -152,6 +160,7 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         _certify_after(spec, f"{field}.certify_after"),
         every,
         duration,
+        spec.keep_yesterday,
     )
     if every:
         _check_schedule(normal, field)
@@ -216,10 +225,12 @@ def _calendar_options(spec: WindowSpec, kind: str, field: str) -> tuple[Weekday 
     if spec.week_start is not None and kind != "week":
         raise Malformed(f"{field}.week_start: only allowed for 'week', not {spec.name!r}")
     unit = buckets_of(spec)[0].name if spec.slides else kind
-    if spec.reset_hour and unit in ("all", "hour", "season"):
+    has_days = unit != "hour" and (unit in SPAN_MS or spec.keep_yesterday)
+    if spec.reset_hour and not has_days:
         raise Malformed(
             f"{field}.reset_hour: not allowed for {spec.name!r}",
-            hint="days, weeks, months, years and sliding windows of days have a reset hour",
+            hint="days, weeks, months, years and sliding windows of days have a reset hour, as do"
+            " `all` and seasons with `keep_yesterday`",
         )
     week_start = None if spec.week_start == "monday" else spec.week_start
     return week_start, int(spec.reset_hour or 0) or None

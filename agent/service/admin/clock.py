@@ -11,6 +11,8 @@ from agent.errors import NotFound
 from agent.limits import TIME_MS_MAX
 from agent.service.dispatch import Context, Request, action
 
+COPIES_WAIT_S = 5.0
+
 
 class ClockAnswer(msgspec.Struct):
     """The manual clock's time, which is used for entries without `at`."""
@@ -50,4 +52,5 @@ async def set_clock(context: Context, request: SetClock) -> ClockAnswer:
     clock.set_ms(time_ms(now, TIME_MS_MAX, "now"))
     await asyncio.to_thread(clock.keep)
     context.services.projector.wake()  # windows begin and end by it
+    await context.services.projector.wait_for_copies(COPIES_WAIT_S)  # before the new day's writes
     return ClockAnswer(rfc3339(clock.now_ms()), clock.now_ms())

@@ -25,8 +25,8 @@ class FullWindow(msgspec.Struct):
     """A window definition with defaults applied. Fields that do not apply are null.
 
     `certify` is present for windows that end, and enables certified final standings. `week_start`
-    and `reset_hour` are present unless they are Monday and midnight, and `certify_after`, `every`
-    and `duration` if they are set.
+    and `reset_hour` are present unless they are Monday and midnight, and `certify_after`, `every`,
+    `duration` and `keep_yesterday` if they are set.
     """
 
     name: str
@@ -41,6 +41,7 @@ class FullWindow(msgspec.Struct):
     certify_after: str | UnsetType = UNSET
     every: str | UnsetType = UNSET
     duration: str | UnsetType = UNSET
+    keep_yesterday: bool | UnsetType = UNSET
 
 
 class FullDefinition(msgspec.Struct):
@@ -233,6 +234,7 @@ def _full_window(spec: WindowSpec) -> FullWindow:
         spec.certify_after or UNSET,
         spec.every or UNSET,
         spec.duration or UNSET,
+        spec.keep_yesterday or UNSET,
     )
 
 

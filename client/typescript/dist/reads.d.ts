@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7de3a665d27f75f8
+// Made by `make typescript` from 1891fc7a0a739cdf
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
@@ -24,7 +24,7 @@ export type ReadingRows = Reading & {
 export type ReadingGroup = ReadingRows & {
     group?: string;
 };
-/** `compare` names a certified window, such as `"previous"`. Rows then have `compared_rank`. */
+/** `compare` adds `compared_rank`: from `"yesterday"`, or a certified window such as `"previous"`. */
 export type Comparing = {
     compare?: string;
 };

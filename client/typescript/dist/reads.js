@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7de3a665d27f75f8
+// Made by `make typescript` from 1891fc7a0a739cdf
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";

@@ -21,7 +21,7 @@ export type LiveUrl = Schemas["LiveUrlAnswer"] & { region: string };
 export type ReadingRows = Reading & { profiles?: boolean };
 /** `group` is `"country:DE"`, or for a member's rank just the grouping, such as `"league"`. */
 export type ReadingGroup = ReadingRows & { group?: string };
-/** `compare` names a certified window, such as `"previous"`. Rows then have `compared_rank`. */
+/** `compare` adds `compared_rank`: from `"yesterday"`, or a certified window such as `"previous"`. */
 export type Comparing = { compare?: string };
 export type RankReading = ReadingGroup & Comparing & {
   /** The number of neighbors on each side. */

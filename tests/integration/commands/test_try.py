@@ -120,7 +120,7 @@ def check_readme_screen(first: str, second: str, folder: Path) -> None:
     command = [sys.executable, "-c", code]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert re.fullmatch(
-        r"(\d \w+ \S+ \d+ gold\n){3}friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
+        r"(\d \w+ \S+ \d+ gold [▲▼]*\n){3}friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
         r"division: \d of 6 minor\nyesterday: \d+ of 24 silver\n",
         done.stdout,
     ), done.stdout + done.stderr

@@ -1,0 +1,134 @@
+"""Keeps a copy of each window with `keep_yesterday`, as it was when the day began.
+
+A copy is filled like any window, but does not follow the log: only erasures change it. It cannot be
+made again, so a restart or a take-over adopts it, and a rebuild of a board leaves it alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from agent.boards.catalog import BoardWindow, Catalog
+from agent.boards.windows.series import NEVER_MS, Window
+from agent.boards.windows.spec import WindowSpec
+from agent.boards.yesterday import copy_of, today
+from agent.projection.parts import Parts
+from agent.projection.window import MaterialisedWindow, WindowId
+from agent.projection.windows import MaterialisedWindows
+from agent.ranks.group_index import GROUPS, layout_of
+from agent.ranks.keys import NO_TENURE, TENURE, fits, meta_of, texts
+from agent.ranks.scripts import Change
+
+PURGE_MEMBERS = 1_000  # checked for erased names in one slice
+
+
+class YesterdayCopies:
+    """Takes, adopts and removes `MaterialisedWindows.copies`, from one adopted watermark on."""
+
+    def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
+        self._parts, self._writer = parts, parts.writer
+        self._windows, self._copies = windows, windows.copies
+        self._updated_for: tuple[Catalog, bool] | None = None
+        self._updated_ms = self._next_day_ms = NEVER_MS
+        self._purge_cursors: dict[WindowId, int] = {}
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all of today's copies have been taken."""
+        expected = _expected(self._parts.state().catalog, self._parts.clock.now_ms())
+        copies = (self._copies.get(id_) for id_ in expected)
+        return all(copy is not None and copy.filling is None for copy in copies)
+
+    async def update(self) -> None:
+        """Replace the copies after a day has begun or a definition has changed."""
+        catalog, now_ms = self._parts.state().catalog, self._parts.clock.now_ms()
+        is_rebuilding = self._writer.holding
+        if self._updated_for == (catalog, is_rebuilding) and now_ms < self._next_day_ms:
+            return
+        expected = _expected(catalog, now_ms)
+        for id_, copy in [*self._copies.items()]:
+            if id_ not in expected or meta_of(expected[id_]) != meta_of(copy.placed):
+                await self._remove(copy)
+        keys = self._writer.client.keys
+        new = [
+            MaterialisedWindow(placed, keys, stored=True)
+            for id_, placed in expected.items()
+            if id_ not in self._copies
+        ]
+        read_metas = partial(self._writer.client.hashes, [copy.meta for copy in new])
+        for copy, fields in zip(new, await self._writer.keep(read_metas), strict=True):
+            meta, placed = texts(fields), copy.placed
+            if is_rebuilding:  # Redis may hold other data, and the current ranks come first
+                await self._remove(copy)
+            elif fits(meta, placed) and meta.get(GROUPS, "") == layout_of(placed.definition.groups):
+                self._copies[copy.id] = copy
+                if meta.get(TENURE) != self._windows.rebuild_queue.tenure:
+                    self._purge_cursors[copy.id] = 0  # the other agent may have missed an erasure
+            else:
+                await self._remove(copy)
+                self._take(copy)
+        self._updated_for, self._updated_ms = (catalog, is_rebuilding), now_ms
+        days = (day for _, _, day in _days(catalog, now_ms))
+        self._next_day_ms = min((day.end_ms for day in days), default=NEVER_MS)
+
+    def _take(self, copy: MaterialisedWindow) -> None:
+        day = copy.placed.day
+        assert day is not None
+        # A sliding window is computed from earlier buckets. A manual clock skips the day's start,
+        # and waits for the copies.
+        has_jumped = not self._parts.clock.expiring and self._updated_ms < day.start_ms
+        if copy.placed.slides or has_jumped:
+            copy.taken_ms = day.start_ms
+        self._copies[copy.id] = copy
+        self._windows.rebuild_queue.begin(copy, served=False)
+
+    async def _remove(self, copy: MaterialisedWindow) -> None:
+        change = Change()
+        self._windows.rebuild_queue.abandon(copy, change)
+        change.unlink_set(copy.key)
+        change.unlink(copy.meta)
+        self._copies.pop(copy.id, None)
+        self._purge_cursors.pop(copy.id, None)
+        await self._writer.write(change)
+
+    async def schedule_purge(self) -> None:
+        """Search all copies for erased names, after an erasure that no longer has its name."""
+        for copy in self._copies.values():
+            change = Change()
+            if not self._windows.rebuild_queue.restart(copy, change):
+                change.fields(copy.meta, {TENURE: NO_TENURE})  # in case this agent stops
+                self._purge_cursors[copy.id] = 0
+            await self._writer.write(change)
+
+    async def purge(self) -> bool:
+        """Remove the erased names from one slice of a copy; returns whether there was one."""
+        if not self._purge_cursors:
+            return False
+        id_, cursor = self._purge_cursors.popitem()
+        copy, erased, change = self._copies[id_], self._windows.policy.erased, Change()
+        if erased:
+            scan = "ZSCAN", copy.key, cursor, "COUNT", PURGE_MEMBERS
+            cursor, rows = await self._writer.client.command(*scan)
+            for member in filter(erased.closed, (member for member, _ in rows)):
+                self._windows.remove_member(copy, member, change)
+        if int(cursor):
+            self._purge_cursors[id_] = int(cursor)
+        else:
+            change.fields(copy.meta, {TENURE: self._windows.rebuild_queue.tenure})
+        if change:
+            await self._writer.write(change)
+        return True
+
+
+def _days(catalog: Catalog, now_ms: int) -> Iterator[tuple[str, WindowSpec, Window]]:
+    """The board and the current day of every window with `keep_yesterday`."""
+    for board in catalog:
+        for spec in board.definition.windows if board.definition else ():
+            if spec.keep_yesterday:
+                yield board.name, spec, today(spec, now_ms)
+
+
+def _expected(catalog: Catalog, now_ms: int) -> dict[WindowId, BoardWindow]:
+    copies = (copy_of(catalog.board(name), spec, day) for name, spec, day in _days(catalog, now_ms))
+    return {(each.board.name, each.set_id): each for each in copies if each is not None}
