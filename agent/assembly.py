@@ -143,9 +143,13 @@ def assemble(
     board_now_ms = (manual_clock or ring_clock).now_ms
     # The lambdas refer to components that are built later, and that depend on the one built here.
     archiver: Archiver = Archiver(
-        config, len(local_shards) or 1, board_now_ms, lambda: _retention_ms(peers, manual_clock)
+        config,
+        len(local_shards) or 1,
+        board_now_ms,
+        lambda: _retention_ms(peers, manual_clock),
+        lambda: peers.state.ring,
     )
-    stack.callback(archiver.spool.seal)
+    stack.push_async_callback(archiver.close)
     record = archiver.record if config.archive.enabled else None
     queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting, record)
     queue.start()

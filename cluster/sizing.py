@@ -27,6 +27,7 @@ KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their rete
 KEY_INDEX_BYTES = 12  # the memory budget per live key
 DETAILS_BYTES = 69  # in Redis per score, besides `data`: the unit costs in docs/performance.md
 BACKUP_SHARE = 72 / 356  # of a database's size: the `backups` benchmark in docs/performance.md
+ARCHIVE_REQUESTS = 3  # per upload, besides one per board
 
 STEP_S, SIMULATED_S = 0.005, 30.0
 
@@ -92,6 +93,7 @@ class Workload:
     redundant: bool = False
     backup_minutes: int = 15
     backup_days: int = 14
+    archive_minutes: int = 1
     details: bool = False
     keep_yesterday: bool = False
 
@@ -113,6 +115,7 @@ class Size:
     outage_disk_bytes_per_day: the spare disk that each day of an outage needs, for keys and for
         windows that cannot expire.
     backup_bytes, backup_bytes_per_day: what this region keeps in the backup store, and uploads.
+    archive_requests_per_day: to the store, if the archive is enabled and every board is active.
     """
 
     results_a_s: float
@@ -133,6 +136,7 @@ class Size:
     outage_disk_bytes_per_day: int
     backup_bytes: int
     backup_bytes_per_day: int
+    archive_requests_per_day: int
     direct_reads: bool
     reader_processes: int
     reader_machines: int
@@ -237,6 +241,9 @@ def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None
         backup_bytes=round(_backups_kept(load) * backups_bytes + final_rows * list_bytes),
         backup_bytes_per_day=round(
             DAY_S / 60 / load.backup_minutes * backups_bytes + lists_bytes_per_day
+        ),
+        archive_requests_per_day=round(
+            copies * shards * (ARCHIVE_REQUESTS + load.modes) * DAY_S / 60 / load.archive_minutes
         ),
         direct_reads=False,
         reader_processes=reader_processes,

@@ -7,6 +7,8 @@ RUN python -m venv --without-pip /opt/tallyring \
  && pip --python /opt/tallyring install --no-cache-dir -c constraints.txt '.[backup,otel]'
 
 FROM python:3.11-slim-bookworm
+# The base image has no bytecode, and each backup and archive upload starts a new interpreter.
+RUN python -m compileall -q -x '/(tests?|site-packages)/' /usr/local/lib/python3.11
 COPY --from=build /opt/tallyring /opt/tallyring
 COPY deploy/agent.toml /etc/tallyring/
 RUN install -d -o 10001 -g 10001 -m 700 /var/lib/tallyring && install -d -o 10001 -g 10001 /run/tallyring

@@ -18,7 +18,6 @@ import msgspec
 import zstandard
 
 from agent.backups.bucket import Bucket
-from agent.crdt.space import BOARD_NAME
 from agent.entry import Score, rfc3339
 from agent.errors import StoreError
 from agent.shards import shard_of
@@ -55,7 +54,7 @@ def ring_folder(ring: str) -> str:
 
 def object_key(ring: str, board: str, hour_ms: int, agent: str, segment: str) -> str:
     """The key for a segment's results of one board and hour."""
-    return f"{ring_folder(ring)}/{board}/{rfc3339(hour_ms)[:13]}/{agent}.{segment}.jsonl.zst"
+    return f"{ring_folder(ring)}/{board}/{hour_name(hour_ms)}/{agent}.{segment}.jsonl.zst"
 
 
 def pack(results: Sequence[Result]) -> bytes:
@@ -67,9 +66,27 @@ def pack(results: Sequence[Result]) -> bytes:
 def hour_folders(bucket: Bucket, ring: str, board: str) -> Iterator[tuple[int, str]]:
     """The start and the folder of each hour with results, oldest first."""
     folder = f"{ring_folder(ring)}/{board}"
-    for name in filter(_HOUR.fullmatch, bucket.folders(folder)):
+    for name in bucket.folders(folder):
+        if (hour_ms := hour_of(name)) is not None:
+            yield hour_ms, f"{folder}/{name}"
+
+
+def hour_name(hour_ms: int) -> str:
+    """An hour as keys name it, such as 2026-11-30T14."""
+    return rfc3339(hour_ms)[:13]
+
+
+def hour_of(name: str) -> int | None:
+    """The start of a named hour; None for any other name."""
+    if _HOUR.fullmatch(name):
         with suppress(ValueError):
-            yield int(datetime.fromisoformat(f"{name}:00Z").timestamp()) * 1_000, f"{folder}/{name}"
+            return int(datetime.fromisoformat(f"{name}:00Z").timestamp()) * 1_000
+    return None
+
+
+def is_object(key: str) -> bool:
+    """Whether an agent wrote this key. An hour's folder may contain other files too."""
+    return _KEY.fullmatch(key) is not None
 
 
 def may_contain(key: str, member: str) -> bool:
@@ -87,12 +104,3 @@ def read_member(bucket: Bucket, key: str, member: str) -> list[Result]:
     except (zstandard.ZstdError, ValueError) as error:
         raise StoreError(f"{bucket.url}: {key} is corrupt: {error}") from None
     return [result for result in results if result.member == member]
-
-
-def expire(bucket: Bucket, ring: str, before_ms: int) -> None:
-    """Delete the hours that ended by a time, also those of agents that no longer exist."""
-    for board in filter(BOARD_NAME.fullmatch, bucket.folders(ring_folder(ring))):
-        for hour_ms, folder in hour_folders(bucket, ring, board):
-            if hour_ms + HOUR_MS <= before_ms:
-                bucket.delete([*filter(_KEY.fullmatch, bucket.objects(folder))])
-        bucket.delete_unfinished(f"{ring_folder(ring)}/{board}", before_ms)

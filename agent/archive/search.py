@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from agent.archive.coverage import Coverage, coverage_keys, read_coverage
+from agent.archive.coverage import Coverage, read_coverages
+from agent.archive.expiry import expired_until_ms, removal_times
 from agent.archive.objects import HOUR_MS, Result, hour_folders, may_contain, read_member
 from agent.backups.bucket import Bucket
 from agent.entry import rfc3339
 from agent.store.backup_format import Progress, in_silence
 
 DOWNLOADS = 8
+
+Writer: TypeAlias = tuple[str, int]
+"""An agent and one of its shards."""
 
 
 class Gap(NamedTuple):
@@ -56,39 +60,65 @@ class Search:
         first, last = rfc3339(self.from_ms), rfc3339(self.to_ms)
         results = [it for part in by_key.values() for it in part if first <= it.accepted_at <= last]
         results.sort(key=lambda it: (it.accepted_at, it.counted_at is not None))
-        distinct: dict[object, Result] = {}
-        for number, result in enumerate(results):
-            distinct.setdefault(number if result.key is None else _identity(result), result)
-        return [*distinct.values()]
+        return [*_without_retries(results)]
 
-    def gaps(self, writers: Collection[tuple[str, int]]) -> list[Gap]:
-        """The gaps within the period. `writers` are the agents and shards that are in the ring."""
-        coverages = [
-            coverage
-            for bucket in self.buckets
-            for key in coverage_keys(bucket, self.ring)
-            if (coverage := read_coverage(bucket, key))
-        ]
-        unknown = set(writers) - {(each.agent, each.shard) for each in coverages}
-        gaps = {Gap(*writer, self.from_ms, self.to_ms, "not_archived") for writer in unknown}
+    def has_board(self, board: str) -> bool:
+        """Whether the archive has any result of a board, in any period."""
+        return any(any(hour_folders(bucket, self.ring, board)) for bucket in self.buckets)
+
+    def expired_until_ms(self) -> int:
+        """The time before which results were deleted, under whichever `archive.keep`."""
+        return max(expired_until_ms(bucket, self.ring) for bucket in self.buckets)
+
+    def gaps(
+        self, writers: Collection[Writer], removed: Collection[Writer], now_ms: int
+    ) -> list[Gap]:
+        """The gaps within the period. `writers` are in the ring, and `removed` were."""
+        coverages = [it for each in self.buckets for it in read_coverages(each, self.ring, now_ms)]
+        removed_ms: dict[str, int] = {}
+        for bucket in self.buckets:
+            removed_ms |= removal_times(bucket, self.ring)
+
+        def end_ms(writer: Writer, until_ms: int = 0) -> int:
+            """A removal ends the gap, unless the agent is known to have continued after it."""
+            ms = removed_ms.get(writer[0]) if writer in removed else None
+            return self.to_ms if ms is None or ms < until_ms else min(ms, self.to_ms)
+
+        unknown = {*writers, *removed} - {(each.agent, each.shard) for each in coverages}
+        gaps = {Gap(*writer, self.from_ms, end_ms(writer), "not_archived") for writer in unknown}
         for coverage in coverages:
-            gaps.update(self._gaps_of(coverage, (coverage.agent, coverage.shard) in writers))
-        return sorted(gaps)
+            writer = coverage.agent, coverage.shard
+            gaps.update(self._gaps_of(coverage))
+            if writer in writers or not coverage.has_left:
+                first_ms = max(self.from_ms, coverage.until_ms)
+                gaps.add(Gap(*writer, first_ms, end_ms(writer, coverage.until_ms), "not_uploaded"))
+        return sorted(gap for gap in gaps if gap.from_ms <= gap.to_ms)
 
-    def _gaps_of(self, coverage: Coverage, is_in_ring: bool) -> Iterator[Gap]:
+    def _gaps_of(self, coverage: Coverage) -> Iterator[Gap]:
         gap, first, last = partial(Gap, coverage.agent, coverage.shard), self.from_ms, self.to_ms
         if first < coverage.since_ms:
             yield gap(first, min(last, coverage.since_ms), "not_archived")
         for from_ms, to_ms in coverage.gaps:
-            if from_ms <= last and first <= to_ms:
-                yield gap(max(first, from_ms), min(last, to_ms), "lost")
-        if coverage.until_ms <= last and (is_in_ring or not coverage.has_left):
-            yield gap(max(first, coverage.until_ms), last, "not_uploaded")
+            yield gap(max(first, from_ms), min(last, to_ms), "lost")
+
+
+def _without_retries(results: Iterable[Result]) -> Iterator[Result]:
+    """Omit what an agent recognized as a retry, and what another region would have."""
+    seen: dict[str, set[object]] = {}
+    for result in results:
+        if result.key is None:
+            yield result
+            continue
+        identities, identity = seen.setdefault(result.key, set()), _identity(result)
+        if identity not in identities and not (identities and result.counted_at):
+            yield result
+        identities.add(identity)
 
 
 def _identity(result: Result) -> tuple[object, ...]:
-    """Some rules count a reused key again if anything else differs. 5 and 5.0 are equal."""
+    """Some rules count a reused key again if the result differs. 5 and 5.0 are equal."""
     amount = result.score if result.add is None else result.add
     numbers = frozenset(amount.items()) if isinstance(amount, dict) else amount
-    details = msgspec.json.encode((result.data, result.groups), order="sorted")
-    return result.key, result.at, numbers, result.actor, result.present is False, details
+    groups = result.groups if amount is None and result.actor is None else None
+    details = msgspec.json.encode((result.data, groups), order="sorted")
+    return result.at, numbers, result.actor, result.present is False, details

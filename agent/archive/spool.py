@@ -66,6 +66,7 @@ class Spool:
     """One shard's spool. Its methods block, and may be called from any thread.
 
     Attributes:
+        run: None while entries are being missed.
         problem: why entries are being missed; empty while they are not.
         size_bytes: of all segments.
     """
@@ -77,7 +78,7 @@ class Spool:
         root = data_dir if config.ring.shards == 1 else data_dir.parent
         self._folder = root / "archive" / str(config.served[0])
         self._lock = Lock()
-        self._run: Run | None = None
+        self.run: Run | None = None
         self._file: int | None = None
         self._file_bytes = self.size_bytes = 0
         self._sequence = max(map(sequence_of, self._segments()), default=0)
@@ -86,7 +87,7 @@ class Spool:
         self.problem = ""
         if config.archive.enabled:
             with suppress(OSError, ValueError):
-                self._run = msgspec.json.decode((self._folder / "run").read_bytes(), type=Run)
+                self.run = msgspec.json.decode((self._folder / "run").read_bytes(), type=Run)
         else:
             self._end_run()
         self.resume()
@@ -94,10 +95,10 @@ class Spool:
     def append(self, requests: Sequence[Accepted]) -> None:
         """Make entries durable, or else end the run."""
         with self._lock:
-            if self._run is None:
+            if self.run is None:
                 return
             try:
-                text = msgspec.json.encode(Record(self._run, self._now_ms(), requests))
+                text = msgspec.json.encode(Record(self.run, self._now_ms(), requests))
                 self._write(b"%08x %b\n" % (crc32(text), text))
             except OSError as error:
                 self._fail(error)
@@ -106,7 +107,7 @@ class Spool:
         """Close the open segment, so that all of them can be uploaded."""
         with self._lock:
             self._close_segment()
-            last, run, now_ms = self._sequence, self._run, self._now_ms()
+            last, run, now_ms = self._sequence, self.run, self._now_ms()
         segments = [str(path) for path in self._segments() if sequence_of(path) <= last]
         return Sealed(segments, last, run, now_ms)
 
@@ -115,7 +116,7 @@ class Spool:
         with self._lock:
             try:
                 self.size_bytes = sum(path.stat().st_size for path in self._segments())
-                if self._run is None and self._config.archive.enabled:
+                if self.run is None and self._config.archive.enabled:
                     self._begin_run()
             except OSError as error:
                 self._fail(error)
@@ -166,7 +167,7 @@ class Spool:
             sync_file(file.fileno())
         for folder in (self._folder, *self._folder.parents[:2]):
             sync_folder(folder)
-        self._run, self.problem = run, ""
+        self.run, self.problem = run, ""
 
     def _fail(self, error: OSError) -> None:
         if not self.problem:
@@ -176,7 +177,7 @@ class Spool:
 
     def _end_run(self) -> None:
         """Deleting a file records the gap even on a full disk."""
-        self._run = None
+        self.run = None
         self._close_segment()
         with suppress(OSError):
             (self._folder / "run").unlink()

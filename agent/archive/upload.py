@@ -6,14 +6,16 @@ Unlike a backup it runs at normal priority, because it must keep up with the hig
 from __future__ import annotations
 
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import msgspec
 
-from agent.archive.coverage import FORMAT, Coverage, coverage_key, coverage_keys, read_coverage
-from agent.archive.objects import HOUR_MS, Result, expire, object_key, pack
+from agent.archive.coverage import FORMAT, Coverage, coverage_key, read_coverages
+from agent.archive.expiry import expire, record_removals
+from agent.archive.objects import HOUR_MS, Result, object_key, pack
 from agent.archive.spool import Accepted, Sealed, read_segment, sequence_of
 from agent.backups.bucket import Bucket
 from agent.backups.task_process import bucket_at, serve_task
@@ -23,7 +25,10 @@ from agent.store.disk_reserve import missing_bytes
 
 
 class UploadTask(msgspec.Struct, frozen=True, tag=True):
-    """Move segments into the store. The process reports the shard's new `Coverage`."""
+    """Move segments into the store. The process reports the shard's new `Coverage`.
+
+    sealed_s: the system's monotonic time at `sealed.at_ms`; None with a manual clock.
+    """
 
     url: str
     ring: str
@@ -34,14 +39,18 @@ class UploadTask(msgspec.Struct, frozen=True, tag=True):
     has_left: bool
     free_min_bytes: int
     local_shards: int
+    sealed_s: float | None = None
 
 
 class ExpiryTask(msgspec.Struct, frozen=True, tag=True):
-    """Delete a ring's results from before a time."""
+    """Delete a ring's old results, and record its removed agents."""
 
     url: str
     ring: str
-    before_ms: int
+    now_ms: int
+    keep_ms: int
+    removed: list[str]
+    active: list[str]
 
 
 def upload(bucket: Bucket, task: UploadTask) -> Coverage:
@@ -50,24 +59,29 @@ def upload(bucket: Bucket, task: UploadTask) -> Coverage:
     A segment is deleted only after its objects, and then the coverage with its gaps, are stored.
     """
     key, sealed = coverage_key(task.ring, task.agent, task.shard), task.sealed
-    stored = read_coverage(bucket, key) if key in coverage_keys(bucket, task.ring) else None
-    coverage = stored or Coverage(FORMAT, task.agent, task.shard)
+    now_ms = sealed.at_ms
+    stored = read_coverages(bucket, task.ring, now_ms, only=key)
+    coverage = stored[0] if stored else Coverage(FORMAT, task.agent, task.shard)
     coverage.has_left = False
     uploaded, is_intact = list[Path](), True
 
     def save() -> None:
+        if task.sealed_s is not None:
+            coverage.saved_ms = now_ms + round((time.monotonic() - task.sealed_s) * 1_000)
         if coverage.run is not None:
             bucket.write(key, msgspec.json.encode(coverage))
         while uploaded:
             uploaded.pop(0).unlink()
 
     for path in map(Path, sealed.segments):
+        if uploaded and is_intact:  # otherwise the end of its gap is not known yet
+            save()
         is_intact &= sequence_of(path) - coverage.sequence in (0, 1)  # a repeat, or the next
         coverage.sequence = sequence_of(path)
         results = defaultdict[tuple[str, int], list[Result]](list)
         for record in read_segment(path):
             if record is not None:
-                coverage.extend(record.run, record.accepted_ms, is_intact=is_intact)
+                coverage.extend(record.run, record.accepted_ms, now_ms, is_intact=is_intact)
                 hour_ms = record.accepted_ms - record.accepted_ms % HOUR_MS
                 for request in record.requests:
                     results[request.board, hour_ms] += _results(task, request, record.accepted_ms)
@@ -77,12 +91,10 @@ def upload(bucket: Bucket, task: UploadTask) -> Coverage:
             _require_room(bucket, task, path.parent, len(content))
             bucket.write(object_key(task.ring, board, hour_ms, task.agent, path.stem), content)
         uploaded.append(path)
-        if is_intact:  # otherwise the end of its gap is not known yet
-            save()
     if sealed.run is not None:
         is_intact &= coverage.sequence == sealed.last_sequence
         coverage.sequence = sealed.last_sequence
-        coverage.extend(sealed.run, sealed.at_ms, is_intact=is_intact)
+        coverage.extend(sealed.run, now_ms, now_ms, is_intact=is_intact)
         coverage.has_left = task.has_left
     save()
     return coverage
@@ -119,10 +131,12 @@ def _require_room(bucket: Bucket, task: UploadTask, spool: Path, size_bytes: int
 
 
 def _run(task: UploadTask | ExpiryTask, report: Callable[[Coverage], None]) -> None:
+    bucket = bucket_at(task.url)
     if isinstance(task, UploadTask):
-        report(upload(bucket_at(task.url), task))
+        report(upload(bucket, task))
     else:
-        expire(bucket_at(task.url), task.ring, task.before_ms)
+        record_removals(bucket, task.ring, task.removed, task.active, task.now_ms)
+        expire(bucket, task.ring, task.now_ms, task.keep_ms)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from io import BytesIO
 from pathlib import Path
@@ -12,6 +13,8 @@ from agent.backups.folder_store import FolderStore
 from agent.backups.object_store import ObjectStore, Stored
 from agent.config import S3, backup_location
 from agent.errors import StoreError
+
+DELETES_AT_ONCE = 32
 
 
 class Bucket:
@@ -52,6 +55,11 @@ class Bucket:
         for key in keys:
             with self._errors(f"delete {key}"):
                 self._store.delete(key)
+
+    def delete_concurrently(self, keys: Sequence[str]) -> None:
+        """Delete objects in any order. Some S3-compatible stores have no bulk delete."""
+        with ThreadPoolExecutor(DELETES_AT_ONCE) as pool:
+            list(pool.map(self.delete, ([key] for key in keys)))
 
     def delete_unfinished(self, prefix: str, before_ms: int) -> None:
         """Delete what interrupted writes left in a folder. On S3, a lifecycle rule does that."""

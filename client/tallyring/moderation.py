@@ -218,7 +218,7 @@ class Erasure:
     """An erasure receipt.
 
     complete: every agent has confirmed it.
-    purged: the name is in no file of any agent.
+    purged: the name is in no file of any agent, other than backups, the archive and its spool.
     backed_up: a restore would repeat the erasure; None without scheduled backups.
     changed: this call erased the member; False if it was already erased, as after a retry.
     """

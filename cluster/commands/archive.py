@@ -30,7 +30,7 @@ REASONS = {
     "not_archived": "it was not archiving to this location",
     "lost": "its archive was interrupted",
     "not_uploaded": "it has not uploaded them",
-    "expired": "they are older than archive.keep",
+    "expired": "they expired under archive.keep",
 }
 
 
@@ -82,6 +82,8 @@ def find(api: Api, board: str, member: str, **options: Any) -> None:
         search, document = _open(api, **options)
         is_erased = bool(_erased(api, [member]))
         results = [] if is_erased else search.results(board, member, progress)
+        if not results and not search.has_board(board):
+            api.get(f"/v1/boards/{board}")  # raises `unknown_board`
     actors = _erased(api, [*{result.actor for result in results if result.actor}])
     rows = msgspec.to_builtins([result for result in results if result.actor not in actors])
     document |= {"board": board, "member": member, "erased": is_erased, "results": rows}
@@ -141,9 +143,15 @@ def _open(
         raise CommandError(f"--from: must not be after --to, which is {rfc3339(to_ms)}")
     buckets = [Bucket(url) for url in urls or [settings["backup_to"]]]
     search = Search(buckets, settings["ring"], from_ms, to_ms)
-    writers = {(name, shard) for shard, names in enumerate(settings["agents"]) for name in names}
-    gaps: list[tuple[str | None, int | None, int, int, str]] = [*search.gaps(writers)]
-    if from_ms < (kept_ms := settings["now_ms"] - settings["keep_ms"]):
+    writers, removed = (
+        {(name, shard) for shard, names in enumerate(settings.get(field, ())) for name in names}
+        for field in ("agents", "removed")
+    )
+    gaps: list[tuple[str | None, int | None, int, int, str]] = [
+        *search.gaps(writers, removed, settings["now_ms"])
+    ]
+    kept_ms = max(settings["now_ms"] - settings["keep_ms"], search.expired_until_ms())
+    if from_ms < kept_ms:
         gaps.insert(0, (None, None, from_ms, min(to_ms, kept_ms), "expired"))
     listed = [
         {"agent": agent, "shard": shard, "from": rfc3339(first), "to": rfc3339(last), "reason": why}

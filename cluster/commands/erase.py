@@ -82,7 +82,7 @@ def _receipt(answer: dict[str, Any]) -> Table:
         title += "\nno score existed under this name here: check the spelling"
     if answer["complete"] and "purged" in answer:
         is_purged = answer["purged"]
-        title += "\npurged: " + ("the name is in no agent's files" if is_purged else "not yet")
+        title += "\npurged: " + ("the name is in no agent's database" if is_purged else "not yet")
     if (is_stored := answer.get("backed_up")) is not None:
         title += "\nbacked up: " + ("a restore repeats this erasure" if is_stored else "not yet")
     made = Table("agent", "region", "confirmed", title=title)

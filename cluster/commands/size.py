@@ -74,6 +74,7 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
 @_option("facts_max", Number(), "The agent.facts_max setting: live keys per shard.")
 @_option("backup_minutes", click.IntRange(1, 10_080), "The backup.every setting, in minutes.")
 @_option("backup_days", click.IntRange(1, 3_650), "The backup.keep setting, in days.")
+@_option("archive_minutes", click.IntRange(1, 1_440), "The archive.every setting, in minutes.")
 @click.option(
     "--rank-bytes",
     type=click.IntRange(1, 10_000),
@@ -158,6 +159,7 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("peak disk writes", f"{found.written_bytes_per_s / 1e6:,.1f} MB/s"),
         ("backup storage", gigabytes(found.backup_bytes)),
         ("backup uploads per day", gigabytes(found.backup_bytes_per_day)),
+        ("archive requests per day, if enabled", f"{found.archive_requests_per_day:,}"),
     ]
 
 

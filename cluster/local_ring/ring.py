@@ -36,7 +36,7 @@ from cluster.local_ring.proxy import Proxy
 
 READY_S = 60.0
 ANSWER_S = 5.0  # of one request: a hung one would use up the whole time
-STOP_S = 15.0
+STOP_S = 25.0  # includes the time limit of the last archive upload
 POLL_S = 0.05
 SHARDS = int(os.environ.get("TALLYRING_RING_SHARDS", "1"))  # as agents read it, too
 

@@ -2,28 +2,35 @@
 
 import errno
 import json
+import os
 import random
 import shutil
+import threading
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import zstandard
 
 from agent import shards
 from agent.archive import coverage, spool
-from agent.archive.objects import HOUR_MS, expire
+from agent.archive.expiry import expire, record_removals
+from agent.archive.objects import HOUR_MS
 from agent.archive.search import Search
 from agent.archive.spool import Accepted, Spool
 from agent.archive.upload import UploadTask, upload
+from agent.backups.bucket import DELETES_AT_ONCE
 from agent.backups.catalog import ring_objects
+from agent.backups.folder_store import FolderStore
 from agent.backups.task_process import bucket_at
 from agent.config import parse
 from agent.entry import Entry
 from agent.errors import ConfigError, StoreError
 
 NOON_MS = 1_796_040_000_000  # 2026-11-30T12:00:00Z
+MINUTE_MS, DAY_MS = 60_000, 24 * HOUR_MS
 
 
 def configured(folder, archive, to="store", count=1):
@@ -34,28 +41,45 @@ def configured(folder, archive, to="store", count=1):
 
 
 class Shard:
-    """A spool whose clock advances by 10 ms per step. An entry's score is its time since noon."""
+    """A spool whose clock advances by 10 ms per step. An entry's score is its time since noon.
+
+    ahead_ms, store_ahead_ms: the errors of the agent's clock and of the store's.
+    """
 
     def __init__(self, folder):
         self.folder, self.ms, self.spool = folder, 0, None
         self.bucket = bucket_at(str(folder / "store"))
+        self.ahead_ms = self.store_ahead_ms = 0
         self.restart()
+
+    def set_store_time(self, key):
+        time_ns = (NOON_MS + self.ms + self.store_ahead_ms) * 1_000_000
+        os.utime(self.bucket.folder / key, ns=(time_ns, time_ns))
 
     def restart(self, count=1, **settings):
         if self.spool:
             self.spool.seal()
             self.ms += 10
         config = configured(self.folder, {"enabled": True} | settings, count=count)
-        self.spool = Spool(shards.config_of(config, 0), 1, lambda: NOON_MS + self.ms)
+        self.spool = Spool(
+            shards.config_of(config, 0), 1, lambda: NOON_MS + self.ms + self.ahead_ms
+        )
 
-    def write(self, member="ann", **fields):
+    def lose_disk(self):
+        for path in (self.folder / "data/archive/0").iterdir():
+            path.unlink()
+        self.restart()
+
+    def write(self, member="ann", counted_ms=None, **fields):
         self.ms += 10
-        self.spool.append([Accepted("b", "t", [Entry(member, **{"score": self.ms} | fields)], {})])
+        entry = Entry(member, **{"score": self.ms} | fields)
+        self.spool.append([Accepted("b", "t", [entry], {0: counted_ms} if counted_ms else {})])
         return self.ms
 
     def upload(self, has_left=False):
         self.ms += 10
-        upload(self.bucket, UploadTask("", "r", "eu", "eu", 0, self.spool.seal(), has_left, 0, 1))
+        sealed = self.spool.seal()
+        upload(self.bucket, UploadTask("", "r", "eu", "eu", 0, sealed, has_left, 0, 1, 0.0))
         self.spool.resume()
 
     def search(self, from_ms=0, to_ms=None):
@@ -64,14 +88,20 @@ class Shard:
     def scores(self, member="ann", **period):
         return [each.score for each in self.search(**period).results("b", member)]
 
-    def gaps(self, writers=(("eu", 0),), **period):
-        gaps = self.search(**period).gaps(writers)
+    def gaps(self, writers=(("eu", 0),), removed=(), **period):
+        gaps = self.search(**period).gaps(writers, removed, NOON_MS + self.ms)
         return [(gap.from_ms - NOON_MS, gap.to_ms - NOON_MS, gap.reason) for gap in gaps]
 
 
 @pytest.fixture
-def shard(tmp_path):
+def shard(tmp_path, monkeypatch):
+    def write(store, key, content, real=FolderStore.write):
+        real(store, key, content)
+        shard.set_store_time(key)
+
     shard = Shard(tmp_path)
+    monkeypatch.setattr(FolderStore, "write", write)
+    monkeypatch.setattr("agent.archive.upload.time", SimpleNamespace(monotonic=lambda: 0.0))
     yield shard
     shard.spool.seal()
 
@@ -103,6 +133,9 @@ def test_the_formats_of_the_spool_and_the_store_are_frozen(shard):
         "gaps": [],
         "has_left": False,
         "sequence": 1,
+        "saved_ms": NOON_MS + 20,
+        "new_gaps": 0,
+        "leaps": [],
     }
     assert ring_objects(shard.bucket, None) == {}
 
@@ -113,6 +146,35 @@ def test_only_identical_keyed_entries_are_listed_once(shard):
     shard.write("bob", key="ann", data={"member": "ann"})
     shard.upload()
     assert shard.scores() == [5, 6, 5, 7, 7]
+
+
+def test_a_retry_with_other_details_is_listed_once(shard):
+    shard.write(score=5, key="k", groups={"clan": "red"})
+    shard.write(score=5, key="k", groups={"clan": "blue"})
+    shard.write(score=5, key="k", data={"try": 3}, counted_ms=NOON_MS)
+    shard.write(score=6, key="first attempt not spooled", counted_ms=NOON_MS)
+    for clan in ("red", "blue"):
+        shard.write(score=None, key="move", groups={"clan": clan})
+    shard.upload()
+    assert shard.scores() == [5, 6, None, None]
+
+
+def test_appended_entries_survive_a_power_failure(shard, monkeypatch):
+    synced_bytes, synced_names = {}, set()
+
+    def sync_file(handle, **_):
+        synced_bytes[os.fstat(handle).st_ino] = os.fstat(handle).st_size
+
+    monkeypatch.setattr(spool, "sync_file", sync_file)
+    monkeypatch.setattr(spool, "sync_folder", lambda folder: synced_names.update(folder.iterdir()))
+    scores = [shard.write(), shard.write()]
+    (segment,) = shard.folder.rglob("*.spool1")
+    os.truncate(segment, synced_bytes.get(segment.stat().st_ino, 0))
+    if segment not in synced_names:
+        segment.unlink()
+    shard.restart()
+    shard.upload()
+    assert shard.scores() == scores
 
 
 @pytest.mark.parametrize("name", ['a"b\\', "two\nlines\r", "\u2028é😀", "\x1b[2J\x1c"])
@@ -194,6 +256,89 @@ def test_time_without_an_upload_is_unknown_unless_the_agent_left(shard):
     assert shard.gaps([], to_ms=50) == []
 
 
+@pytest.mark.parametrize(
+    ("has_uploaded", "gap"), [(0, (0, "not_archived")), (1, (10, "not_uploaded"))]
+)
+def test_the_gap_of_a_removed_agent_stays_and_ends_at_its_removal(shard, has_uploaded, gap):
+    def gaps(**period):
+        return shard.gaps([], [("eu", 0)], to_ms=500, **period)
+
+    if has_uploaded:
+        shard.upload()
+    shard.write()
+    assert gaps() == [(gap[0], 500, gap[1])]
+    for seen_ms in (100, 200):
+        record_removals(shard.bucket, "r", ["eu"], [], NOON_MS + seen_ms)
+    assert (gaps(), gaps(from_ms=101)) == ([(gap[0], 100, gap[1])], [])
+    shard.ms = 290
+    shard.upload()  # it has not learned of its removal
+    assert gaps() == [(300, 500, "not_uploaded")]
+
+
+@pytest.mark.parametrize("shares_clock", [False, True])
+@pytest.mark.parametrize("down_ms", [MINUTE_MS, 3 * HOUR_MS])
+def test_an_upload_with_a_clock_that_is_ahead_covers_no_future(shard, shares_clock, down_ms):
+    shard.upload()
+    shard.ahead_ms, shard.store_ahead_ms = 2 * HOUR_MS, 2 * HOUR_MS * shares_clock
+    shard.upload()
+    known_ms = 10 if shares_clock else 20
+    shard.ahead_ms = shard.store_ahead_ms = 0
+    shard.ms = 10 * MINUTE_MS
+    lost = shard.write()
+    assert shard.gaps(to_ms=lost) == [(known_ms, lost, "not_uploaded")]
+    if shares_clock:  # no clock shows the error once the right time has passed the wrong one
+        shard.upload()
+        known_ms, lost = shard.ms, shard.write()
+    shard.ms += down_ms
+    shard.lose_disk()
+    restarted_ms = shard.ms
+    for _ in range(2):
+        shard.upload()
+        ((first, last, reason),) = shard.gaps()
+        assert (first, reason) == (known_ms, "lost")
+        assert restarted_ms <= last <= restarted_ms + 10  # the first upload
+        shard.ms += 3 * HOUR_MS
+
+
+def test_a_start_and_a_gap_under_a_clock_that_is_ahead_are_corrected(shard):
+    shard.ahead_ms = 2 * HOUR_MS
+    shard.lose_disk()
+    shard.upload()
+    shard.ahead_ms = 0
+    shard.upload()
+    shard.ahead_ms = 2 * HOUR_MS
+    shard.lose_disk()
+    shard.upload()
+    shard.write()
+    shard.ahead_ms = 0
+    shard.ms = HOUR_MS
+    shard.upload()
+    assert shard.gaps() == [(0, 10, "not_archived"), (30, 40, "lost")]
+
+
+def test_a_gap_that_ends_under_a_clock_that_is_behind_is_whole(shard):
+    shard.upload()
+    lost = shard.write()
+    shard.ahead_ms = -2 * HOUR_MS
+    shard.lose_disk()
+    shard.upload()
+    shard.ahead_ms = 0
+    shard.upload()
+    assert shard.gaps(from_ms=lost) == [(lost, 40, "lost")]
+
+
+@pytest.mark.parametrize("store_ahead_ms", [-10 * MINUTE_MS, 10 * MINUTE_MS])
+def test_a_store_with_a_wrong_clock_hides_no_gap(shard, store_ahead_ms):
+    shard.store_ahead_ms = store_ahead_ms
+    shard.ms = HOUR_MS
+    shard.upload()
+    lost = shard.write()
+    shard.lose_disk()
+    for _ in range(2):
+        shard.upload()
+        assert (lost, lost, "lost") in shard.gaps(from_ms=lost, to_ms=lost)
+
+
 @pytest.mark.parametrize("seed", range(24))
 def test_every_entry_is_archived_once_or_lies_in_a_gap(shard, monkeypatch, seed):
     rng, written, loses = random.Random(seed), [], seed % 2
@@ -218,11 +363,6 @@ def test_every_entry_is_archived_once_or_lies_in_a_gap(shard, monkeypatch, seed)
                 content[rng.randrange(len(content))] ^= 1
                 path.write_bytes(content)
 
-    def lose_disk():
-        for path in (shard.folder / "data/archive/0").iterdir():
-            path.unlink()
-        shard.restart()
-
     def full_disk():
         def fail(*_):
             raise OSError(errno.ENOSPC, "full")
@@ -233,7 +373,7 @@ def test_every_entry_is_archived_once_or_lies_in_a_gap(shard, monkeypatch, seed)
 
     steps = [lambda: None, shard.restart, interrupted_upload] * 4
     if loses:
-        steps += [corrupt, lose_disk, full_disk, lambda: shard.restart(enabled=False)]
+        steps += [corrupt, shard.lose_disk, full_disk, lambda: shard.restart(enabled=False)]
     for _ in range(40):
         written.append(shard.write())
         rng.choice(steps)()
@@ -253,10 +393,60 @@ def test_an_hour_expires_once_all_of_it_is_too_old(shard):
     assert (shard.scores(to_ms=old), shard.scores(from_ms=old + 1)) == ([old], [new])
     foreign = shard.folder / "store/_archive/r/b/2026-11-30T12/notes.txt"
     foreign.touch()
-    expire(shard.bucket, "r", NOON_MS + HOUR_MS - 1)
+    expire(shard.bucket, "r", NOON_MS + HOUR_MS, 1)
     assert shard.scores() == [old, new]
-    expire(shard.bucket, "r", NOON_MS + HOUR_MS)
+    expire(shard.bucket, "r", NOON_MS + HOUR_MS + 1, 1)
     assert (shard.scores(), foreign.exists()) == ([new], True)
+
+
+def test_the_store_records_the_newest_expired_hour_under_any_keep(shard):
+    for hours in (0, 1, 5):
+        shard.ms = hours * HOUR_MS
+        shard.write()
+    shard.upload()
+    shard.ms = 7 * HOUR_MS
+    for keep_hours, expired_ms in ((8, 0), (6, NOON_MS + HOUR_MS), (2, NOON_MS + 2 * HOUR_MS)):
+        expire(shard.bucket, "r", NOON_MS + shard.ms, keep_hours * HOUR_MS)
+        expire(shard.bucket, "r", NOON_MS + shard.ms, 90 * DAY_MS)
+        assert shard.search().expired_until_ms() == expired_ms
+    assert len([*shard.folder.rglob("expired.*")]) == 1
+
+
+def test_an_interrupted_expiry_is_already_recorded(shard, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "failed")
+
+    shard.write()
+    shard.upload()
+    shard.ms = DAY_MS
+    monkeypatch.setattr(FolderStore, "delete", fail)
+    with pytest.raises(StoreError, match="cannot delete"):
+        expire(shard.bucket, "r", NOON_MS + shard.ms, HOUR_MS)
+    assert shard.search().expired_until_ms() == NOON_MS + HOUR_MS
+
+
+def test_a_clock_that_is_months_ahead_expires_nothing(shard):
+    score = shard.write()
+    shard.upload()
+    expire(shard.bucket, "r", NOON_MS + 91 * DAY_MS, 90 * DAY_MS)
+    assert (shard.scores(), shard.search().expired_until_ms()) == ([score], 0)
+
+
+def test_expiry_deletes_concurrently(shard, monkeypatch):
+    all_in_flight = threading.Barrier(DELETES_AT_ONCE, timeout=60)
+
+    def delete(store, key, real=FolderStore.delete):
+        all_in_flight.wait()
+        real(store, key)
+
+    for _ in range(DELETES_AT_ONCE):
+        shard.write()
+        shard.spool.seal()
+    shard.upload()
+    shard.ms = DAY_MS
+    monkeypatch.setattr(FolderStore, "delete", delete)
+    expire(shard.bucket, "r", NOON_MS + shard.ms, HOUR_MS)
+    assert not shard.search().has_board("b")
 
 
 @pytest.mark.parametrize("kept_bytes", [0, 40, -1])

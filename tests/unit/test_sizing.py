@@ -66,6 +66,14 @@ def test_final_standings_are_on_the_machine_of_shard_0():
     assert gigabytes(large.shard_0_disk_bytes) in output
 
 
+def test_archive_requests_follow_shards_boards_and_the_interval():
+    load = Workload(1_000_000, modes=50, redundant=True)
+    size = size_of(load, COSTS)
+    assert size.archive_requests_per_day == 2 * size.shards * 53 * 1_440
+    rarely = size_of(replace(load, archive_minutes=10), COSTS)
+    assert rarely.archive_requests_per_day == size.archive_requests_per_day // 10
+
+
 def test_backups_count_retention_copies_and_final_standings():
     assert "72 MiB for a database of 356 MiB" in page("docs/performance.md")
     load = Workload(1_000_000, history_days=0)

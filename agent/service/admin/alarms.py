@@ -150,6 +150,11 @@ def _of_archive(services: Services, who: str) -> dict[AlarmName, str]:
     archiver = services.archiver
     if archiver.error:
         sentences["archive"] = f"{who} cannot update its archive of results: {archiver.error}"
+    elif archiver.is_expiry_late():
+        sentences["archive"] = (
+            f"{who} is over an hour late in expiring its archive of results; check the agents'"
+            " clocks and the store's speed, or raise archive.every"
+        )
     if problem := archiver.spool.problem:
         sentences["archive_gap"] = (
             f"{who} accepts entries without archiving them: {problem}; restore access to"

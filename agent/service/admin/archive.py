@@ -16,7 +16,8 @@ from agent.shards import ring_name
 class ArchiveAnswer(msgspec.Struct):
     """The responding agent's archive settings and clock.
 
-    `backup_to` is the archive's location, or empty. `agents` lists the ring's agents by shard.
+    `backup_to` is the archive's location, or empty. `agents` lists the ring's agents by shard,
+    and `removed` those that have left or were removed.
     """
 
     enabled: bool
@@ -25,23 +26,28 @@ class ArchiveAnswer(msgspec.Struct):
     keep_ms: int
     now_ms: int
     agents: list[list[str]]
+    removed: list[list[str]] = []
 
 
 def _merge(_context: Context, _request: Request, parts: Sequence[ArchiveAnswer]) -> ArchiveAnswer:
-    return msgspec.structs.replace(parts[0], agents=[part.agents[0] for part in parts])
+    agents = [part.agents[0] for part in parts]
+    removed = [part.removed[0] if part.removed else [] for part in parts]
+    return msgspec.structs.replace(parts[0], agents=agents, removed=removed)
 
 
 @action("admin", placement=Merged(_merge))
 async def show_archive(context: Context, _request: Request) -> ArchiveAnswer:
     """Get the location of the archive of results, and the agents that should write to it."""
     services, config = context.services, context.services.config
+    ring = services.state.ring
     return ArchiveAnswer(
         enabled=config.archive.enabled,
         ring=ring_name(config.ring.name),
         backup_to=config.backup.to,
         keep_ms=config.archive.keep_ms,
         now_ms=services.board_now_ms(),
-        agents=[sorted(services.state.ring.names())],
+        agents=[ring.names()],
+        removed=[sorted(ring.agents.keys() - ring.names())],
     )
 
 

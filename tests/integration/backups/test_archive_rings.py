@@ -32,7 +32,9 @@ from tests.waiting import eventually
 
 
 class Game(Regions):
-    """A ring whose first region is `eu`."""
+    """A ring whose first region is `eu`. Searches begin at `since`."""
+
+    since = at()
 
     async def uploaded(self, **later):
         """Advance the clock, and wait until everything before is in the store."""
@@ -45,14 +47,16 @@ class Game(Regions):
         await eventually(waiting, equals=[], poll_s=0.3)
 
     async def gaps(self, to):
-        options = "--from", at(), "--to", to, "--json"
+        options = "--from", self.since, "--to", to, "--json"
         result = await Cli(self.ring["eu"]).call("archive", "check", *options)
         gaps = json.loads(result.stdout)["gaps"]
         assert result.exit_code == bool(gaps)
         return gaps
 
     async def find(self, board, member, *fields):
-        found = await Cli(self.ring["eu"]).answers("archive", "find", board, member, "--from", at())
+        found = await Cli(self.ring["eu"]).answers(
+            "archive", "find", board, member, "--from", self.since
+        )
         return [tuple(row[field] for field in fields) for row in found["results"]]
 
     async def alarm(self, name, is_raised=True):
@@ -68,7 +72,7 @@ class Game(Regions):
 
 
 @asynccontextmanager
-async def running(store, names=("eu",), shards=1, tokens=None, redis_urls=None, **archive):
+async def running(store, names=("eu",), shards=1, tokens=None, redis_urls=None, day=0, **archive):
     settings = SETTINGS | {
         "ring": SETTINGS["ring"] | {"shards": shards},
         "backup": {"to": str(store), "every": "14d"},
@@ -85,7 +89,8 @@ async def running(store, names=("eu",), shards=1, tokens=None, redis_urls=None, 
             ring.launch(name)
             await eventually(partial(agent.why_not_ready, session), equals="")
         game = Game(ring, session)
-        await game.set_clock(at())
+        game.since = at(days=day)
+        await game.set_clock(game.since)
         await all_met(session, ring)
         yield game
 
@@ -147,11 +152,12 @@ async def test_the_guides_find_results_and_resend_the_good_ones(tmp_path, monkey
         await shows({"ann": 42})
         await game.uploaded(hours=4)
 
-        _, find, output, query, check = fences(page("docs/guides/archive.md"))
+        _, find, output, query, secret, check = fences(page("docs/guides/archive.md"))
         assert (await cli.says(*shlex.split(find.body)[1:])).strip() == output.body.strip()
         assert "complete" in await cli.says(*shlex.split(check.body)[1:])
         with duckdb.connect() as db:
-            assert db.sql(local(query)).fetchall() == [("backend", 8)]
+            assert db.sql(local(query)).fetchall() == [("backend", 8, 0)]
+            assert len(db.extract_statements(secret.body)) == 1  # running it loads an extension
         assert await game.find("arcade", "eve") == []
         assert "eve" in stored(tmp_path, "arcade", "member")
 
@@ -203,6 +209,7 @@ async def test_every_kind_of_accepted_entry_is_archived_and_no_other(tmp_path):
     async with running(tmp_path, shards=2) as game:
         season = {"name": "season:1", "start": at(days=5), "end": at(days=6)}
         await game.define("later", "eu", rule="sum", windows=[season])
+        assert await game.find("counters", "visits") == []
         await game.define("laps", "eu", rule="latest", decimals=2, groups=[{"name": "clan"}])
         for rule in ("sum", "distinct", "unique", "trend"):
             await game.define(rule, "eu", rule=rule)
@@ -256,6 +263,7 @@ async def test_every_kind_of_accepted_entry_is_archived_and_no_other(tmp_path):
             ("--from", ("sum", "ann", "--from", at(days=1))),
         ):
             assert f"error: {field}: " in await cli.fails("archive", "find", *arguments)
+        assert "unknown_board" in await cli.fails("archive", "find", "lapz", "ann")
 
 
 async def test_an_outage_fills_the_spool_and_leaves_a_recorded_gap(tmp_path):
@@ -307,16 +315,58 @@ async def test_an_agent_uploads_before_it_leaves(tmp_path):
         assert {gap["agent"] for gap in await game.gaps(at(hours=1))} == {"eu"}
 
 
-async def test_results_in_s3_are_found_until_they_expire(tmp_path):
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_a_clean_stop_uploads_the_spool(tmp_path, shards):
+    async with running(tmp_path, shards=shards, every="1h") as game:
+        await eventually(lambda: len([*tmp_path.rglob("_coverage/*.json")]), equals=shards)
+        names = sorted([*members(0, 1), *members(1, 1)])
+        for name in names:
+            await game.send("eu", "POST", path("counters", name), {"by": 1})
+        assert await game.ring.stop("eu") == 0
+        assert not any(game.ring["eu"].data_dir.glob("archive/*/*.spool1"))
+    assert stored(tmp_path, "counters", "member") == names
+
+
+@pytest.mark.parametrize(("shards", "command"), [(1, "leave"), (2, "remove")])
+async def test_the_gap_of_an_agent_that_never_uploaded_outlasts_it(tmp_path, shards, command):
+    async with running(tmp_path, shards=shards) as game:
+        us = await game.ring.add("us", start=False)
+        us.settings["archive"] = {"enabled": False}
+        us.write_config()
+        await game.start("us")
+        await all_met(game.session, game.ring)
+        await game.set_clock(at(minutes=1))
+        await game.send("us", "POST", path("counters", "visits"), {"by": 5})
+        if command == "leave":
+            await Cli(us).says("ring", "leave")
+        else:
+            await game.kill("us")
+            await Cli(game.ring["eu"]).says("ring", "remove", "us", "--force")
+
+        async def gaps_of_us():
+            gaps = await game.gaps(at(hours=1))
+            return [(gap["shard"], gap["from"], gap["to"]) for gap in gaps if gap["agent"] == "us"]
+
+        expected = [(shard, at(), at(minutes=1)) for shard in range(shards)]
+        await eventually(gaps_of_us, equals=expected, poll_s=0.3)
+
+
+async def test_results_in_s3_expire_and_stay_reported_as_expired(tmp_path):
+    first_day = -1_000  # the store's clock is real, and nothing expires ahead of it
     with s3_server(tmp_path) as url:
-        async with running(f"{url}/game") as game:
+        async with running(f"{url}/game", day=first_day, keep="7d") as game:
             for day in (1, 2):
                 await game.send("eu", "POST", path("counters", "visits"), {"by": day})
-                await game.uploaded(days=day)
+                await game.uploaded(days=first_day + day)
             assert await game.find("counters", "visits", "add") == [(1,), (2,)]
             bucket = Bucket(f"{url}/game")
             assert all(key.startswith("local/") for key in ring_objects(bucket, None))
-            await game.set_clock(at(days=90, hours=1))
+            await game.set_clock(at(days=first_day + 7, hours=1))
             await eventually(lambda: len(bucket.objects("_archive/local/counters")), equals=1)
+            await game.ring.stop("eu")
+            game.ring["eu"].settings["archive"] = {"enabled": True, "keep": "90d"}
+            game.ring["eu"].write_config()
+            await game.start("eu")
             assert await game.find("counters", "visits", "add") == [(2,)]
-            assert [gap["reason"] for gap in await game.gaps(at(days=1))] == ["expired"]
+            (gap,) = await game.gaps(at(days=first_day + 1))
+            assert (gap["reason"], gap["to"]) == ("expired", at(days=first_day, hours=1))
