@@ -479,7 +479,7 @@ def _one(answer: dict[str, Any]) -> Table:
 def _window_text(defined: dict[str, Any], now: dict[str, Any]) -> str:
     """A window's definition and its open window, one line each."""
     settings = [
-        f"{name} {value}"
+        name if value is True else f"{name} {value}"
         for name, value in defined.items()
         if value and name not in ("name", "certify")
     ]
