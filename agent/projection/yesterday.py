@@ -6,8 +6,8 @@ made again, so a restart or a take-over adopts it, and a rebuild of a board leav
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
+from typing import TypeAlias
 
 from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.windows.series import NEVER_MS, Window
@@ -22,6 +22,9 @@ from agent.ranks.scripts import Change
 
 PURGE_MEMBERS = 1_000  # checked for erased names in one slice
 
+Days: TypeAlias = dict[tuple[str, WindowSpec], Window]
+"""The current day of each board's windows with `keep_yesterday`."""
+
 
 class YesterdayCopies:
     """Takes, adopts and removes `MaterialisedWindows.copies`, from one adopted watermark on."""
@@ -30,13 +33,15 @@ class YesterdayCopies:
         self._parts, self._writer = parts, parts.writer
         self._windows, self._copies = windows, windows.copies
         self._updated_for: tuple[Catalog, bool] | None = None
-        self._updated_ms = self._next_day_ms = NEVER_MS
+        self._days: Days = {}
+        self._next_day_ms = NEVER_MS
         self._purge_cursors: dict[WindowId, int] = {}
 
     @property
     def is_complete(self) -> bool:
         """Whether all of today's copies have been taken."""
-        expected = _expected(self._parts.state().catalog, self._parts.clock.now_ms())
+        catalog = self._parts.state().catalog
+        expected = _expected(catalog, _days(catalog, self._parts.clock.now_ms()))
         copies = (self._copies.get(id_) for id_ in expected)
         return all(copy is not None and copy.filling is None for copy in copies)
 
@@ -46,7 +51,9 @@ class YesterdayCopies:
         is_rebuilding = self._writer.holding
         if self._updated_for == (catalog, is_rebuilding) and now_ms < self._next_day_ms:
             return
-        expected = _expected(catalog, now_ms)
+        days = _days(catalog, now_ms)
+        expected = _expected(catalog, days)
+        new_day_boards = {key[0] for key, day in days.items() if self._days.get(key, day) != day}
         for id_, copy in [*self._copies.items()]:
             if id_ not in expected or meta_of(expected[id_]) != meta_of(copy.placed):
                 await self._remove(copy)
@@ -67,18 +74,16 @@ class YesterdayCopies:
                     self._purge_cursors[copy.id] = 0  # the other agent may have missed an erasure
             else:
                 await self._remove(copy)
-                self._take(copy)
-        self._updated_for, self._updated_ms = (catalog, is_rebuilding), now_ms
-        days = (day for _, _, day in _days(catalog, now_ms))
-        self._next_day_ms = min((day.end_ms for day in days), default=NEVER_MS)
+                self._take(copy, is_new_day=placed.board.name in new_day_boards)
+        self._updated_for, self._days = (catalog, is_rebuilding), days
+        self._next_day_ms = min((day.end_ms for day in days.values()), default=NEVER_MS)
 
-    def _take(self, copy: MaterialisedWindow) -> None:
+    def _take(self, copy: MaterialisedWindow, *, is_new_day: bool) -> None:
         day = copy.placed.day
         assert day is not None
         # A sliding window is computed from earlier buckets. A manual clock skips the day's start,
         # and waits for the copies.
-        has_jumped = not self._parts.clock.expiring and self._updated_ms < day.start_ms
-        if copy.placed.slides or has_jumped:
+        if copy.placed.slides or (is_new_day and not self._parts.clock.expiring):
             copy.taken_ms = day.start_ms
         self._copies[copy.id] = copy
         self._windows.rebuild_queue.begin(copy, served=False)
@@ -121,14 +126,15 @@ class YesterdayCopies:
         return True
 
 
-def _days(catalog: Catalog, now_ms: int) -> Iterator[tuple[str, WindowSpec, Window]]:
-    """The board and the current day of every window with `keep_yesterday`."""
-    for board in catalog:
-        for spec in board.definition.windows if board.definition else ():
-            if spec.keep_yesterday:
-                yield board.name, spec, today(spec, now_ms)
+def _days(catalog: Catalog, now_ms: int) -> Days:
+    return {
+        (board.name, spec): today(spec, now_ms)
+        for board in catalog
+        for spec in (board.definition.windows if board.definition else ())
+        if spec.keep_yesterday
+    }
 
 
-def _expected(catalog: Catalog, now_ms: int) -> dict[WindowId, BoardWindow]:
-    copies = (copy_of(catalog.board(name), spec, day) for name, spec, day in _days(catalog, now_ms))
+def _expected(catalog: Catalog, days: Days) -> dict[WindowId, BoardWindow]:
+    copies = (copy_of(catalog.board(name), spec, day) for (name, spec), day in days.items())
     return {(each.board.name, each.set_id): each for each in copies if each is not None}

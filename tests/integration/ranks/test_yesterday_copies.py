@@ -1,11 +1,14 @@
 """The copy for `keep_yesterday` survives what it can, and never keeps an erased name."""
 
+import time
+
 import pytest
 
 from agent.boards.windows.spec import WindowSpec
 from agent.boards.windows.zones import DAY_MS
 from agent.boards.yesterday import copy_of, today
 from agent.errors import Unavailable
+from agent.projection.window import EXPIRY_MARGIN_MS
 from agent.ranks.keys import TAKEN
 from agent.replica.collection import ForgetNames
 from agent.replica.ring_changes import Announce
@@ -110,3 +113,30 @@ async def test_scores_beyond_the_declared_range_are_copied_exactly(agent, tmp_pa
         await agent.serving({"ann": 2 * limit})
         await next_day(agent)
         assert await copied(agent) == ({"ann": 2 * limit}, 0)
+
+
+async def test_an_option_that_is_added_after_a_clock_jump_is_late(agent):
+    agent.define("points", rule="sum")
+    agent.add("points", {"ann": 1})
+    async with agent.projecting():
+        await agent.projected("points")
+        await next_day(agent)
+        agent.define("points", rule="sum", windows=(SPEC,))
+        late_ms = agent.at_ms - today(SPEC, agent.at_ms).start_ms
+        await eventually(lambda: copied(agent), equals=({"ann": 1}, late_ms))
+
+
+async def test_the_system_clock_starts_a_copy_that_expires_with_its_day(server, tmp_path):
+    noon_ms = DAY_MS // 2 - time.time_ns() // 1_000_000 % DAY_MS
+    async with rig(tmp_path, server.url, clock="system", skew_ms=noon_ms) as agent:
+        agent.define("points", rule="sum", windows=(SPEC,))
+        async with agent.projecting():
+            await eventually(lambda: copied(agent))
+            agent.add("points", {"ann": 1})
+            agent._skew_ms += DAY_MS // 2
+            await eventually(lambda: copied(agent))
+            scores, delay_ms = await copied(agent)
+            assert scores == {"ann": 1}
+            assert 0 <= delay_ms <= agent.now_ms() % DAY_MS
+            expiries_ms = [await agent.redis.pttl(key) for key in await agent.redis.keys("*@*")]
+            assert [0 < each <= DAY_MS + EXPIRY_MARGIN_MS for each in expiries_ms] == [True, True]
