@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import msgspec
@@ -124,6 +125,11 @@ class BoardEntry(Entry, forbid_unknown_fields=True, omit_defaults=True, kw_only=
     """An entry with a `board` field, for batches that span several boards."""
 
     board: str
+
+
+def pseudonym(name: bytes) -> bytes:
+    """The hash that replaces an erased actor's name. It has no key, so all regions agree on it."""
+    return ERASED_ACTOR + blake2b(name, digest_size=16, person=b"actor").hexdigest().encode()
 
 
 def name_bytes(name: str, field: str = "member") -> bytes:

@@ -276,12 +276,14 @@ def _counted(
     name: str, generation: int, definition: Definition, content: definitions.DefinitionBody
 ) -> tuple[CountedSeries, ...]:
     shape_of = partial(definitions.shape_of, definition, first_ends=content.first_ends)
+    buckets = [series_of(buckets_of(spec)[0]) for spec in definition.windows if spec.slides]
     return tuple(
         CountedSeries(
             series,
             encode_space(Space(name, generation, shape_of(series), "")),
             content.opens.get(series.name, TIME_MS_MIN),
             shown,
+            is_pooled=any(map(series.counts_as, buckets)),
         )
         for series, shown in definition.counted()
     )

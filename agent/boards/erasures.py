@@ -32,7 +32,7 @@ from agent.config import SHARDS
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name, slot_of_one
 from agent.crdt.space import ERASED_SPACE, PROFILES_SPACE, is_own
-from agent.entry import ERASED_ACTOR
+from agent.entry import pseudonym
 from agent.shards import shard_of
 
 HASH_BYTES = 16
@@ -78,16 +78,6 @@ def seat_pseudonym(name: bytes) -> bytes:
     prefix, shard = pseudonym(name), shard_of(name, SHARDS[-1])
     names = (b"%s-%d" % (prefix, number) for number in count())
     return next(each for each in names if shard_of(each, SHARDS[-1]) == shard)
-
-
-def pseudonym(name: bytes) -> bytes:
-    """What stands in the place of an erased actor's name.
-
-    The same in every region, also where one name was erased under two keys at once: so without one.
-    """
-    return (
-        ERASED_ACTOR + blake2b(name, digest_size=HASH_BYTES, person=b"actor").hexdigest().encode()
-    )
 
 
 def tombstone_cell(id: bytes) -> Key:  # noqa: A002 -- what everyone calls it

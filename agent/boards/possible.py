@@ -68,6 +68,7 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.BEST: (_SCORES, _PAST),
     Kind.LATEST: (_HYBRID, _SCORES),
     Kind.FLAG: (_COUNTS, _WHOLE),  # minor: the end of a ban, which may be never
+    Kind.UNLIKE: (_COUNTS, _COUNTS),
     Kind.HLL: (_COUNTS, _POSITIVE),
     Kind.SKETCH: ((-_COUNT_MAX, 2**62), (0, 2**62)),  # a landmark may lie before 1970
     Kind.TOP: (_COUNTS, (-_COUNT_MAX, _COUNT_MAX)),

@@ -18,6 +18,7 @@ from agent.crdt.group import erased_seat
 from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, is_own
 from agent.crdt.total import Total, grown, total_of
+from agent.entry import pseudonym
 from agent.limits import INT64_MAX
 from agent.replica.join import Join
 from agent.replica.operation import Operation, StoreOperation
@@ -128,7 +129,7 @@ class DeleteCells(Operation):
         """The cells; of flags also the totals, and the cells that erased actors' flags move to."""
         flags = [key for key in self.keys if key[2][0] == Kind.FLAG and not is_own(key[0])]
         moved = {
-            (space, member, slot[:1] + erasures.pseudonym(slot[1:]))
+            (space, member, slot[:1] + pseudonym(slot[1:]))
             for space, member, slot in flags
             if batch.erased(slot[1:])
         }
@@ -206,13 +207,13 @@ def _rename_actor(batch: WriteBatch, row: Row) -> None:
     if total is not None:
         score, slots = total.score - (row.major & 1), total.slots - 2
         batch.totals[owner] = Total(score, total.reached_ms, total.rose, slots)
-    key = (*owner, bytes([Kind.FLAG]) + erasures.pseudonym(row.slot[1:]))
+    key = (*owner, bytes([Kind.FLAG]) + pseudonym(row.slot[1:]))
     current = batch.value(key)
     new = (row.major, 0, b"") if current is None else max(current, (row.major, 0, b""))
     if new != current:
         batch.write(key, new)
         batch.totals[owner] = grown(batch.totals.get(owner), Kind.FLAG, current, new)
-    elif (pseudonym := batch.row(key)) is not None:
+    elif (renamed := batch.row(key)) is not None:
         # A peer sent it before. It is put into the log again: the projector learns from the log
         # alone that a score fell.
-        batch.put(pseudonym)
+        batch.put(renamed)

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import UNSET
 
 from agent.boards.catalog import Board
-from agent.boards.rules.distinct import actor_bytes, actor_slot, is_erased
+from agent.boards.rules.distinct import actor_bytes, actor_slot, is_erased, unlike_slot
 from agent.crdt import flag
 from agent.crdt.slot import Kind
 from agent.entry import Entry, name_bytes
@@ -20,7 +20,7 @@ from agent.limits import PAGE_DEFAULT
 from agent.region.consistency import AsOf
 from agent.service.answers import WindowAnswer, about
 from agent.service.dispatch import Context, action
-from agent.service.paging import MemberRead, PageCell, find_cells, read_page
+from agent.service.paging import MemberRead, Page, PageCell, find_cells, read_page
 from agent.service.writes import WriteRequest, submit_one
 from agent.store.snapshot import SqliteSnapshot
 
@@ -115,8 +115,12 @@ async def show_actor(context: Context, request: ShowActor) -> ActorAnswer:
     slot = actor_slot(actor)
 
     def read(snapshot: SqliteSnapshot) -> bool:
-        cells = (snapshot.cell((space, member, slot)) for space in spaces)
-        return any(cell is not None and flag.is_on(cell[0].value) for cell in cells)
+        for space in spaces:  # newest first
+            if (cell := snapshot.cell((space, member, slot))) is not None:
+                return flag.is_on(cell[0].value)
+            if snapshot.cell((space, member, unlike_slot(slot))) is not None:
+                break
+        return False
 
     present = await context.services.async_store.read(read)
     return ActorAnswer(
@@ -144,12 +148,24 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
     cursor, limit = request.cursor, request.limit
     start = b"" if cursor is None else name_bytes(cursor, "cursor")
 
-    def shown(cell: PageCell) -> bool:
-        return flag.is_on(cell.value) and not is_erased(cell.name)
+    def read(snapshot: SqliteSnapshot) -> Page:
+        kind, newest = bytes([Kind.UNLIKE]), dict[bytes, PageCell]()
+        with_unlikes = [it for it in spaces[:-1] if snapshot.slots_from(it, member, kind, b"", 1)]
+        age = {space: number for number, space in enumerate(spaces)}
 
-    page = await context.services.async_store.read(
-        lambda snapshot: read_page(snapshot, spaces, member, Kind.FLAG, start, limit, shown)
-    )
+        def shown(cell: PageCell) -> bool:
+            is_newest = newest.setdefault(cell.name, cell) is cell
+            if not is_newest or not flag.is_on(cell.value) or is_erased(cell.name):
+                return False
+            return not any(
+                snapshot.cell((space, member, unlike_slot(actor_slot(cell.name))))
+                for space in with_unlikes
+                if age[space] < age[cell.space]
+            )
+
+        return read_page(snapshot, spaces, member, Kind.FLAG, start, limit, shown)
+
+    page = await context.services.async_store.read(read)
     return ActorsAnswer(
         **about(placed, fresh),
         member=request.member,

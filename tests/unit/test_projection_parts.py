@@ -11,6 +11,7 @@ from agent.boards.bans import ban_in, ban_key
 from agent.boards.catalog import Board, Catalog, board_of
 from agent.boards.definition import Definition, Results, check, to_body
 from agent.boards.erasures import id_of, key_cell, tombstone_cell
+from agent.boards.rules.distinct import UNLIKED, unlike_slot
 from agent.boards.windows.retention_marks import cell_of
 from agent.boards.windows.spec import WindowSpec, series_of
 from agent.crdt.cell import Key, Row, Value, row_of
@@ -218,8 +219,12 @@ def test_pooled_buckets() -> None:
     assert pool("best", [(b"M", (7, 1, b""))], [(b"M", (4, 2, b""))]) == [(b"M", (7, 1, b""))]
     assert pool("latest", [(b"L", (7, 1, b""))], [(b"L", (8, 0, b""))]) == [(b"L", (8, 0, b""))]
     on, off = (3, 0, b""), (8, 0, b"")
-    for parts in ([[(b"Ca", on)], [(b"Ca", off)]], [[(b"Ca", off)], [(b"Ca", on)]]):
-        assert pool("distinct", *parts) == [(b"Ca", on)]
+    for older, newer in ((on, off), (off, on)):
+        assert pool("distinct", [(b"Ca", older)], [(b"Ca", newer)]) == [(b"Ca", newer)]
+    unlike = (unlike_slot(b"Ca"), UNLIKED)
+    assert pool("distinct", [(b"Ca", on)], [unlike]) == [(b"Ca", (4, 0, b""))]
+    assert pool("distinct", [(b"Ca", on)], [(b"Ca", on), unlike]) == [(b"Ca", on)]
+    assert pool("distinct", [unlike], [(b"Ca", on)]) == [(b"Ca", on)]
     assert pool("distinct", [(b"Ca", off)], [(b"Cb", on)]) == [(b"Ca", off), (b"Cb", on)]
     kept, taken = (b"Kk1", (1, 5, b"")), (b"Xk1", (1, 0, b""))
     assert pool("sum", [kept, taken], [kept], results="keep") == [kept]

@@ -1,27 +1,34 @@
 """The rule `distinct`: counts who does something to a member, such as likes.
 
 Each actor has a causal-length flag, so a like can be taken back, and actors can be listed.
+
+In a sliding window, the newest bucket in which an actor acted decides. An unlike that finds no flag
+in its bucket writes an UNLIKE cell. That is not a flag, because the bucket may also be a `day`
+window, in which the member must stay unranked. It names the actor only by its hash.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import groupby, islice
 
 from agent.boards.rules.base import (
+    CountedBoard,
     Counting,
     Part,
     ScoringRule,
     Slots,
     Writer,
     refuse_fields,
-    strongest,
 )
 from agent.crdt import flag
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind, name_of
 from agent.crdt.total import grown
-from agent.entry import ERASED_ACTOR, Entry, key_bytes, name_bytes
+from agent.entry import ERASED_ACTOR, Entry, key_bytes, name_bytes, pseudonym
 from agent.errors import Malformed
+
+UNLIKED: Value = (1, 0, b"")
 
 
 class Distinct(ScoringRule):
@@ -35,8 +42,9 @@ class Distinct(ScoringRule):
     keeps_actors = True
 
     def slots(self, entry: Entry, writer: Writer) -> Sequence[bytes]:  # noqa: ARG002 -- one for all
-        """The flag of the entry's actor."""
-        return (actor_slot((entry.actor or "").encode(errors="replace")),)
+        """The cells of the entry's actor."""
+        slot = actor_slot((entry.actor or "").encode(errors="replace"))
+        return (slot, unlike_slot(slot)) if entry.present is False else (slot,)
 
     def count_entry(self, counting: Counting, place: int, entry: Entry) -> dict[str, int]:
         """Set or clear the flag of the entry's actor."""
@@ -50,13 +58,32 @@ class Distinct(ScoringRule):
             if new is not None:
                 counting.effect.values[key] = new
                 total = counting.effect.totals[owner] = grown(total, Kind.FLAG, current, new)
+            elif current is None and _is_pooled(counting.board, route.space):
+                unlike = (*owner, unlike_slot(key[2]))
+                if counting.value(unlike) is None:
+                    counting.effect.values[unlike] = UNLIKED
             if route.shown:
                 scores[route.window] = 0 if total is None else total.score
         return scores
 
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
-        """One flag an actor: set if it is in any bucket of the window."""
-        return strongest(buckets, lambda one, other: flag.is_on(one) and not flag.is_on(other))
+        """One flag per actor, from buckets that are given oldest first."""
+        flags: dict[bytes, Value] = {}
+        by_unlike: dict[bytes, bytes] = {}  # the flags that were hashed so far, in their order
+        for bucket in buckets:
+            if unlikes := [slot for slot, _ in bucket if slot[0] == Kind.UNLIKE]:
+                by_unlike |= {unlike_slot(it): it for it in islice(flags, len(by_unlike), None)}
+                for slot in filter(None, map(by_unlike.get, unlikes)):
+                    flags[slot] = flag.off(flags[slot]) or flags[slot]
+            flags.update(cell for cell in bucket if cell[0][0] == Kind.FLAG)
+        return [*flags.items()]
+
+    def parts(self, rows: Iterable[Row]) -> list[Part]:
+        """One part per actor. The rows of a sliding window come by bucket, newest first."""
+        buckets = [[*group] for _, group in groupby(rows, lambda row: row.space)][::-1]
+        newest = {row.slot: row for bucket in buckets for row in bucket}
+        flags = self.pooled([(row.slot, row.value) for row in bucket] for bucket in buckets)
+        return super().parts(newest[slot]._replace(major=value[0]) for slot, value in flags)
 
     def part(self, row: Row) -> Sequence[Part]:
         """One actor: 1 if it is present."""
@@ -65,9 +92,19 @@ class Distinct(ScoringRule):
         return [Part("actor" if on else "actor, gone", row.inc, int(on), None, name)]
 
 
+def _is_pooled(board: CountedBoard, space: bytes) -> bool:
+    return any(each.is_pooled and space.startswith(each.prefix) for each in board.counted)
+
+
 def actor_slot(actor: bytes) -> bytes:
     """The slot of an actor's flag."""
     return bytes([Kind.FLAG]) + actor
+
+
+def unlike_slot(flag_slot: bytes) -> bytes:
+    """The slot of the UNLIKE cell that withdraws a flag, before or after its actor's erasure."""
+    actor = flag_slot[1:]
+    return bytes([Kind.UNLIKE]) + (actor if is_erased(actor) else pseudonym(actor))
 
 
 def actor_bytes(name: str) -> bytes:

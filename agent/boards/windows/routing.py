@@ -25,12 +25,14 @@ class CountedSeries(NamedTuple):
     prefix: what its spaces begin with; a window's id follows.
     opens_ms: no window that began before this takes entries: the series was added later.
     shown: whether it is a window of the board; else it is only the buckets of a sliding one.
+    is_pooled: whether a sliding window reads it.
     """
 
     series: Series
     prefix: bytes
     opens_ms: int
     shown: bool
+    is_pooled: bool = False
 
     def space_of(self, window: Window) -> bytes:
         """The space of a window.

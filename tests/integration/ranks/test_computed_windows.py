@@ -45,15 +45,13 @@ def scores_of(board: str, said: list[tuple[str, str, int, Any]]) -> dict[str, in
             found[name] = max(found.get(name, (0, 0)), (at_ms, value))
         else:
             actor, on = value
-            days = found.get(name, {}).get(actor, {})
-            if on or days.get(day_of(at_ms)):  # what was never there is not taken away
-                found.setdefault(name, {}).setdefault(actor, days)[day_of(at_ms)] = on
+            if on or actor in found.get(name, {}):  # an unlike alone ranks nobody
+                found.setdefault(name, {}).setdefault(actor, {})[day_of(at_ms)] = on
     if board == "form":
         return {n: 1_000 * sum(v) // len(v) for n, v in found.items() if len(v) >= 4}
     if board in ("likes", "visits"):
         return {
-            name: sum(any(days.values()) for days in actors.values())
-            for name, actors in found.items()
+            name: sum(days[max(days)] for days in actors.values()) for name, actors in found.items()
         }
     return {n: v[1] if board == "last" else v for n, v in found.items()}
 
