@@ -10,6 +10,9 @@ zero.
 Tie bits that a window's ticks don't need are *headroom* for totals that leave the range. Inside the
 agent b never changes, as cursors, shards and certificates depend on it; such a composite simply
 exceeds 53 bits. Only a sorted set that has to hold one is *wide*: stored with b - headroom.
+
+A decaying trend ranks by unrounded weights: its b bits are the fraction of weight + 1/2. Its sorted
+set stores composite / 2**b, and declares b = 0, so a reader that rounds down finds the score.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from agent.boards.windows.spec import buckets_of, series_of
 from agent.errors import OutOfRange
 
 HEADROOM_BITS_MAX = 10  # keeps composites within a signed 64-bit integer
+FRACTION_BITS = HEADROOM_BITS_MAX
 TICKS_MS = (1, 1_000, 60_000)
 
 
@@ -51,6 +55,11 @@ class ScoreEncoding:
         object.__setattr__(self, "_last_tick", (1 << self.b) - 1)
         object.__setattr__(self, "_rises_with_time", (self.ties == "last") != self.low)
 
+    @property
+    def is_fractional(self) -> bool:
+        """Whether the bits below the score are a fraction instead of a time."""
+        return self.b > 0 and self.ties not in TIMED_TIES
+
     def composite(self, score: int, reached_ms: int) -> int:
         """The sort key: within +-(2**53 - 1) unless it uses headroom. What is outside clamps."""
         limit, last_tick = self.score_limit, self._last_tick
@@ -63,10 +72,17 @@ class ScoreEncoding:
 
     def in_redis(self, *, wide: bool) -> ScoreEncoding:
         """The encoding of a sorted set, whose composites fit 53 bits."""
-        return replace(self, b=self.b - self.headroom if wide else self.b, headroom=0)
+        return replace(self, b=self.stored_b(wide=wide), headroom=0)
 
-    def recode(self, composite: int, source: ScoreEncoding) -> int:
+    def stored_b(self, *, wide: bool) -> int:
+        """The `b` of a sorted set."""
+        return self.b - self.headroom if wide or self.is_fractional else self.b
+
+    def recode(self, number: float, source: ScoreEncoding) -> int:
         """Convert a composite from an encoding that differs only in `b`."""
+        if self.is_fractional:
+            return int(number * (1 << self.b - source.b))
+        composite = int(number)
         if source.b == self.b:
             return composite
         tie = composite & source._last_tick
@@ -80,7 +96,7 @@ class ScoreEncoding:
 
     def reached_ms_of(self, composite: int) -> int | None:
         """The start of the tick in which the score was reached; None without ticks."""
-        if not self.b:
+        if not self.b or self.is_fractional:
             return None
         tie = composite & self._last_tick
         ticks = tie if self._rises_with_time else self._last_tick - tie
@@ -99,7 +115,8 @@ def encoding_of(definition: Definition, window: Window, span_ms: int) -> ScoreEn
     bits = max(abs(low), abs(high)).bit_length()
     ties = definition.tie_order
     if ties not in TIMED_TIES:
-        return ScoreEncoding(ties, definition.low, 0, window.start_ms, 1)
+        b = FRACTION_BITS if definition.half_life and ties == "member" else 0
+        return ScoreEncoding(ties, definition.low, b, window.start_ms, 1, headroom=b)
     b = EXACT_BITS - bits
     for tick_ms in TICKS_MS:
         if span_ms // tick_ms < 2**b:

@@ -98,11 +98,14 @@ class Decay:
             return 0
         return landmark - self.landmark(now_ms)
 
-    def shown(self, total: int, now_ms: int) -> int:
-        """The whole number for a sum of `fine` counts, halves rounded up."""
+    def shown(self, total: int, now_ms: int, fraction_bits: int = 0) -> int:
+        """The whole number for a sum of `fine` counts, halves rounded up.
+
+        It is followed by `fraction_bits` of what the rounding dropped, which order equal numbers.
+        """
         if self.half_life_ms is None:
-            return total
+            return total << fraction_bits
         since_ms = now_ms % self.half_life_ms
         mantissa, whole = _power_of_two(-(since_ms << _TIME_BITS) // self.half_life_ms)
         bits = FRACTION_BITS + _GUARD_BITS + _ONE_BITS - whole
-        return (total * mantissa + (1 << bits - 1)) >> bits
+        return (total * mantissa + (1 << bits - 1)) >> bits - fraction_bits

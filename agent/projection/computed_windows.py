@@ -7,11 +7,9 @@ one when it is complete; until then the meta says what the old set includes.
 
 from __future__ import annotations
 
-from agent.boards.rules.base import Standing
 from agent.crdt.fingerprint import is_value
 from agent.crdt.sketch import SKETCH_MEMBER
-from agent.crdt.total import NEVER_MS
-from agent.projection.expected import Members, scored
+from agent.projection.expected import Members
 from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
 from agent.projection.schedule import Schedule
@@ -75,7 +73,11 @@ def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Memb
 
     stored = snapshot.slots_of(placed.space, SKETCH_MEMBER)
     slots = [cell for cell in stored if is_value(cell[1])]
-    top = placed.board.scoring.top(slots, filling.at_ms, hidden)
-    standings = ((member, Standing(score, NEVER_MS)) for member, score in top)
-    pairs, clamped = scored(snapshot, placed, standings)
+    b, limit = placed.encoding.b, placed.encoding.score_limit
+    pairs, clamped = list[bytes](), 0
+    for member, composite in placed.board.scoring.top(slots, filling.at_ms, hidden, b):
+        score = composite >> b
+        clamped += score > limit
+        is_exact = composite <= limit  # otherwise a double has no room for the fraction
+        pairs += (b"%d" % (composite if is_exact else min(score, limit) << b), member)
     return Members(pairs, [], _END, clamped)

@@ -545,6 +545,10 @@ class MaterialisedWindows:
         if greatest >= declared.score_limit and window.placed.day is None:
             window.reached_limit = True
             self.clamp_suspects.setdefault(window.id, 0)
+        if declared.is_fractional:
+            encoded = list(pairs)
+            encoded[::2] = [b"%r" % (each / (1 << declared.b)) for each in composites]
+            return encoded
         wide = filling.wide if filling is not None and key == filling.key else window.wide
         if not wide and greatest <= declared.score_limit >> declared.headroom:
             return pairs

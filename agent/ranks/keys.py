@@ -129,7 +129,7 @@ def meta_of(placed: BoardWindow, *, wide: bool = False) -> dict[str, str]:
     """The meta of a window. Sets with equal metas have numbers with equal meanings."""
     encoding, window = placed.encoding, placed.window
     return {
-        "b": str(encoding.b - encoding.headroom if wide else encoding.b),
+        "b": str(encoding.stored_b(wide=wide)),
         "ties": encoding.ties,
         "epoch_ms": str(encoding.epoch_ms),
         "tick_ms": str(encoding.tick_ms),

@@ -69,7 +69,9 @@ end
 
 -- Mirrors ScoreEncoding.recode: shards widen their sets independently.
 local function recode(score, tie, from_b, to_b)
-  if (ties == 'last') == low then
+  if ties == 'member' then -- `tie` is 0, or the fraction of a decaying trend
+    return (score + tie / 2 ^ from_b) * 2 ^ to_b
+  elseif (ties == 'last') == low then
     tie = tie + (2 ^ to_b - 2 ^ from_b)
   end
   return score * 2 ^ to_b + math.max(0, math.min(tie, 2 ^ to_b - 1))
@@ -113,7 +115,7 @@ local function anchored(kind, home, member, above, below, score, tie)
   for _, set in ipairs(kind == 'local_rank' and {home} or sets) do
     if stored or set ~= home then
       if set.b ~= composite_b then
-        composite, composite_b = string.format('%.0f', recode(score, tie, b, set.b)), set.b
+        composite, composite_b = string.format('%.17g', recode(score, tie, b, set.b)), set.b
       end
       local count
       if kind == 'around' and set ~= home then

@@ -97,7 +97,7 @@ class Reading(msgspec.Struct):
         """Convert a group's sort key, or a Redis score, which may have an exponent."""
         if self.is_grouped:
             return composite_in(key)
-        return self.declared.recode(int(float(key)), self.sets[shard].encoding)
+        return self.declared.recode(float(key), self.sets[shard].encoding)
 
     def rows(self, shard: int, elements: Sequence[bytes]) -> Iterator[Row]:
         """Decode the rows of a slice."""
@@ -106,9 +106,10 @@ class Reading(msgspec.Struct):
                 (composite_in(each[ID_BYTES:_MEMBER_AT]), each[_MEMBER_AT:], shard)
                 for each in elements
             )
-        composites, stored = map(int, map(float, elements[1::2])), self.sets[shard].encoding
-        if stored.b != self.declared.b:
-            composites = map(self.declared.recode, composites, repeat(stored))
+        numbers, stored = map(float, elements[1::2]), self.sets[shard].encoding
+        if stored.b == self.declared.b:
+            return zip(map(int, numbers), elements[::2], repeat(shard))
+        composites = map(self.declared.recode, numbers, repeat(stored))
         return zip(composites, elements[::2], repeat(shard))
 
     def decode(self, row: Row) -> tuple[int, int | None, bool]:

@@ -160,11 +160,13 @@ _Fields: TypeAlias = tuple[
     Annotated[bytes, msgspec.Meta(min_length=1, max_length=MEMBER_BYTES_MAX)],
 ]
 _fields = msgspec.msgpack.Decoder(_Fields)
+_FRACTIONAL = "/fraction"  # after the window's ID; older versions wrote a trend's whole score
 
 
 def cursor_text(placed: BoardWindow, row: Row, *, backward: bool) -> str:
     """The cursor that continues after a row, or before it."""
-    fields = [placed.board.generation, placed.window.id, backward, row[0], row[1]]
+    window = placed.window.id + (_FRACTIONAL if placed.encoding.is_fractional else "")
+    fields = [placed.board.generation, window, backward, row[0], row[1]]
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).rstrip(b"=").decode()
 
 
@@ -178,6 +180,10 @@ def parse_cursor(text: str, placed: BoardWindow) -> Cursor:
             f"cursor: {text[:40]!r} is not a valid cursor",
             hint="pass `next` or `previous` from a page unchanged",
         ) from None
+    if placed.encoding.is_fractional:
+        if not window.endswith(_FRACTIONAL):
+            composite = max(0, min(composite, placed.encoding.score_limit)) << placed.encoding.b
+        window = window.removesuffix(_FRACTIONAL)
     if (generation, window) != (placed.board.generation, placed.window.id):
         raise Malformed(
             f"cursor: belongs to window {window[:40]!r}, generation {generation}",

@@ -508,8 +508,9 @@ class ScoringRule:
         cells: Iterable[tuple[bytes, Value]],
         now_ms: int,
         hidden: Callable[[bytes], bool],
+        fraction_bits: int,
     ) -> list[tuple[bytes, int]]:
-        """The members of a window of sketches and their scores, best first."""
+        """The members of a window of sketches and their fixed-point scores, best first."""
         raise NotImplementedError
 
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:

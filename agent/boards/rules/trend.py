@@ -111,9 +111,12 @@ class Trend(ScoringRule):
         cells: Iterable[tuple[bytes, Value]],
         now_ms: int,
         hidden: Callable[[bytes], bool],
+        fraction_bits: int,
     ) -> list[tuple[bytes, int]]:
         """The heaviest members of a window and their estimates, best first."""
-        return read_heaviest(cells, now_ms, self.settings.half_life_ms, KEEP_MAX, hidden)
+        return read_heaviest(
+            cells, now_ms, self.settings.half_life_ms, KEEP_MAX, hidden, fraction_bits
+        )
 
 
 def amount_of(entry: Entry) -> int:
@@ -349,6 +352,7 @@ def read_heaviest(
     half_life_ms: int | None,
     limit: int,
     hidden: Callable[[bytes], bool] = lambda _: False,
+    fraction_bits: int = 0,
 ) -> list[tuple[bytes, int]]:
     """The heaviest members and their estimates at a time, best first.
 
@@ -361,6 +365,7 @@ def read_heaviest(
         half_life_ms: the board's; None without decay.
         limit: how many at most; never more than KEEP_MAX.
         hidden: members that are not to be shown, and take no place: banned or erased ones.
+        fraction_bits: see `Decay.shown`.
     """
     decay = Decay(half_life_ms)
     blocks: dict[tuple[int, int], list[int]] = {}
@@ -377,20 +382,19 @@ def read_heaviest(
         elif slot[:1] == _TOP and 0 < len(value[2]) <= MEMBER_BYTES_MAX:
             members.add(value[2])
     estimates = [
-        (_estimate(member, blocks, decay, now_ms), member)
+        (decay.shown(_fine_count(member, blocks), now_ms, fraction_bits), member)
         for member in members
         if not hidden(member)
     ]
     estimates.sort(reverse=True)
-    return [(member, count) for count, member in estimates[: min(limit, KEEP_MAX)] if count > 0]
+    kept = estimates[: min(limit, KEEP_MAX)]
+    return [(member, count) for count, member in kept if count >> fraction_bits > 0]
 
 
-def _estimate(
-    member: bytes, blocks: dict[tuple[int, int], list[int]], decay: Decay, now_ms: int
-) -> int:
+def _fine_count(member: bytes, blocks: dict[tuple[int, int], list[int]]) -> int:
     fine = None
     for row, column in enumerate(sketch.place_of(member).columns):
         block = blocks.get((row, column // BLOCK))
         count = 0 if block is None else block[column % BLOCK]
         fine = count if fine is None or count < fine else fine
-    return decay.shown(fine or 0, now_ms)
+    return fine or 0

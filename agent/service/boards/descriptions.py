@@ -255,8 +255,8 @@ def windows_of(board: Board, now_ms: int) -> list[WindowOfBoard]:
         windows.append(
             WindowOfBoard(
                 name=name,
-                tick_ms=encoding.tick_ms if encoding.b else None,
-                b=encoding.b,
+                tick_ms=encoding.tick_ms if encoding.stored_b(wide=False) else None,
+                b=encoding.stored_b(wide=False),
                 window=window.id if is_open else None,
                 start=rfc3339(window.start_ms) if has_end else None,
                 end=rfc3339(window.end_ms) if has_end else None,

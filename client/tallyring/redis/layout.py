@@ -93,7 +93,7 @@ class Row(NamedTuple):
     """A decoded member. Rows of all shards sort like one ascending sorted set."""
 
     score: int
-    tie: int
+    tie: float
     member: str
     reached_ms: int | None
     clamped: bool
@@ -119,8 +119,9 @@ class Encoding:
         number = int(composite, 16) - SORT_KEY_OFFSET if self._in_group else int(float(composite))
         score, tie = divmod(number, self._tie_span)
         clamped = abs(score) >= self._score_limit
-        if self._tie_span == 1:
-            return Row(score, 0, member, None, clamped)
+        if self._tie_span == 1:  # a decaying trend orders equal scores by a fraction
+            fraction = 0 if self._in_group else float(composite) - number
+            return Row(score, fraction, member, None, clamped)
         ticks = self._tie_span - 1 - tie if self._inverted else tie
         reached_ms = self._epoch_ms + ticks * self._tick_ms
         order = -reached_ms if self._inverted else reached_ms

@@ -163,7 +163,8 @@ class MergedRead:
         return await self._query(shards, ("page", offset, limit), limit)
 
     async def _locate(self, shards: Sequence[int], row: Row, before: int, after: int) -> list[Part]:
-        score: Query = (row.score, row.reached_ms or 0)
+        fraction = row.tie if row.reached_ms is None else 0
+        score: Query = (row.score + fraction, row.reached_ms or 0)
         if self.target.group is not None and self.encoding is not None:
             score = (self.encoding.sort_key(row),)
         return await self._query(

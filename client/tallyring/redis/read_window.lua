@@ -52,7 +52,7 @@ local function queries(meta, reply)
       end
     end
     local clamped = math.max(0, math.min(tie, span - 1))
-    local composite = string.format('%.0f', score * span + clamped)
+    local composite = string.format('%.17g', score * span + clamped)
     local better = count_better(composite)
     local first, stop = better, better + redis.call('ZCOUNT', set, composite, composite)
     while first < stop do
