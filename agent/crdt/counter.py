@@ -21,8 +21,15 @@ def add(slot_value: Value | None, amount: int, at_ms: int) -> Value:
 
     Adding 0 to a slot that exists changes nothing; to a new slot, it makes the member known. The
     time of a slot that held 0 gives way to the time of its first rise.
+
+    Raises:
+        ValueError: `amount` is negative.
     """
-    assert amount >= 0, amount
+    if amount < 0:
+        raise ValueError(
+            f"amount: must be at least 0, got {amount}; to decrement, add {-amount} to the"
+            " incarnation's Kind.DOWN slot"
+        )
     if slot_value is None:
         return (amount, at_ms, b"")
     if amount == 0:

@@ -155,7 +155,7 @@ class Client(Blocking[AsyncClient]):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(AsyncClient(*args, **kwargs))
 
-    def for_player(self, player: str) -> Self:
+    def for_player(self, player: str | int) -> Self:
         """A view of this client whose reads count toward a player's limit; see AsyncClient."""
         view = copy(self)
         view._owner, view._thread, view._client = self, None, self._client.for_player(player)

@@ -71,10 +71,15 @@ class Transport:
             verify=tls or True,
         )
 
-    def for_player(self, player: str) -> Transport:
+    def for_player(self, player: str | int) -> Transport:
         """A transport with the same connections and regions, whose requests name a player."""
+        if isinstance(player, bool) or not isinstance(player, str | int):
+            raise TypeError(f"player: expected a string or an integer, got {player!r}")
+        if player == "":
+            raise ValueError("player: must not be empty")
+        name = f"{player:d}" if isinstance(player, int) else player
         transport = copy(self)
-        transport._player_header = {"Tallyring-Player": quote(player, errors="surrogatepass")}
+        transport._player_header = {"Tallyring-Player": quote(name, errors="surrogatepass")}
         return transport
 
     async def request(

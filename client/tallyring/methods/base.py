@@ -59,11 +59,11 @@ class BaseClient:
         self._is_closed = False
         self._owner: Self | None = None  # of a view
 
-    def for_player(self, player: str) -> Self:
+    def for_player(self, player: str | int) -> Self:
         """A view of this client whose reads count toward a player's limit.
 
         A read over the limit raises RateLimited at once. The view shares this client's connections
-        and outbox, and closing it has no effect.
+        and outbox, and closing it has no effect. `player` is a non-empty string or an integer.
         """
         view = copy(self)
         view._owner, view._transport = self._owner or self, self._transport.for_player(player)

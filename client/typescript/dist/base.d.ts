@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0a3bf4cc8e3ee799
+// Made by `make typescript` from 8f0f62313cc0da90
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";
@@ -31,8 +31,9 @@ export declare class BaseClient {
     /**
      * A view of this client whose reads count toward a player's limit. A read over the limit throws
      * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
+     * `player` is a non-empty string or an integer.
      */
-    forPlayer(player: string): this;
+    forPlayer(player: string | number | bigint): this;
     /**
      * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
      * false` if it is unsafe to retry when the outcome is unknown.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0a3bf4cc8e3ee799
+// Made by `make typescript` from 8f0f62313cc0da90
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, MemoryOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
@@ -26,6 +26,7 @@ export class BaseClient {
     /**
      * A view of this client whose reads count toward a player's limit. A read over the limit throws
      * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
+     * `player` is a non-empty string or an integer.
      */
     forPlayer(player) {
         // A view inherits from this object, so the client's classes cannot have `#` members.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from cc1fae48ac4d30d9
+// Made by `make typescript` from 5bd0ee1494008f24
 import { type Fetch } from "./http.js";
 import { Call } from "./regions.js";
 import type { After, Reading } from "./types.js";
@@ -25,7 +25,7 @@ export declare class Transport {
     #private;
     constructor(urls: string[], settings: Settings, checkOpen: () => void);
     /** A transport with the same regions, whose requests name a player. */
-    forPlayer(player: string): Transport;
+    forPlayer(player: string | number | bigint): Transport;
     /** The attempts of a call that begins now. */
     call({ timeoutMs, repeatable, waitMaxMs }?: Options): Call;
     /** Try until there is an answer; returns its JSON. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from cc1fae48ac4d30d9
+// Made by `make typescript` from 5bd0ee1494008f24
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -33,11 +33,16 @@ export class Transport {
     }
     /** A transport with the same regions, whose requests name a player. */
     forPlayer(player) {
+        if (!(typeof player === "string" || typeof player === "bigint" || Number.isSafeInteger(player))) {
+            throw new TypeError(`player: expected a string or an integer, got ${String(player)}`);
+        }
+        if (player === "")
+            throw new TypeError("player: must not be empty");
         const urls = this.#regions.map((region) => region.url);
         const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
         const transport = new Transport(urls, settings, this.#checkOpen);
         transport.#regions = this.#regions;
-        transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(player) };
+        transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
         return transport;
     }
     /** Retrying would keep a flooding player's requests waiting in the backend. */

@@ -48,8 +48,9 @@ export class BaseClient {
   /**
    * A view of this client whose reads count toward a player's limit. A read over the limit throws
    * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
+   * `player` is a non-empty string or an integer.
    */
-  forPlayer(player: string): this {
+  forPlayer(player: string | number | bigint): this {
     // A view inherits from this object, so the client's classes cannot have `#` members.
     const own = { transport: this.transport.forPlayer(player), close: async () => {} };
     return Object.assign(Object.create(this), own);

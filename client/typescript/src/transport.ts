@@ -52,12 +52,16 @@ export class Transport {
   }
 
   /** A transport with the same regions, whose requests name a player. */
-  forPlayer(player: string): Transport {
+  forPlayer(player: string | number | bigint): Transport {
+    if (!(typeof player === "string" || typeof player === "bigint" || Number.isSafeInteger(player))) {
+      throw new TypeError(`player: expected a string or an integer, got ${String(player)}`);
+    }
+    if (player === "") throw new TypeError("player: must not be empty");
     const urls = this.#regions.map((region) => region.url);
     const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
     const transport = new Transport(urls, settings, this.#checkOpen);
     transport.#regions = this.#regions;
-    transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(player) };
+    transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
     return transport;
   }
 

@@ -154,6 +154,36 @@ async def test_the_guides_typescript_handler(api):
     assert api.frontend.player_reads.rejected == 2
 
 
+async def test_a_python_view_takes_an_integer_and_rejects_a_missing_id(api):
+    async with AsyncClient(api.url, timeout_s=60) as game:
+        for player in (None, "", True, 1.5, {}):
+            with pytest.raises((TypeError, ValueError), match=r"^player: "):
+                game.for_player(player)
+        for player in (7, "7", 0):
+            await game.for_player(player).top("points")
+        with pytest.raises(RateLimited):
+            await game.for_player(7).top("points")
+
+
+@needs_node
+async def test_a_typescript_view_takes_an_integer_and_rejects_a_missing_id(api):
+    script = f"""
+        import {{ Client }} from "tallyring-client";
+        const game = new Client("{api.url}", {{ timeoutMs: 60_000 }});
+        for (const player of [undefined, null, "", true, 1.5, NaN, {{}}, 7, "7", 0, 7n]) {{
+          try {{
+            await game.forPlayer(player).top("points");
+            console.log("ok");
+          }} catch (error) {{
+            console.log(error.code ?? error.message.split(":")[0]);
+          }}
+        }}
+        await game.close();
+    """
+    output = await node("--input-type=module", "--eval", script)
+    assert output.split() == ["player"] * 7 + ["ok"] * 3 + ["rate_limited"]
+
+
 @pytest.mark.slow
 async def test_shards_and_readers_limit_the_reads_that_they_receive(tmp_path):
     settings = tomllib.loads(SETTING) | {"ring": {"shards": 2}}
