@@ -6,6 +6,7 @@ import json
 import shlex
 import socket
 import sys
+import time
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
@@ -15,6 +16,8 @@ import duckdb
 import msgpack
 import pytest
 
+from agent.archive.objects import HOUR_MS
+from agent.archive.search import Gap, Search
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import ring_objects
 from agent.entry import time_ms
@@ -370,3 +373,20 @@ async def test_results_in_s3_expire_and_stay_reported_as_expired(tmp_path):
             assert await game.find("counters", "visits", "add") == [(2,)]
             (gap,) = await game.gaps(at(days=first_day + 1))
             assert (gap["reason"], gap["to"]) == ("expired", at(days=first_day, hours=1))
+
+
+async def test_an_upload_with_a_clock_that_is_ahead_does_not_cover_the_future(tmp_path):
+    settings = {
+        "agent": {"clock_shift_ms": 2 * HOUR_MS},
+        "backup": {"to": str(tmp_path), "every": "14d"},
+        "archive": {"enabled": True, "every": "1h"},
+    }
+    async with LocalRing(("eu",), settings=settings) as ring:
+        await eventually(lambda: any(tmp_path.rglob("_coverage/eu.0.json")))
+        ring.kill("eu")
+    now_ms = time.time_ns() // 1_000_000
+    period = now_ms + HOUR_MS // 2, now_ms + HOUR_MS
+    gaps = Search([Bucket(str(tmp_path))], "local", *period).gaps(
+        [("eu", 0)], [], now_ms + 3 * HOUR_MS
+    )
+    assert Gap("eu", 0, *period, "not_uploaded") in gaps
