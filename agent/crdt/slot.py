@@ -28,9 +28,7 @@ class Kind(IntEnum):
     BEST = ord("M")  # one: max-register
     LATEST = ord("L")  # one: LWW-register
     FLAG = ord("C")  # name: causal-length flag of one actor, or a ban
-    UNLIKE = ord(
-        "u"
-    )  # name: a hashed actor withdrew its flag from a sliding window's older buckets
+    UNLIKE = ord("u")  # name: a hashed actor withdrew its flag from older buckets
     HLL = ord("H")  # replica: 64 registers; part = segment, 2 bytes
     SKETCH = ord("S")  # replica: a block of a count-min row; part = row 1 byte, block 2 bytes
     TOP = ord("T")  # replica: a numbered top-K candidate; part = number, 2 bytes

@@ -385,7 +385,9 @@ def count_scanned(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
 def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
     """How many members a window's sorted set should have."""
     space, state = placed.space, snapshot.state
-    if placed.board.scoring.selective or _current_board(snapshot, placed).has_removals:
+    rule = placed.board.scoring
+    has_unlikes = rule.keeps_actors and placed.counted.is_pooled  # cells that rank no member
+    if rule.selective or has_unlikes or _current_board(snapshot, placed).has_removals:
         return _count_scored(snapshot, placed)
     if placed.definition.results:
         count = snapshot.count_totals(space, NEVER_MS)

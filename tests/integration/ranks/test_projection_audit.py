@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.projection.conditional_writer import ConditionalWriter
 from agent.projection.expected import count_ranked
@@ -160,3 +161,11 @@ async def test_members_with_too_few_entries_are_in_neither(agent: Rig) -> None:
         placed = agent.placed("form")
         count = partial(count_ranked, placed=placed)
         assert await agent.async_store.read(count) == 1
+
+
+async def test_a_member_with_only_an_unlike_is_not_expected_in_redis(agent: Rig) -> None:
+    agent.define("likes", rule="distinct", windows=(WindowSpec("day"), WindowSpec("last:7d")))
+    agent.write("likes", [Entry("new", actor="ann"), Entry("old", actor="ann", present=False)])
+    async with agent.projecting():
+        await agent.serving({"new": 1}, "likes")
+    assert await agent.async_store.read(partial(count_ranked, placed=agent.placed("likes"))) == 1
