@@ -9,7 +9,7 @@
 #   make test-all                     lint, and run both tiers
 #   make test-date [DATE="2028-02-29 12:00:00"]   run date-sensitive tests on boundary dates, or on DATE (needs faketime)
 #   make test-shards                  run the ring tests with four shards
-#   make soak [MINUTES=10 ARGS="--seed 1000"]   run the simulator for MINUTES, then random property tests and a random date
+#   make soak [MINUTES=10 ARGS="--seed 1000"]   run the simulator for MINUTES, then tests with random inputs, delays and date
 #   make bench [ARGS=...]             run the benchmarks
 #   make lint                         run ruff, import-linter and mypy
 #   make format                       apply ruff's fixes and formatting
@@ -101,6 +101,7 @@ bench: $(STAMP)
 soak: $(STAMP)
 	$(BIN)/tallyring simulate --soak $(MINUTES) $(ARGS)
 	$(PYTEST) -m hypothesis --hypothesis-profile=random tests/property tests/unit
+	$(PYTEST) -m "not slow or virtual_time" --delay-seed=$$($(BIN)/python -c 'import random; print(random.randrange(10**6))')
 	@if command -v faketime >/dev/null; then $(MAKE) test-date DATE="$$($(BIN)/python -c '$(RANDOM_DATE)')"; \
 	else echo "skipped the random date: faketime is not installed" >&2; fi
 

@@ -1,16 +1,19 @@
-"""Suite-wide settings: tiers, seeded Hypothesis runs, module order and a socket leak check."""
+"""Suite-wide settings: tiers, seeds, virtual time, module order and a socket leak check."""
 
 from __future__ import annotations
 
 import gc
 import socket
 from collections import defaultdict
+from contextlib import closing
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
 from agent import pace
+from tests.delays import inject_delays
+from tests.virtual_time import use_virtual_time
 
 # Tests in any other folder are slow, unless they are marked `smoke`.
 QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store"}
@@ -41,9 +44,19 @@ structlog.configure(
 )
 
 
+def pytest_addoption(parser):
+    parser.addoption(
+        "--delay-seed",
+        type=int,
+        help="delay the background work of all in-process agents at random, with this seed",
+    )
+
+
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: not in `make test`")
     config.addinivalue_line("markers", "smoke: in `make test`, although it starts agent processes")
+    config.addinivalue_line("markers", "virtual_time(delay_seed=None): runs on a virtual clock")
+    config.addinivalue_line("markers", "real_time: overrides the module's `virtual_time`")
 
 
 def pytest_itemcollected(item):
@@ -72,6 +85,36 @@ def pytest_collection_finish():
     """Exclude imported modules and collected tests from garbage collection and leak scans."""
     gc.collect()
     gc.freeze()
+
+
+def pytest_terminal_summary(terminalreporter, config, exitstatus):
+    seed = config.getoption("delay_seed")
+    if seed is not None and exitstatus == pytest.ExitCode.TESTS_FAILED:
+        terminalreporter.write_line(f"Repeat these delays with --delay-seed={seed}")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def delays_in_real_time(request):
+    with pytest.MonkeyPatch.context() as patch:
+        if (seed := request.config.getoption("delay_seed")) is not None:
+            inject_delays(patch, f"{seed} {request.node.name}")
+        yield
+
+
+@pytest.fixture(autouse=True)
+def virtual_time(request):
+    """Each marked test has its own delays, so that it can be repeated alone."""
+    marker = request.node.get_closest_marker("virtual_time")
+    if marker is None or request.node.get_closest_marker("real_time"):
+        yield
+        return
+    if (number := request.config.getoption("delay_seed")) is None:
+        number = marker.kwargs.get("delay_seed")
+    seed = f"{number} {request.node.name}"
+    with pytest.MonkeyPatch.context() as patch, closing(use_virtual_time(patch, seed)):
+        if number is not None:
+            inject_delays(patch, seed)
+        yield
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -26,8 +26,10 @@ async def test_timeout_reports_the_variables_of_a_condition():
 
 
 def run_pytest(folder, *arguments):
-    shutil.copy(Path(__file__).parents[1] / "conftest.py", folder)
-    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-Werror", *arguments]
+    tests = Path(__file__).parents[1]
+    shutil.copy(tests / "conftest.py", folder)
+    options = ["--disable-plugin-autoload", "-Werror", "-o", f"pythonpath={tests.parent}"]
+    command = [sys.executable, "-m", "pytest", *options, *arguments]
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
 

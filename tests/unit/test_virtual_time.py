@@ -1,0 +1,36 @@
+"""The virtual clock skips waits, and never runs ahead of a thread that has work."""
+
+import asyncio
+import time
+
+import pytest
+
+from agent.job import run_job
+from tests.virtual_time import Gate
+
+pytestmark = pytest.mark.virtual_time
+
+DAY_S = 86_400
+
+
+async def test_clocks_jump_to_the_next_timer():
+    monotonic_s, wall_ns = time.monotonic(), time.time_ns()
+    await asyncio.sleep(DAY_S)
+    assert round(time.monotonic() - monotonic_s) == DAY_S
+    assert round((time.time_ns() - wall_ns) / 1e9) == DAY_S
+
+
+async def test_slow_thread_causes_no_timeout():
+    async with asyncio.timeout(0.01) as deadline:
+        await asyncio.to_thread(time.sleep, 0.1)
+    assert not deadline.expired()
+
+
+async def test_clock_runs_while_a_thread_waits_at_a_gate():
+    gate = Gate()
+    asyncio.get_running_loop().call_later(DAY_S, gate.set)
+    assert await asyncio.to_thread(gate.wait)
+
+
+async def test_clock_runs_while_a_job_waits_for_the_loop():
+    assert await run_job(lambda job: job.wait(lambda: asyncio.sleep(DAY_S, "woken"))) == "woken"
