@@ -149,6 +149,8 @@ class SqliteSnapshot(Tables):
             if row is None:
                 yield at, None, False
                 continue
+            if not is_row(row):  # the fingerprint does not cover the stamp
+                raise DamagedCell(row.key)
             version = self._view.cell(checked(row, mark)[:3])
             is_implied = version is not None and version.implied
             yield at, None if _is_superseded(version, at) else row, is_implied

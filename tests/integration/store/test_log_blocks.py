@@ -156,6 +156,15 @@ def test_a_cell_with_a_corrupt_key_is_reported_instead_of_skipped(model, change)
     model.check()
 
 
+@pytest.mark.parametrize("column", ["inc", "seq"])
+def test_cell_with_a_corrupt_stamp_is_reported_instead_of_sent(model, column):
+    write_history(model)
+    assert edit(model.bench.path, f"UPDATE cells SET {column} = 'x' WHERE member = ?", b"m1-1") == 1
+    with pytest.raises(DamagedCell) as raised:
+        [*model.bench.snapshot().log_after(0, 10**6)]
+    assert raised.value.key == (OTHER_SPACE, b"m1-1", b"M")
+
+
 def test_a_deleted_name_is_in_no_backup_and_leaves_the_file_with_a_vacuum(model, tmp_path):
     write_history(model)
     model.delete((OTHER_SPACE, NAME.encode(), b"M"))
