@@ -34,7 +34,7 @@ from tests.integration.fixtures.finals_rig import (
     space_of,
     with_cup,
 )
-from tests.integration.fixtures.gossip_rig import Agent, same_cells
+from tests.integration.fixtures.gossip_rig import Agent
 from tests.integration.fixtures.ring_rig import (
     DAY,
     DAY_ID,
@@ -47,7 +47,10 @@ from tests.integration.fixtures.ring_rig import (
     same_state,
     writes_alone,
 )
+from tests.virtual_time import Gate
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.virtual_time
 
 
 async def test_every_region_certifies_the_same_final(tmp_path: Path) -> None:
@@ -104,7 +107,7 @@ async def test_an_agent_copies_one_window_at_a_time(
 
 
 async def test_stopping_while_a_list_is_written_leaves_no_file(tmp_path, monkeypatch):
-    write_list, events, stopped = list_folder.write_list, [], threading.Event()
+    write_list, events, stopped = list_folder.write_list, [], Gate()
 
     def slow_write(*arguments):
         events.append("started")
@@ -148,10 +151,10 @@ async def test_nothing_is_certified_while_a_member_is_away(tmp_path: Path) -> No
         await with_cup(ring)
         await writes_alone(ring, "c", scores(p=5))
         await ring.agents["a"].do(scores(q=4))
-        await eventually(lambda: same_cells(ring.agents["a"], ring.agents["b"]))
         ring.clock.ms = CLOSED
+        await ring.idle()
         a = ring.agents["a"]
-        await eventually(lambda: a.certifier.status().waiting.get("c"))
+        assert a.certifier.status().waiting.get("c")
         assert (await final(a)).in_force is None
         await ring.start("c")
         await certified(ring)
@@ -189,18 +192,15 @@ async def test_an_older_file_that_is_put_back_fetches_the_rows_again(tmp_path: P
         shutil.rmtree(tmp_path / "c" / "finals", ignore_errors=True)
         c = await ring.start("c", put_back=True)
         assert await certified(ring) == told
-
-        async def fetched() -> bool:
-            return c.certifier.counts.fetched == 1
-
-        await eventually(fetched)
+        await ring.idle()
+        assert c.certifier.counts.fetched == 1
 
 
 async def test_a_name_erased_while_rows_are_fetched_is_not_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The purge of the name has passed by before the rows are there."""
-    write_list, written, purged = list_folder.write_list, threading.Event(), threading.Event()
+    write_list, written, purged = list_folder.write_list, threading.Event(), Gate()
     async with ring_of(tmp_path) as ring:
         await with_cup(ring)
         await writes_alone(ring, "c", scores(p=3, q=2))
@@ -237,7 +237,8 @@ async def test_a_window_is_collected_only_when_all_have_certified_it(tmp_path: P
         await overridden(ring)
         a = ring.agents["a"]
         ring.clock.ms = NOON + 5 * DAY
-        await eventually(lambda: a.certifier.status().pending == 0)
+        await ring.idle()
+        assert a.certifier.status().pending == 0
         assert not a.queue.state.marks.collects(space_of(a))
         await ring.start("c")
         await certified(ring, version=1)

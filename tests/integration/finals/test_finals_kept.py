@@ -47,7 +47,10 @@ from tests.integration.fixtures.finals_rig import (
 )
 from tests.integration.fixtures.gossip_rig import Agent
 from tests.integration.fixtures.ring_rig import DAY, NOON, Ring, ring_of, same_state, spaces
+from tests.virtual_time import Gate
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.virtual_time
 
 DAYS = 30  # with a final each: more than a new agent fetches before the old one could leave
 CHUNKS = 6
@@ -272,7 +275,7 @@ async def test_a_final_is_certified_while_members_are_banned(
 
 @pytest.mark.parametrize("names", [("a",), ("a", "b")])
 async def test_expiry_waits_for_a_revision_whose_commit_stalls(tmp_path, monkeypatch, names):
-    run, stalled, resume, looks = Committer.run, threading.Event(), threading.Event(), []
+    run, stalled, resume, looks = Committer.run, threading.Event(), Gate(), []
 
     def stalling(committer, operations, now_ms):
         if any(isinstance(each, OverrideFinal) for each in operations):

@@ -33,6 +33,8 @@ from tests.integration.fixtures.gossip_rig import Agent
 from tests.integration.fixtures.ring_rig import DAY, DAY_ID, NAMES, NOON, ring_of, same_state
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 async def test_a_region_that_comes_back_adopts_and_its_results_are_late(tmp_path: Path) -> None:
     async with ring_of(tmp_path) as ring:

@@ -29,6 +29,8 @@ from agent.store.lists.list_file import Held
 from tests.integration.fixtures.gossip_rig import Agent, Options, running
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 BERLIN = ZoneInfo("Europe/Berlin")
 WEEKLY = check(
     Definition(

@@ -1,10 +1,14 @@
 """Agents advertise their features in their membership record."""
 
+import pytest
+
 from agent.crdt.member_status import Status
 from agent.replica.features import FEATURES, OMISSION_MARKS
 from agent.replica.ring_changes import Announce, ChangeAgent
 from tests.integration.fixtures.gossip_rig import running
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.virtual_time
 
 
 async def test_agents_lacking_a_feature_are_named_until_upgraded_or_removed(tmp_path):

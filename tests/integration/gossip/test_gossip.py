@@ -41,7 +41,10 @@ from agent.replica.membership import agent_key
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Announce, CaughtUp, ChangeAgent, Fence
 from tests.integration.fixtures.gossip_rig import SECRET, Agent, running, same_cells
+from tests.virtual_time import idle
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.virtual_time
 
 STRANGER = Sender("stranger", 99, 98, Boot(1, 97))
 
@@ -55,8 +58,9 @@ async def ring(tmp_path: Path) -> AsyncIterator[list[Agent]]:
             await agents.enter_async_context(running(tmp_path, name, [first.url])) for name in "bc"
         ]
         found = [first, *others]
-        await eventually(lambda: all(len(a.queue.state.ring.active()) == 3 for a in found))
-        await eventually(lambda: all(a.queue.state.caught_up for a in found))
+        await idle()
+        assert all(len(a.queue.state.ring.active()) == 3 for a in found)
+        assert all(a.queue.state.caught_up for a in found)
         yield found
 
 
@@ -105,12 +109,8 @@ async def test_many_rows_cross_in_small_chunks(ring: list[Agent]) -> None:
     await ring[0].do(Define("b", check(Definition(rule="best", order="low"))))
     entries = [Entry(f"m{i}", score=i, data={"i": i}) for i in range(500)]
     await ring[0].do(Write((BoardEntries("b", entries, range(500)),)))
-
-    async def arrived() -> bool:
-        states = [agent.queue.state for agent in ring]
-        return all(state.vv == states[0].vv for state in states)
-
-    await eventually(arrived)
+    await idle()
+    assert all(agent.queue.state.vv == ring[0].queue.state.vv for agent in ring)
     spaces = {agent.queue.state.catalog.board("b").space for agent in ring}
     assert len(spaces) == 1
     (space,) = spaces
@@ -159,9 +159,8 @@ async def test_a_peer_that_answers_is_reached_while_this_agent_stores_nothing(
 
 async def test_times_follow_the_vector(ring: list[Agent]) -> None:
     await ring[0].add("x", 1)
-    await eventually(
-        lambda: all(set(a.queue.state.times) >= {"a", "b", "c"} - {a.name} for a in ring)
-    )
+    await idle()
+    assert all(set(a.queue.state.times) >= {"a", "b", "c"} - {a.name} for a in ring)
     for agent in ring:
         as_of = agent.queue.state.as_of(2**62)
         assert set(as_of) == {"a", "b", "c"}
@@ -186,11 +185,9 @@ async def test_a_wrong_secret_and_another_ring_are_refused(tmp_path: Path) -> No
         running(tmp_path, "liar", [a.url], secret=b"not the ring's own secret") as liar,
         running(tmp_path, "guest", [a.url], ring="other") as guest,
     ):
-        for caller, reason in ((liar, "authentication"), (guest, "'test'")):
-            await eventually(lambda caller=caller: any(p.failures for p in caller.peers.status()))  # type: ignore[misc]
-            await eventually(
-                lambda caller=caller, reason=reason: reason in caller.peers.status()[0].last_error  # type: ignore[misc]
-            )
+        await idle()
+        assert "authentication" in liar.peers.status()[0].last_error
+        assert "'test'" in guest.peers.status()[0].last_error
         assert set(a.queue.state.ring.agents) == {"a"}
         assert a.peers.refused["other_ring"] > 0
         assert a.peers.refused["unauthorized"] > 0
@@ -201,7 +198,7 @@ async def test_a_wrong_secret_and_another_ring_are_refused(tmp_path: Path) -> No
 async def test_a_recorded_message_is_refused(ring: list[Agent]) -> None:
     a, b, _ = ring
     await b.add("x", 3)
-    await all_see(ring, "x", 3)
+    await idle()
     recorded = list(a.inbox)
     before = a.queue.state
     for message in recorded:

@@ -6,12 +6,16 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from agent.replica.exchange import ChunkLimits, build_chunk
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Announce, ChangeAgent
 from cluster.local_ring.proxy import Proxy
 from tests.integration.fixtures.gossip_rig import Agent, running
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.virtual_time
 
 
 async def test_a_seed_that_comes_late_is_found_by_agents_that_found_each_other(

@@ -13,6 +13,8 @@ from agent.replica.ring_changes import ChangeAgent
 from tests.integration.fixtures.gossip_rig import Agent, running, same_cells
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 Answer = tuple[int, str, bytes]
 
 

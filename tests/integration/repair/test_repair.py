@@ -22,7 +22,10 @@ from agent.replica.board_changes import Define
 from agent.replica.entries import Write
 from tests.integration.fixtures.file_damage import cells, edit, sums
 from tests.integration.fixtures.gossip_rig import Agent, running
+from tests.virtual_time import idle
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.virtual_time
 
 NAMES = ("eu", "us", "ap")
 PATIENCE_S = 60.0  # three agents repair at once, on whatever machine this is
@@ -149,9 +152,13 @@ async def test_damage_to_a_running_agent_is_mended(damage: str, tmp_path: Path) 
             total = 3 * 9 + sum(map(len, NAMES))
             await eventually(lambda: _is(agents["eu"], "m9", total), PATIENCE_S)
         assert counted(tmp_path, "us") == before == counted(tmp_path, "eu")
-        # A peer's own pass may have brought the cell back: then the mender only finds it whole.
-        await eventually(lambda: not agents["eu"].peers.damaged, PATIENCE_S)
-        assert not (await agents["eu"].cell_scrubber.recount()).damaged
+
+        async def corrupt_cells():
+            """The first warning may be about only one of a member's cells."""
+            eu = agents["eu"]
+            return [*(await eu.cell_scrubber.recount()).damaged, *eu.peers.damaged]
+
+        await eventually(corrupt_cells, PATIENCE_S, equals=[])
         state = agents["eu"].queue.state
         if "of its own" not in damage or "greater" in damage:
             assert not state.retired_because
@@ -195,6 +202,7 @@ async def test_a_greater_value_never_spreads(tmp_path: Path) -> None:
         async def watch() -> None:
             while True:
                 reached.append(await us.total("only-eu") or 0)
+                await asyncio.sleep(0.005)  # continuous reads would stop the clock
 
         async with asyncio.TaskGroup() as tasks:
             watching = tasks.create_task(watch())
@@ -259,6 +267,7 @@ async def test_one_byte_of_an_agent_alone_is_worked_out(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "change", ["major = 99999999", "member = x'6e'", "slot = x''", "member = zeroblob(2000)"]
 )
+@pytest.mark.virtual_time(delay_seed=15)  # reports a cell again after its repair
 async def test_a_damaged_cell_that_no_agent_has_costs_that_cell_alone(
     change: str, tmp_path: Path
 ) -> None:
@@ -308,6 +317,7 @@ async def test_a_slot_is_worked_out_from_its_total(tmp_path: Path) -> None:
         await eventually(lambda: cells(file_of(tmp_path, "eu")) == held)
 
 
+@pytest.mark.real_time  # its continuous work would stop the clock, and with it gossip
 async def test_what_is_on_its_way_is_no_difference(tmp_path: Path) -> None:
     """Two agents compare all the time while both are written to: nothing is ever found."""
     async with ring(tmp_path, ("eu", "us")) as agents:
@@ -344,18 +354,12 @@ async def test_a_pass_finds_what_the_peer_lacks(tmp_path: Path) -> None:
     """Both directions of one comparison, and both kinds of damage at the peer."""
     async with running(tmp_path, "eu") as eu, running(tmp_path, "us", [eu.url]) as us:
         await fill(tmp_path, {"eu": eu, "us": us})
+        await idle()  # a cell counts as missing only once both have acknowledged it
         path = file_of(tmp_path, "us")
         edit(path, "DELETE FROM cells WHERE member = x'6d31' AND substr(slot, 1, 1) = x'2b'")
         edit(path, "UPDATE cells SET minor = minor + 1 WHERE member = x'6d32'")
         edit(file_of(tmp_path, "eu"), "DELETE FROM cells WHERE member = x'6d33'")
-        pages: list[Findings] = []
-
-        async def settled() -> bool:  # once eu has read the log of us to its end
-            pages[:] = await _walk(eu, "us")
-            return bool(pages[0].lacking)
-
-        await eventually(settled)
-        (page,) = pages
+        (page,) = await _walk(eu, "us")
         assert {pair.here.member for pair in page.lacking_there if pair.here} == {b"m1"}
         assert {pair.key[1] for pair in page.damaged_there} == {b"m2"}
         assert {pair.there.member for pair in page.lacking if pair.there} == {b"m3"}

@@ -50,6 +50,8 @@ from tests.integration.fixtures.ring_rig import (
 )
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 def marked(agent: Agent, kind: Kind, series: bytes, window: str) -> set[str]:
     """Whose marks of a series go up to a window, as an agent sees it."""
@@ -76,13 +78,13 @@ async def test_a_day_is_collected_once_all_have_closed_and_read_it_and_keep_is_o
         assert await spaces(ring.agents["b"]) == {"all", DAY_ID, KEYS_ID}
 
         ring.clock.ms = NOON + DAY  # closed and acknowledged, and kept
-        await ring.all(lambda agent: marked(agent, Kind.ACK, board_days, DAY_ID) == set(NAMES))
-        await ring.all(lambda agent: agent.queue.state.records == 0)
-        await same_state(ring)
+        await ring.idle()
         for agent in ring.agents.values():
+            assert marked(agent, Kind.ACK, board_days, DAY_ID) == set(NAMES)
+            assert agent.queue.state.records == 0
             assert await spaces(agent) == {"all", DAY_ID}
             assert agent.queue.state.marks.collected(board_days) < DAY_ID
-        await ring.all(lambda agent: not agent.collector.status().held)
+            assert not agent.collector.status().held
 
         ring.clock.ms = NOON + 3 * DAY
         with capture_logs() as events:
@@ -104,9 +106,10 @@ async def test_with_a_member_away_everything_stays_and_writes_continue(tmp_path:
         await same_state(ring)
         await ring.stop("c")
         ring.clock.ms = NOON + 5 * DAY
-        await ring.all(lambda agent: agent.collector.status().held == {"c": 2})
+        await ring.idle()
         keys = keys_series("daily", 0)
         for agent in ring.agents.values():
+            assert agent.collector.status().held == {"c": 2}
             assert marked(agent, Kind.CLOSE, keys, KEYS_ID) == {"a", "b"}
             assert not marked(agent, Kind.ACK, keys, KEYS_ID)
             assert agent.queue.state.records == 3
@@ -148,9 +151,8 @@ async def test_an_old_file_brings_nothing_of_a_collected_window_back(tmp_path: P
         dropped = [ring.agents[name].collector.counts.dropped for name in "ab"]
         assert stored_in(ring.folder / "c" / DATABASE, DAY_ID)
         c = await ring.start("c", put_back=True)
-        await eventually(lambda: c.queue.state.caught_up)
-        await eventually(lambda: lacks(c, DAY_ID))
-        await eventually(lambda: c.queue.state.records == 0)
+        await ring.idle()
+        assert c.queue.state.caught_up
         await same_state(ring)
         # They took nothing of it, so they had nothing to drop; its entry counts where it can.
         assert [ring.agents[name].collector.counts.dropped for name in "ab"] == dropped
@@ -165,7 +167,7 @@ async def test_a_ban_ends_by_itself_and_is_lifted_alike_everywhere(tmp_path: Pat
         await ring.agents["a"].do(SetBan(b"m", "daily", NOON + MINUTE, "cheats", "me"))
         await ring.all(lambda agent: agent.queue.state.bans.hides(b"m", "daily"))
         ring.clock.ms = NOON + MINUTE - 1
-        await ring.agents["a"].collector.turn()
+        await ring.idle()
         assert ring.agents["a"].queue.state.bans.hides(b"m", "daily")
         ring.clock.ms = NOON + MINUTE
         await ring.all(lambda agent: not agent.queue.state.bans.hides(b"m", "daily"))
@@ -197,12 +199,13 @@ async def test_collecting_waits_while_nothing_can_be_stored(tmp_path: Path) -> N
         await a.do(entry("m", "key"))
         a.queue.refusing["disk"] = lambda: Unavailable("busy", "the disk is full")
         ring.clock.ms = NOON + 5 * DAY
-        await eventually(lambda: a.collector.status().trouble == "the disk is full")
+        await ring.idle()
+        assert a.collector.status().trouble == "the disk is full"
         assert a.queue.state.records == 1
         del a.queue.refusing["disk"]
-        await eventually(lambda: a.queue.state.records == 0)
-        await eventually(lambda: a.collector.status().trouble == "")
-        await eventually(lambda: lacks(a, DAY_ID))
+        await ring.advance(5)
+        assert (a.queue.state.records, a.collector.status().trouble) == (0, "")
+        assert await lacks(a, DAY_ID)
 
 
 async def test_an_agent_that_may_lack_something_sets_no_marks(tmp_path: Path) -> None:
@@ -214,14 +217,14 @@ async def test_an_agent_that_may_lack_something_sets_no_marks(tmp_path: Path) ->
         put_back(ring, "b")
         ring.clock.ms = NOON + DAY
         b = await ring.start("b", put_back=True)
-        for _ in range(3):
-            await b.collector.turn()
+        await ring.idle()
         assert not b.queue.state.caught_up
         assert not marked(b, Kind.CLOSE, keys_series("daily", 0), KEYS_ID)
         await ring.start("a")
-        await eventually(lambda: b.queue.state.caught_up)
-        keys = keys_series("daily", 0)
-        await ring.all(lambda agent: marked(agent, Kind.ACK, keys, KEYS_ID) == {"a", "b"})
+        await ring.idle()
+        assert b.queue.state.caught_up
+        for agent in ring.agents.values():
+            assert marked(agent, Kind.ACK, keys_series("daily", 0), KEYS_ID) == {"a", "b"}
 
 
 async def test_an_agent_that_ends_while_it_removes_something_goes_on(tmp_path, monkeypatch):
@@ -272,7 +275,8 @@ async def test_the_keys_of_a_retired_board_go_as_well(tmp_path: Path) -> None:
         await a.do(entry("m", "key"))
         await a.do(Retire("daily"))
         ring.clock.ms = NOON + 8 * DAY
-        await eventually(lambda: a.queue.state.records == 0)
+        await ring.idle()
+        assert a.queue.state.records == 0
 
 
 async def test_marks_of_a_window_go_though_all_its_members_were_erased(tmp_path: Path) -> None:
@@ -285,19 +289,17 @@ async def test_marks_of_a_window_go_though_all_its_members_were_erased(tmp_path:
 
         await a.do(entry("m"))
         ring.clock.ms = NOON + DAY
-        await eventually(marked_windows)
+        await ring.idle()
+        assert await marked_windows() == [DAY_ID]
         await a.do(entry("n"))  # the next day: the series goes on
         series = await days(a)
         await a.do(Erase(b"m", b"k" * 16))
         await eventually(lambda: lacks(a, DAY_ID))
         assert await marked_windows() == [DAY_ID]
         ring.clock.ms = NOON + 3 * DAY
-        await eventually(lambda: a.queue.state.marks.collected(series) >= DAY_ID)
-
-        async def gone() -> bool:
-            return DAY_ID not in await marked_windows()
-
-        await eventually(gone)
+        await ring.idle()
+        assert a.queue.state.marks.collected(series) >= DAY_ID
+        assert DAY_ID not in await marked_windows()
 
 
 async def test_a_disk_without_room_for_a_vacuum_stops_no_collection(

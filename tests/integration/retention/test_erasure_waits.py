@@ -116,6 +116,7 @@ async def test_redis_that_lags_is_reported(api, monkeypatch):
     await wait_until_purged(api)
 
 
+@pytest.mark.virtual_time
 async def test_unreachable_peer_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr("agent.gossip.peer_connection.DOWN_S", 0.2)
     async with ring_of(tmp_path, ("a", "b")) as ring:

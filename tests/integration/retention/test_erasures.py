@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from agent.boards.definition import Definition, check
 from agent.boards.erasures import PURGED, confirmation_cell
 from agent.boards.groupings import Grouping
@@ -31,6 +33,8 @@ from tests.integration.fixtures.ring_rig import (
     writes_alone,
 )
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.virtual_time
 
 ERASED = "the-name-of-somebody-9f31"
 
@@ -175,6 +179,7 @@ async def test_an_erasure_is_confirmed_once_the_rank_store_has_it_too(tmp_path: 
         await eventually(lambda: a.queue.state.erased.all()[0].name is None)
 
 
+@pytest.mark.real_time  # a pass must take time
 async def test_erasures_are_confirmed_though_others_come_before_a_pass_is_over(
     tmp_path: Path,
 ) -> None:

@@ -7,6 +7,8 @@ from agent.entry import Entry
 from agent.replica.entries import Write
 from tests.integration.fixtures.ring_rig import MINUTE, NOON, ring_of, same_state
 
+pytestmark = pytest.mark.virtual_time
+
 HOUR = 60 * MINUTE
 
 
