@@ -1,7 +1,7 @@
 """An event loop whose clock stands still while there is work, and then jumps to the next timer.
 
-Work is a ready callback or socket, a job in a thread pool, or a commit. Other processes, including
-Redis, are not observed: a test that waits for one needs real time.
+Work is a ready callback or socket, a job in a thread pool, a commit or a Redis command. Other
+processes are not observed: a test that waits for one needs real time. So does Redis's own clock.
 """
 
 from __future__ import annotations
@@ -12,16 +12,22 @@ import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import wraps
 from random import Random
+
+from redis.asyncio import Redis
 
 from agent import pace
 from agent.gossip.incidents import Incidents
 from agent.job import Job
+from agent.ranks.client import RankClient
+from agent.ranks.embedded import EmbeddedValkey
 from agent.retention.cutoff import Cutoff
 from agent.store.brief_reader import BriefReader
 from agent.store.commit_queue import CommitQueue
 from tests import delays
 
+REAL_CLOCK = time.monotonic
 TICK_S = 1e-6  # per iteration of the loop, so that consecutive events have distinct times
 QUIET_S = 0.5  # exceeds the longest delay plus the rigs' intervals
 IDLE_WITHIN_S = 100
@@ -31,6 +37,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self):
         self.now_s = time.monotonic()
         self.commit_queues = []
+        self.process_waits = 0  # while there are any, the clock runs at its real speed
         self._jobs = 0
         self._jobs_lock = threading.Lock()
         super().__init__(_Selector(self))
@@ -77,6 +84,10 @@ class _Selector(selectors.DefaultSelector):
             return events
         if is_busy or timeout is None:
             return super().select(None)
+        if self._loop.process_waits:
+            began_s, events = REAL_CLOCK(), super().select(timeout)
+            self._loop.now_s += min(timeout, REAL_CLOCK() - began_s)
+            return events
         self._loop.now_s += timeout
         return []
 
@@ -122,6 +133,7 @@ def use_virtual_time(monkeypatch, seed):
     monkeypatch.setattr("agent.assembly.SystemRandom", lambda: Random(seeds.random()))
     _replace_clocks(monkeypatch, loop)
     _observe_threads(monkeypatch, loop)
+    _observe_redis(monkeypatch, loop)
     return loop
 
 
@@ -135,6 +147,29 @@ def _replace_clocks(monkeypatch, loop):
     monkeypatch.setattr(pace, "SCAN_REST_TIMES", 0)  # it would multiply each delay within a scan
     for name in ("requests", "reads"):  # later tests must not inherit samples from the future
         monkeypatch.setattr(pace, name, pace.RequestRate())
+
+
+def _observe_redis(monkeypatch, loop):
+    def add_waits(count):
+        loop.process_waits += count
+
+    def observe(owner, name, add):
+        method = getattr(owner, name)
+
+        @wraps(method)
+        async def observed(*arguments, **options):
+            add(1)
+            try:
+                return await method(*arguments, **options)
+            finally:
+                add(-1)
+
+        monkeypatch.setattr(owner, name, observed)
+
+    observe(RankClient, "_send", loop.add_jobs)
+    observe(Redis, "execute_command", loop.add_jobs)
+    observe(EmbeddedValkey, "start", add_waits)
+    observe(EmbeddedValkey, "stop", add_waits)
 
 
 def _observe_threads(monkeypatch, loop):

@@ -25,6 +25,8 @@ from tests.integration.fixtures.loops import running_loops
 from tests.integration.fixtures.projection_rig import valkey
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 ACTIONS = {
     value.function.__name__: value
     for module in pkgutil.walk_packages(agent.service.__path__, "agent.service.")

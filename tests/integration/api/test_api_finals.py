@@ -37,6 +37,8 @@ from tests.integration.fixtures.api_rig import Answer, Api, merge, row_of
 from tests.integration.fixtures.finals_rig import edit_lists
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 @pytest.fixture
 async def api(tmp_path: Path) -> AsyncIterator[Api]:

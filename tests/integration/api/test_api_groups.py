@@ -13,6 +13,8 @@ from tests.integration.api.test_api_live import EVENING, Listener, listening
 from tests.integration.fixtures.api_rig import is_ready, page, running_api
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 BANDS = [{"name": "promoted", "top": 1}, {"name": "relegated", "bottom": 1}]
 GROUPS = [{"name": "country"}, {"name": "league", "size": 3, "bands": BANDS}]
 CUP = "/v1/boards/cup"

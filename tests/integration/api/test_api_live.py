@@ -24,6 +24,8 @@ from agent.store.manual_clock import ManualClock
 from tests.integration.fixtures.api_rig import Api, is_ready, running_api
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 EVENING = time_ms("2026-11-30T23:59:00Z", TIME_MS_MAX)
 WAIT_S = 60.0
 

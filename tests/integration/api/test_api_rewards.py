@@ -28,6 +28,8 @@ from tests.integration.fixtures.finals_rig import edit_lists
 from tests.integration.fixtures.rewards_rig import certified_cup
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 @pytest.fixture
 async def api(tmp_path):
@@ -130,6 +132,7 @@ async def test_previous_occurrence_of_a_repeating_season_follows_the_clock(api):
     assert [each["window"][11:] for each in listed] == ["2026-11-30", "2026-12-01"]
 
 
+@pytest.mark.real_time  # a command blocks its thread until the agent responds
 async def test_commands_define_and_show_bands(api):
     cli = Cli(api)
     bands = ("--band", "gold,top=1", "--band", "rest,bottom_percent=50.5")
@@ -200,6 +203,7 @@ async def test_verification_detects_edited_rewards(api, tmp_path):
             verify(file)
 
 
+@pytest.mark.real_time  # a command blocks its thread until the agent responds
 async def test_commands_show_members_groups_and_the_feed(api):
     await certified_cup(api)
     cli = Cli(api)

@@ -20,6 +20,8 @@ from agent.store.manual_clock import ManualClock
 from tests.integration.fixtures.api_rig import Api, is_ready, page, running_api
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 MONDAY = "2026-11-30T13:00:00Z"
 WINDOWS = [
     {"name": "day", "zone": "Europe/Berlin", "grace": "10m", "keep": "2d"},

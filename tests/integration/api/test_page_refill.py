@@ -10,6 +10,8 @@ from agent.ranks.reads import Ranks
 from tests.integration.fixtures.api_rig import is_ready, running_api
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 @pytest.mark.parametrize("first_fails", [False, True])
 async def test_a_missing_page_is_read_once_unless_that_fails(tmp_path, monkeypatch, first_fails):

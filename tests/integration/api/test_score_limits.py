@@ -16,6 +16,8 @@ from tests.integration.fixtures.local_ring_rig import SETTINGS, ask
 from tests.integration.fixtures.projection_rig import KEYS, rig
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 KEY, META = KEYS.board("points", "all"), KEYS.meta("points", "all")
 
 
@@ -113,6 +115,7 @@ async def test_a_redefinition_must_not_clamp_a_score(tmp_path, monkeypatch, wind
 
 
 @pytest.mark.slow
+@pytest.mark.real_time  # it starts agent processes
 async def test_limits_apply_across_shards():
     settings = {**SETTINGS, "ring": {**SETTINGS["ring"], "shards": 2}}
     names = [[n for n in "abcdefghijkl" if shard_of(n.encode(), 2) == shard] for shard in (0, 1)]

@@ -11,6 +11,8 @@ from agent.store.disk_room import DiskRoom
 from tests.integration.fixtures.api_rig import now_ms, running_api
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 MB = 10**6
 
 
