@@ -22,7 +22,7 @@ Result = TypeVar("Result")
 class Parts:
     """What the parts of one projector share.
 
-    readers, state: of this agent's file, and its durable state now.
+    async_store, state: of this agent's file, and its durable state now.
     now_ms: the system's clock; clock: that of the boards.
     details: the setting `redis.details`.
     memory: the windows that Redis has evicted or had no room for.

@@ -1,9 +1,9 @@
 """Sliding windows: computes standings from the cells of several buckets.
 
-A member's cells of all buckets are pooled as if they were in one window. Counters and registers of
-sketches are all kept; of other slots the strongest cell is kept. The scan reads all buckets side by
-side in the order of their members, with one page of each in memory. Its pages come from ever newer
-states, so it includes everything that was stored before it began.
+A member's cells of all buckets are pooled as if they were in one window: see `ScoringRule.pooled`.
+The scan reads all buckets side by side in the order of their members, with one page of each in
+memory. Its pages come from ever newer states, so it includes everything that was stored before it
+began.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ class ActorChange(msgspec.Struct):
 
 
 class ActorAnswer(WindowAnswer):
-    """Whether an actor is present in a window, or in any bucket of a sliding window."""
+    """Whether an actor is present in a window. In a sliding one, its newest bucket decides."""
 
     member: str
     actor: str
