@@ -22,7 +22,7 @@ NEW_SETTINGS = "[api]\nplayer_reads_per_s = 100\n[archive]\nenabled = false\n"
 def documented(command, agent, replacements):
     """The arguments of one of the section's commands, with real values for the examples."""
     section = sections(page("docs/operations/upgrade.md"), 2)["Roll back"]
-    (line,) = (it for it in section.splitlines() if f".venv/bin/tallyring {command} " in it)
+    (line,) = (it for it in section.splitlines() if it.startswith(f"   tallyring {command} "))
     real = {"eu.toml": agent.config, "eu": agent.config.stem}
     words = ((real | replacements).get(word, word) for word in shlex.split(line)[1:])
     return [word for word in words if word is not None]

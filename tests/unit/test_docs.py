@@ -247,6 +247,11 @@ def test_the_documented_acl_is_the_tested_one() -> None:
     assert f">PASSWORD {ACL_RULES}\n" in page("docs/operations/deploy.md")
 
 
+def test_operations_pages_need_no_checkout() -> None:
+    paths = ROOT.glob("docs/operations/*.md")
+    assert [path.name for path in paths if ".venv" in path.read_text()] == []
+
+
 def test_an_undescribed_setting_stops_generation() -> None:
     with pytest.raises(ValueError, match="new_setting"):
         references.descriptions("auth", ["tokens_file", "new_setting"])

@@ -84,7 +84,7 @@ async def run(script, folder):
     """Run a recipe: `tallyring` in this process, and other commands in a shell."""
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     for line in script.splitlines():
-        if line.startswith(".venv/bin/tallyring "):
+        if line.startswith("tallyring "):
             await Cli().says(*line.split()[1:])
         else:
             shell = await asyncio.create_subprocess_shell(line, cwd=folder, env={"PATH": path})

@@ -94,8 +94,8 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
     variables = {"OLD_REDIS": url, "TALLYRING_URL": regions.ring["a"].url, "START": at(days=-1)}
     variables |= {"TODAY": at()[:10], "WEEK": "week:2026-W49"}
     old, live = Counter({f"{n:04}": n for n in range(2_100)}, ann=100), Counter(ann=5)
-    await redis.zadd("leaderboard:xp", old)
-    await redis.zadd("leaderboard:xp:week", old_week := Counter(ann=20, bob=7))
+    await redis.zadd("leaderboard:coins", old)
+    await redis.zadd("leaderboard:coins:week", old_week := Counter(ann=20, bob=7))
     switched, stopped = set(), asyncio.Event()
 
     async def follow(section):
@@ -115,10 +115,10 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
         while not stopped.is_set():
             member = f"{next(turns) * 37 % 2_200:04}"
             if region in switched:
-                await regions.write(region, "xp", member=member, add=3)
+                await regions.write(region, "coins", member=member, add=3)
                 live[member] += 3
             else:
-                await redis.zincrby("leaderboard:xp", 3, member)
+                await redis.zincrby("leaderboard:coins", 3, member)
                 old[member] += 3
             await asyncio.sleep(0.02)
 
@@ -136,17 +136,17 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
         assert live.total() > before
         stopped.set()
     expected = {member: old[member] + live[member] for member in {*old, *live}}
-    assert await scores(regions, "xp") == expected
-    rerun = ("board", "import", "xp", url, "--redis-key=leaderboard:xp")
+    assert await scores(regions, "coins") == expected
+    rerun = ("board", "import", "coins", url, "--redis-key=leaderboard:coins")
     assert (await Cli(regions.ring["b"]).answers(*rerun))["unchanged"] == len(old)
-    assert await scores(regions, "xp", "day") == live
+    assert await scores(regions, "coins", "day") == live
 
-    assert await scores(regions, "xp", "week") == live + old_week
+    assert await scores(regions, "coins", "week") == live + old_week
 
     await follow(compare)
-    exported = map(json.loads, (tmp_path / "xp.jsonl").read_text().splitlines())
+    exported = map(json.loads, (tmp_path / "coins.jsonl").read_text().splitlines())
     assert {row["member"]: row["score"] for row in exported} == expected
-    await redis.zadd("leaderboard:xp", {"ann": 10**6, "late": 1})
+    await redis.zadd("leaderboard:coins", {"ann": 10**6, "late": 1})
     with pytest.raises(AssertionError, match=r"2 of \d+ members"):
         await follow(compare.partition("Then compare")[2])
 

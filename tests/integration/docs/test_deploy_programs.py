@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from agent.service.tokens import read_tokens
-from tests.unit.documents import ROOT, fences, page
+from tests.unit.documents import ROOT, fences, page, sections
 
 DEPLOY = ROOT / "deploy"
 PATH = f"{os.environ['PATH']}:/usr/sbin:/sbin"
@@ -40,7 +40,8 @@ def run(line: list[str], **environment: str) -> str:
 
 def prepare(folder: Path) -> None:
     """Make what the checks need: the page's kustomization, and paths that are there."""
-    region = next(f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "yaml")
+    manual = sections(page("docs/operations/kubernetes.md"), 2)["Without Helm"]
+    region = next(f.body for f in fences(manual) if f.info == "yaml")
     shutil.copytree(DEPLOY / "kubernetes", folder / "tallyring/deploy/kubernetes")
     (folder / "kustomization.yaml").write_text(region)
     for file in DEPLOY.glob("*.service"):

@@ -153,7 +153,7 @@ async def test_msgpack_metrics_and_tables_are_as_documented(ring: LocalRing) -> 
     for command in fences(operations)[0].body.splitlines():
         program, *arguments = command.split()
         arguments = [str(file) if name == "data/eu/tallyring.db" else name for name in arguments]
-        line = [sys.executable, "-m", Path(program).name.replace("-", "_"), *arguments]
+        line = [sys.executable, "-m", program.replace("-", "_"), *arguments]
         done = await asyncio.to_thread(subprocess.run, line, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
         if "tables" in arguments:
@@ -248,7 +248,7 @@ def _here(text: str, folder: Path) -> str:
     text = text.replace("$PWD/.venv/bin", str(Path(sys.executable).parent))
     text = text.replace(".venv/bin/python", sys.executable)
     text = text.replace(".venv/bin/tallyring", f"{sys.executable} -m cluster.cli")
-    return text.replace(".venv/bin/sqlite-utils", f"{sys.executable} -m sqlite_utils")
+    return text.replace("sqlite-utils ", f"{sys.executable} -m sqlite_utils ")
 
 
 def _shell(script: str) -> str:

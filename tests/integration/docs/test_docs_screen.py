@@ -85,6 +85,22 @@ async def test_the_script_runs_on_a_new_board(api):
     assert lines[-1] == ("Last week:", "not_certified")
 
 
+async def test_a_player_who_waits_for_a_division_is_not_invited_to_play(monkeypatch):
+    in_grace = "2026-11-30T00:05:00Z"  # last week cannot be certified yet
+    async with (
+        LocalRing(("eu",), settings={"agent": {"clock": "manual"}}) as ring,
+        AsyncClient(ring["eu"].url, timeout_s=60) as eu,
+    ):
+        await set_clocks((eu,), WEDNESDAY)
+        await run_script(ring, monkeypatch, WEDNESDAY, DEFINE, WRITE)
+        await set_clocks((eu,), in_grace)
+        only_bob = WRITE.replace('"ann"', '"bob"')
+        screen = await run_script(ring, monkeypatch, in_grace, DEFINE, only_bob, SCREEN)
+        assert "Division\n  Play a match to join\n" in screen
+        screen = await run_script(ring, monkeypatch, in_grace, DEFINE, WRITE, SCREEN)
+        assert "Division\n  Your division is being formed\n" in screen
+
+
 async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
     screen = screen_request()
     async with (

@@ -50,8 +50,9 @@ class Machine:
     def _real(self, line: str) -> list[str]:
         for shown, port in self._ports.items():
             line = line.replace(shown, str(port))
-        line = line.replace(".venv/bin/tallyring", f"{sys.executable} -m cluster.cli")
-        return shlex.split(line)
+        program, *arguments = shlex.split(line)
+        assert program == "tallyring", line
+        return [sys.executable, "-m", "cluster.cli", *arguments]
 
     async def run(self, line: str) -> None:
         """Type a line; it must do what it says."""

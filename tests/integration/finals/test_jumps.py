@@ -110,17 +110,22 @@ async def test_single_seasons_follow_each_other(region):  # noqa: F811
 async def test_guide_and_moderation(region):  # noqa: F811
     cli = Cli(region.ring["a"])
     command, output = (each.body for each in fences(page("docs/guides/review-prizes.md"))[1:3])
-    await region.board("xp")
+
+    async def close_week():
+        await region.next_day(7)
+        await region.final("a", "xp", "previous:week")
+
+    await region.define("xp", rule="sum", windows=[{"name": "week"}])
     await region.enter("xp", {"eve": 30, "ann": 500})
     assert "no recent certified window" in await cli.says("jumps", "xp")
-    await region.close_day("xp")
+    await close_week()
     await region.enter("xp", {"eve": 900, "ann": 600, "zoe": 400})
-    day = await region.close_day("xp")
+    await close_week()
     printed = await cli.says(*command.split()[1:])
-    assert re.sub(r"day:[\d-]+", "", printed) == re.sub(r"day:[\d-]+", "", output)
-    await cli.says("disqualify", "xp", day, "eve", "--reason", "a bot")
+    assert re.sub(r"week:[\dW-]+", "", printed) == re.sub(r"week:[\dW-]+", "", output)
+    await cli.says("disqualify", "xp", "previous:week", "eve", "--reason", "a bot")
     await region.send("a", "DELETE", "/v1/members/zoe")
-    (row,) = (await cli.answers("jumps", "xp", "--window", day))["entries"]
+    (row,) = (await cli.answers("jumps", "xp", "--window", "previous:week"))["entries"]
     assert (row["member"], row["banned"]) == ("eve", True)
     await region.enter("xp", {"\x1b[2J": 9, "bob": 1})
     printed = await cli.says("jumps", "xp", "--limit", 1)

@@ -60,40 +60,40 @@ def test_league_guide(ring, game, cli, capsys, tmp_path):
         each.body for each in fences(page("docs/guides/leagues.md"))
     )
     assert "ann: bronze (the first tier)\n" in run_script(cli, start)
-    assert game.board("xp").definition["groups"] == [json.loads(grouping)]
+    assert game.board("ladder").definition["groups"] == [json.loads(grouping)]
     exec(division, {"game": game})  # noqa: S102 -- the guide's example
     assert "ann 30 bronze" in capsys.readouterr().out
     assert "imported 2 tiers: 2 changed" in run_script(cli, tiers)
-    assert "'gilt' is not one of" in cli("tier import xp league -", "member,tier\nx,gilt\n", 1)
+    assert "'gilt' is not one of" in cli("tier import ladder league -", "member,tier\nx,gilt\n", 1)
     with pytest.raises(Malformed):
-        game.import_tiers("xp", "league", {"x": "gold", "y": "Gold"})
-    assert game.tier("xp", "league", "x").source == "default"
+        game.import_tiers("ladder", "league", {"x": "gold", "y": "Gold"})
+    assert game.tier("ladder", "league", "x").source == "default"
 
-    game.add("xp", "cy", 5)
+    game.add("ladder", "cy", 5)
     ring.converge()
     with Reader(ring.redis_url("eu"), clock=ring.clock) as direct:
         for source in (game, direct):
-            ann, cy = (source.rank("xp", member, group="league") for member in ("ann", "cy"))
+            ann, cy = (source.rank("ladder", member, group="league") for member in ("ann", "cy"))
             assert (ann.tier, ann.move, ann.band, ann.score) == ("gold", None, "champion", 30)
-            assert [(r.tier, r.move) for r in source.top("xp", group=cy.group)] == [
+            assert [(r.tier, r.move) for r in source.top("ladder", group=cy.group)] == [
                 ("silver", "up")
             ]
-    cli(f"board export xp --window week --output {tmp_path}/live.csv")
+    cli(f"board export ladder --window week --output {tmp_path}/live.csv")
     header, *rows = (tmp_path / "live.csv").read_text().splitlines()
     assert (header.endswith("bands.league,moves.league"), rows[-1].endswith(",up")) == (True, True)
 
     ring.advance(days=7)
-    cy = until(lambda: game.final_rank("xp", "previous:week", "cy", group="league"))
+    cy = until(lambda: game.final_rank("ladder", "previous:week", "cy", group="league"))
     assert (cy.tier, cy.move, cy.groups["league"].move) == ("silver", "up", "up")
-    assert [row.move for row in game.final_top("xp", cy.window, group=cy.group)] == ["up"]
+    assert [row.move for row in game.final_top("ladder", cy.window, group=cy.group)] == ["up"]
     with pytest.raises(Malformed, match="not a division"):
-        game.final_top("xp", cy.window, group="league:silver")
-    until(lambda: game.tier("xp", "league", "cy").tier == "gold")
+        game.final_top("ladder", cy.window, group="league:silver")
+    until(lambda: game.tier("ladder", "league", "cy").tier == "gold")
     export = tmp_path / "final.jsonl"
-    assert "are valid" in cli(f"final xp {cy.window} --output {export}")
+    assert "are valid" in cli(f"final ladder {cy.window} --output {export}")
     export.write_text(export.read_text().replace('"move":"up"', '"move":null', 1))
     assert "move" in cli(f"final verify {export}", exit_code=1)
-    cli("board retire xp --yes")
+    cli("board retire ladder --yes")
 
 
 def test_groups_guide(game, cli):
@@ -101,8 +101,8 @@ def test_groups_guide(game, cli):
     run_script(cli, start)
     assert "skill:expert/" in run_script(cli, own_tiers)
     assert "country:DE: 1 member" in run_script(cli, unscored)
-    after = game.add("xp", "bob", 40, groups={"country": "US"})
-    mine = {"board": "xp", "group": "country", "group_of": "bob"}
+    after = game.add("medals", "bob", 40, groups={"country": "US"})
+    mine = {"board": "medals", "group": "country", "group_of": "bob"}
     reads = [mine, mine | {"group_of": "nobody"}, mine | {"member": "bob"}, mine | {"group": None}]
     own, *errors = game.read(reads, after=after)
     assert (own.group, [row.member for row in own]) == ("country:DE", ["bob", "ann"])

@@ -441,7 +441,7 @@ def test_an_older_release_gains_readers_and_details_only_on_request(new_namespac
 
 async def test_documented_overlay_serves_through_a_reader(new_namespace, cleanup):
     network, namespace = Network(), new_namespace("overlay")
-    manual = fences(sections(page("docs/operations/deploy.md"), 2)["Kubernetes"])
+    manual = fences(MANUAL["Without Helm"])
     overlay, commands = (fence.body for fence in manual)
     overlay = overlay.replace("0.eu.example.com", "1.us.example.com")  # there is no other region
     settings = "".join(f"      - {name}={value}\n" for name, value in SETTINGS.items())
@@ -465,7 +465,7 @@ async def test_documented_overlay_serves_through_a_reader(new_namespace, cleanup
 def test_generated_files_change_no_running_installation(new_namespace):
     """`released/` is deploy/kubernetes as it was before the chart."""
     namespace = new_namespace("kustomize")
-    overlay = next(f.body for f in fences(page("docs/operations/deploy.md")) if f.info == "yaml")
+    overlay = next(f.body for f in fences(MANUAL["Without Helm"]) if f.info == "yaml")
     (namespace.folder / "kustomization.yaml").write_text(re.sub("components:.*", "", overlay))
 
     def apply(files):

@@ -262,7 +262,7 @@ async def runbook(ring: LocalRing, heading: str, name: str = "runbook") -> str:
     names = {"eu": "a", "us": "b", "ap": "c"}
     (fence,) = fences(sections(page(f"docs/operations/{name}.md"), 2)[heading])
     assert fence.info == "sh"
-    script = fence.body.replace(".venv/bin/tallyring", f"{sys.executable} -m cluster.cli")
+    script = f'tallyring() {{ {sys.executable} -m cluster.cli "$@"; }}\n{fence.body}'
     script = script.replace("s3://bucket/prefix latest", "eu.backup")
     for theirs, ours in names.items():
         script = script.replace(f"{theirs}.toml", str(ring[ours].config))

@@ -78,10 +78,10 @@ async def play_the_day(regions, url):
     ring, totals = regions.ring, Counter()
 
     async def good_result(name, member, amount):
-        await regions.write(name, "xp", member=member, add=amount)
+        await regions.write(name, "gold", member=member, add=amount)
         totals[member] += amount
 
-    await regions.define("xp", rule="sum")
+    await regions.define("gold", rule="sum")
     await regions.define("cup", rule="sum", windows=[{"name": "hour", "grace": "1m"}])
     await regions.write("b", "cup", member="ann", add=3)
     await regions.write("c", "cup", member="bob", add=5)
@@ -94,9 +94,9 @@ async def play_the_day(regions, url):
     digest, rows = await final_standings(regions, "a")
     assert rows == [("bob", 5), ("ann", 3), (ERASED, 1)]
 
-    await regions.write("b", "xp", member="ann", add=999_995)
-    await regions.write("a", "xp", member="ann", add=5)  # good, and resent after the rewind
-    await regions.write("c", "xp", member="bot", add=500)
+    await regions.write("b", "gold", member="ann", add=999_995)
+    await regions.write("a", "gold", member="ann", add=5)  # good, and resent after the rewind
+    await regions.write("c", "gold", member="bot", add=500)
     after = await next_backups(regions, url)
 
     def arguments(fence, name):
@@ -116,7 +116,7 @@ async def play_the_day(regions, url):
         await good_result("a", "ann", 5)
     repeat = await Cli(ring["b"]).answers(*arguments(command, "b"))
     assert repeat["windows"][0]["counts"]["already_rewound"] == 2
-    await regions.holds({"xp": {"all": dict(totals)}})
+    await regions.holds({"gold": {"all": dict(totals)}})
 
     await erase(regions)
     last = await next_backups(regions, url)
@@ -133,7 +133,7 @@ async def play_the_day(regions, url):
         await Cli().says("restore", url, "latest", "--config", ring[name].config)
         await regions.start(name)
     await good_result("b", "ann", 1)
-    await regions.holds({"xp": {"all": dict(totals)}})
+    await regions.holds({"gold": {"all": dict(totals)}})
     for name in REGIONS:
         assert await final_standings(regions, name) == final
 
