@@ -103,27 +103,31 @@ def rows(table: str) -> str:
 
 
 def check_readme(eu: str, us: str, folder: Path) -> None:
-    """The README's first write and read work in these regions, by curl and by the client."""
+    """The README's first write and read print what it shows, by curl and by the client."""
     text = sections(page("README.md"), 2)["First write and read"]
     text = text.replace("http://127.0.0.1:7401", eu).replace("http://127.0.0.1:7402", us)
     curl, client = (block.body for block in fences(text))
-    assert '"score":90,' in shell(curl, ""), "the first attempt must succeed"
+    write, written, read, ranked = (line.removeprefix("$ ") for line in curl.splitlines())
+    # Only the read is repeated, until the write has replicated.
+    for shown, output in ((written, shell(write, "")), (ranked, shell(read, '"rank":'))):
+        assert re.fullmatch(".+".join(map(re.escape, shown.split("…"))), output.strip()), output
     command = [sys.executable, "-c", client]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    assert done.stdout.endswith(" 120\n"), done.stderr
+    assert done.stdout == client.rpartition("# ")[2], done.stderr
 
 
 def check_readme_screen(first: str, second: str, folder: Path) -> None:
-    (example,) = fences(sections(page("README.md"), 2)["A game screen in one request"])
+    example, shown = fences(sections(page("README.md"), 2)["A game screen in one request"])
     code, count = re.subn(r"Client\(\[.*?\]\)", f"Client({[first, second]})", example.body)
     assert count == 1
     command = [sys.executable, "-c", code]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    assert re.fullmatch(
-        r"(\d \w+ \S+ \d+ gold [▲▼]*\n){3}friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
-        r"division: \d of 6 minor\nyesterday: \d+ of 24 silver\n",
-        done.stdout,
-    ), done.stdout + done.stderr
+    for output in (done.stdout.replace(" \n", "\n"), shown.body):
+        assert re.fullmatch(
+            r"(\d \w+ \S+ \d+ gold( [▲▼]+)?\n){3}friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
+            r"division: \d of 6 minor\nyesterday: \d+ of 24 silver\n",
+            output,
+        ), output + done.stderr
 
 
 def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None:
@@ -139,11 +143,11 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         check_readme_screen(eu, us, tmp_path)
         shell(f"cat {shlex.quote(str(tmp_path / 'opened'))}", console.strip())
 
-        assert "ann: 30" in shell(write, "ann")
+        check_readme(eu, us, tmp_path)
+        assert "ann: 90" in shell(write, "ann")
         shell(read, "ann is 25 of 25")
         assert eu in client
-        shell(f"{client.strip()}; {read}", " 60 ")
-        check_readme(eu, us, tmp_path)
+        shell(f"{client.strip()}; {read}", " 120 ")
         top = read.replace("rank trophies ann", "top trophies --window day")
         shell(read.replace("rank trophies ann", "rank trophies ada --profiles"), "Ada Okafor")
         export, country, division, tier, rewards = league.splitlines()
