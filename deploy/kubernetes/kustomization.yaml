@@ -1,6 +1,6 @@
 # Generated from deploy/helm by `make kubernetes`. Do not edit.
 # One region: two agents and their Valkey. Set your image and values in one overlay per region;
-# see docs/operations/deploy.md.
+# see docs/operations/kubernetes.md.
 resources: [agents.yaml, valkey.yaml]
 configMapGenerator:
   - name: tallyring
