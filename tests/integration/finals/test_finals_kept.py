@@ -25,7 +25,7 @@ from agent.replica.entries import Write
 from agent.replica.exchange import ChunkLimits
 from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import SetBan
-from agent.replica.received import Import
+from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import ChangeAgent
 from agent.retention import collector
 from agent.retention.due import look
@@ -34,7 +34,6 @@ from agent.store.backup import opened
 from agent.store.committer import Committer
 from agent.store.lock import DATABASE
 from agent.store.snapshot import SqliteSnapshot
-from tests.integration.fixtures import gossip_rig
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
     certified,
@@ -200,9 +199,13 @@ async def test_an_import_leaves_the_finals_of_the_ring(tmp_path: Path) -> None:
 async def test_rows_of_a_final_are_fetched_once_each_over_a_link_that_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gossip_rig, "ChunkLimits", lambda *_: ChunkLimits())
     fetch, arrived = FinalCalls.fetch, list[int]()
     failed = set[int]()
+    apply, merged_rows = Merge.apply, list[int]()
+
+    def recording(merge, batch):
+        merged_rows.append(len(merge.received))
+        return apply(merge, batch)
 
     async def failing(its: FinalCalls, space: bytes, hash_: bytes, number: int) -> bytes | None:
         if number not in failed:  # once each
@@ -212,7 +215,8 @@ async def test_rows_of_a_final_are_fetched_once_each_over_a_link_that_fails(
         return await fetch(its, space, hash_, number)
 
     monkeypatch.setattr(FinalCalls, "fetch", failing)
-    async with ring_of(tmp_path, ("a",)) as ring:
+    monkeypatch.setattr(Merge, "apply", recording)
+    async with ring_of(tmp_path, ("a",), chunks=ChunkLimits()) as ring:
         await with_cup(ring)
         await fill(ring.agents["a"], CHUNKS)
         ring.clock.ms = CLOSED
@@ -224,7 +228,8 @@ async def test_rows_of_a_final_are_fetched_once_each_over_a_link_that_fails(
             return bool(await rows(b))
 
         await eventually(has_rows)
-    assert arrived == list(range(CHUNKS))
+    assert arrived == sorted(failed) == list(range(CHUNKS))
+    assert max(merged_rows) >= 1_000, "the log was replicated in large chunks"
 
 
 async def test_status_reports_rows_that_no_peer_provides(tmp_path, monkeypatch):
