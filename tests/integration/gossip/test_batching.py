@@ -1,6 +1,5 @@
 """Exchanges are batched under sustained writes, but never while a request waits for one."""
 
-import asyncio
 from dataclasses import replace
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from agent.gossip import schedule
 from agent.replica.exchange import NO_BOOT, Chunk, Reply, Request, Sender
 from tests.integration.fixtures import gossip_rig
-from tests.waiting import eventually
+from tests.virtual_time import idle
 
 HOUR_S = 3_600
 
@@ -44,6 +43,7 @@ def endless_batching(monkeypatch):
     monkeypatch.setattr(schedule, "batching_s", lambda *_: HOUR_S)
 
 
+@pytest.mark.virtual_time
 @pytest.mark.usefixtures("endless_batching")
 async def test_delay_ends_after_one_interval(tmp_path):
     async with (
@@ -52,13 +52,11 @@ async def test_delay_ends_after_one_interval(tmp_path):
     ):
         for total in (1, 2):
             await b.add("ann", 1)
-
-            async def arrived(total=total):
-                return await a.total("ann") == total
-
-            await eventually(arrived)
+            await idle()
+            assert await a.total("ann") == total
 
 
+@pytest.mark.virtual_time
 @pytest.mark.usefixtures("endless_batching")
 async def test_waiting_for_replication_ends_the_delay(tmp_path, monkeypatch):
     config_of = gossip_rig.config_of
@@ -75,7 +73,7 @@ async def test_waiting_for_replication_ends_the_delay(tmp_path, monkeypatch):
         await b.add("ann", 1)
         assert await b.peers.replicated(b.queue.state.inc, b.queue.state.seq, 30)
         await b.add("ann", 1)
-        await asyncio.sleep(10 * b.config.gossip.poke_s)
+        await idle()
         assert await a.total("ann") == 1
         assert await b.peers.replicated(b.queue.state.inc, b.queue.state.seq, 30)
         assert await a.total("ann") == 2

@@ -25,6 +25,7 @@ MEMBERS = 1_500
 SETTINGS = {"ring": {"shards": 1}, "gossip": {"interval_s": 0.2, "chunk_rows_max": 2}}
 
 
+@pytest.mark.virtual_time
 async def test_a_chunk_that_waited_while_its_sender_was_fenced_is_ignored(tmp_path):
     sender = Sender("b", 7, 8, Boot(1, 1))
     chunk = Chunk(8, 0, 1, False, (Row(b"s", b"m", b"~", 1, 0, b"", 7, 1),))

@@ -16,7 +16,9 @@ from agent.store import paced_merge
 from agent.store.paced_merge import commit_merge
 from tests.integration.fixtures import gossip_rig
 from tests.integration.fixtures.gossip_rig import running, same_cells
-from tests.waiting import eventually
+from tests.virtual_time import idle
+
+pytestmark = pytest.mark.virtual_time
 
 LOG, INC = 8, 7
 ROWS = tuple(Row(b"s", b"m%d" % seq, b"~", 1, 0, b"", INC, seq) for seq in range(1, 6))
@@ -89,7 +91,8 @@ async def test_a_busy_agent_converges_with_its_peer(tmp_path):
         for number in range(20):
             await a.add(f"m{number}", number + 1)
         async with running(tmp_path, "b", seeds=[a.url]) as b:
-            await eventually(lambda: same_cells(a, b))
+            await idle()
+            assert await same_cells(a, b)
             assert [await b.total(f"m{number}") for number in range(20)] == [*range(1, 21)]
 
 
@@ -115,5 +118,6 @@ async def test_a_busy_agent_requests_a_backlog_one_chunk_at_a_time(
         for number in range(40):
             await a.add(f"m{number}", 1)
         async with running(tmp_path, "b", seeds=[a.url]) as b:
-            await eventually(lambda: same_cells(a, b))
+            await idle()
+            assert await same_cells(a, b)
     assert (max(requested) > 1) == reads_ahead

@@ -16,6 +16,7 @@ from agent.replica.entries import Write
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.gossip_rig import now_ms, running
+from tests.virtual_time import idle
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -119,24 +120,18 @@ async def test_an_agent_of_the_same_region_does_not_count(session: aiohttp.Clien
         await add_until_confirmed(session, ring["a"], 3)
 
 
+@pytest.mark.virtual_time
 async def test_a_retry_waits_for_the_write_that_it_repeats(tmp_path: Path) -> None:
     entry = Entry("ann", add=30, key="match-1", at=now_ms())
     write = Write((BoardEntries("counters", [entry], range(1)),))
     async with running(tmp_path, "a") as a, running(tmp_path, "b", [a.url]) as b:
         async with running(tmp_path, "c", [a.url]) as c:
             await b.add("first", 1)
-
-            async def met() -> bool:
-                state = b.queue.state
-                return b.peers.holds("c", state.inc, state.seq)
-
-            await eventually(met)
+            await idle()
+            assert b.peers.holds("c", b.queue.state.inc, b.queue.state.seq)
         await a.queue.submit(write)  # c has ended, and does not get it
-
-        async def merged() -> bool:
-            return await b.total("ann") == 30
-
-        await eventually(merged)
+        await idle()
+        assert await b.total("ann") == 30
         retry = (await b.queue.submit(write)).state
         assert not b.peers.holds("c", retry.inc, retry.seq)
         assert not Position(retry.inc, retry.seq, retry.lsn).covered(c.queue.state)

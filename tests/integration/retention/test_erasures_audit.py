@@ -1,7 +1,5 @@
 """An erasure in progress is no audit finding, and logs and reports omit erased names."""
 
-from functools import partial
-
 import aiohttp
 import pytest
 import structlog
@@ -26,6 +24,7 @@ from tests.integration.fixtures.gossip_rig import Options, now_ms, running, same
 from tests.integration.repair.test_audit import ASLEEP, audit, file_of
 from tests.integration.retention.test_erasures import ERASED, like
 from tests.unit.core_agents import CoreAgent
+from tests.virtual_time import idle
 from tests.waiting import eventually
 
 NAME = ERASED.encode()
@@ -60,6 +59,7 @@ async def findings(agent, peer):
     return [page for page in pages if page]
 
 
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("is_replicated", [True, False])
 async def test_an_erasure_in_progress_is_no_difference(tmp_path, monkeypatch, is_replicated):
     options = Options(chunks=ChunkLimits())
@@ -68,14 +68,16 @@ async def test_an_erasure_in_progress_is_no_difference(tmp_path, monkeypatch, is
         running(tmp_path, "us", [eu.url], options=options) as us,
     ):
         await fill(eu, keys=3_000)
-        await eventually(lambda: same_cells(eu, us))
-        for one, other in ((eu, us), (us, eu)):
-            await eventually(partial(has_read, one, other))
+        await idle()
+        assert await same_cells(eu, us)
+        assert has_read(eu, us)
+        assert has_read(us, eu)
         if not is_replicated:
             monkeypatch.setattr(Merge, "apply", lambda *_: Merged(False, 0))
         await erase_partly(eu)
         if is_replicated:
-            await eventually(lambda: us.queue.state.erased.closed(NAME))
+            await idle()
+            assert us.queue.state.erased.closed(NAME)
         assert await findings(eu, "us") == await findings(us, "eu") == []
         assert not await eu.cell_scrubber.recount()
         assert us.queue.state.erased.closed(NAME) == is_replicated
@@ -86,6 +88,7 @@ def has_read(agent, peer):
     return reading is not None and reading.lsn == peer.queue.state.lsn
 
 
+@pytest.mark.virtual_time
 async def test_corrupt_cells_of_an_erased_name_are_reported_without_it(tmp_path):
     async with running(tmp_path, "eu") as eu:
         await fill(eu)
