@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,10 +18,17 @@ from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.region import waiting
 from agent.region.consistency import Position, parse_position
-from tests.integration.fixtures.api_rig import Answer, Api, merge, now_ms, row_of
-from tests.waiting import eventually
+from tests.integration.fixtures.api_rig import Answer, Api, merge, now_ms, row_of, running_api
+from tests.virtual_time import idle
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.fixture
+async def api(tmp_path: Path) -> AsyncIterator[Api]:
+    async with running_api(tmp_path) as running:
+        await idle()
+        yield running
 
 
 def written_elsewhere(api: Api, before: change.Writes, board: str, score: int) -> Any:
@@ -52,11 +61,9 @@ async def sent_before(api: Api, learn: Any, monkeypatch: pytest.MonkeyPatch, *ca
     monkeypatch.setattr(waiting, "parse_position", parsed)
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(api.call(*call)) for call in calls]
-
-        async def all_wait() -> bool:
-            return asked >= len(calls) or any(task.done() for task in tasks)
-
-        await eventually(all_wait)
+        await idle()
+        assert asked >= len(calls)
+        assert [task.result() for task in tasks if task.done()] == []
         await learn()
     answers: list[Answer] = [task.result() for task in tasks]
     assert [(answer.status, answer.body) for answer in answers if answer.status != 200] == []

@@ -11,10 +11,10 @@ import zlib
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
-import pytest_asyncio
 from aiohttp import web
 
 from agent.api.http import bodies, connections
@@ -23,18 +23,19 @@ from agent.api.http.response import Response
 from agent.ranks.reads import Ranks
 from agent.service.services import LARGE_ANSWER_ROWS, LARGE_ANSWERS_MAX
 from tests.integration.fixtures.api_rig import Api, running_api
+from tests.virtual_time import idle
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = pytest.mark.virtual_time
 
 HOST = b"Host: 127.0.0.1\r\n"
 PEER = b"POST /v1/peer HTTP/1.1\r\n" + HOST
 KIB = 1024
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def api(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
-    async with running_api(tmp_path_factory.mktemp("hardening")) as running:
+@pytest.fixture
+async def api(tmp_path: Path) -> AsyncIterator[Api]:
+    async with running_api(tmp_path) as running:
         await running.define("best", rule="best")
         yield running
 
@@ -77,6 +78,7 @@ async def serve(server: BoundedServer, callers: AsyncExitStack) -> str:
     return f"http://127.0.0.1:{runner.addresses[0][1]}"
 
 
+@pytest.mark.real_time  # TCP flow control uses the kernel's timers
 @pytest.mark.parametrize(
     "sent",
     [
@@ -101,6 +103,7 @@ async def test_what_is_no_http_is_answered_with_a_problem(
     assert "Traceback" not in capfd.readouterr().err
 
 
+@pytest.mark.real_time  # TCP flow control uses the kernel's timers
 @pytest.mark.parametrize("path", ["/v1/peer", "/v1/counters"])
 async def test_unfinished_bodies_hold_bounded_memory(
     api: Api, monkeypatch: pytest.MonkeyPatch, path: str
@@ -238,7 +241,8 @@ async def test_where_connections_are_too_many_the_silent_one_goes() -> None:
         await used.reader.readuntil(b"hello")
         silent = [await Caller.of(url, callers) for _ in range(2)]
         await silent[0].send(b"GET / HT")
-        await eventually(lambda: len(server.connections) == 3)
+        await idle()
+        assert len(server.connections) == 3
         await used.send(get)
         await used.reader.readuntil(b"hello")
         another = await Caller.of(url, callers)
@@ -248,6 +252,7 @@ async def test_where_connections_are_too_many_the_silent_one_goes() -> None:
             await caller.reader.readuntil(b"hello")
 
 
+@pytest.mark.real_time  # TCP flow control uses the kernel's timers
 async def test_answers_that_are_not_taken_hold_bounded_memory_for_a_bounded_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -277,7 +282,8 @@ async def test_of_large_pages_only_a_few_are_made_at_once(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """800 clients that ask for 1,000 entries with data took 1.4 GB."""
-    await eventually(lambda: shows_best(api))
+    await idle()
+    assert (await api.get("/v1/boards/best/entries?limit=10")).status == 200
     held, go_on, read = list[int](), asyncio.Event(), Ranks.page
 
     async def slow(ranks, placed, offset, limit, *others, **options):
@@ -290,17 +296,15 @@ async def test_of_large_pages_only_a_few_are_made_at_once(
     async with asyncio.TaskGroup() as group:
         path = "/v1/boards/best/entries?limit="
         large = [group.create_task(api.get(f"{path}1000")) for _ in range(2 * LARGE_ANSWERS_MAX)]
-        await eventually(lambda: len(held) >= LARGE_ANSWERS_MAX)
+        await idle()
+        assert len(held) == LARGE_ANSWERS_MAX
         assert (await api.get(f"{path}10")).status == 200, "small ones do not wait"
         assert len(held) == LARGE_ANSWERS_MAX
         go_on.set()
     assert {task.result().status for task in large} == {200}
 
 
-async def shows_best(api: Api) -> bool:
-    return (await api.get("/v1/boards/best/entries?limit=10")).status == 200
-
-
+@pytest.mark.real_time  # TCP flow control uses the kernel's timers
 async def test_an_answer_of_a_megabyte_is_counted_until_it_is_taken_and_then_dropped() -> None:
     """The system would take megabytes for each connection, and aiohttp keeps the last answer."""
     answer = Response(bytes(KIB * KIB))

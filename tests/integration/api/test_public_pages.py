@@ -3,22 +3,20 @@
 import re
 
 import pytest
-import pytest_asyncio
 
 from agent.api.routes import ROUTES
 from tests.integration.api.test_api_auth import TOKENS, call
 from tests.integration.fixtures.api_rig import running_api
-from tests.waiting import eventually
+from tests.virtual_time import idle
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = pytest.mark.virtual_time
 PAGE = "/v1/boards/open/entries"
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def api(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("public")
-    (folder / "tokens.toml").write_text(TOKENS)
-    async with running_api(folder, tokens_file="tokens.toml") as api:
+@pytest.fixture
+async def api(tmp_path):
+    (tmp_path / "tokens.toml").write_text(TOKENS)
+    async with running_api(tmp_path, tokens_file="tokens.toml") as api:
         for board, public in (("open", True), ("closed", False), ("closing", True)):
             path, entry = f"/v1/boards/{board}", {"member": "ann", "score": 5, "data": "secret"}
             await call(api, "boss", "PUT", path, {"rule": "best", "public": public})
@@ -81,7 +79,8 @@ async def test_ban_and_end_of_public_access_apply(api):
 
     assert await total() == 1
     await call(api, "boss", "PUT", f"{path}/bans/ann", {})
-    await eventually(total, equals=0)
+    await idle()
+    assert await total() == 0
     changed = await call(api, "boss", "PATCH", path, {"public": None})
     assert "public" not in changed.body["definition"]
     assert (await api.get(f"{path}/entries")).status == 401
