@@ -18,6 +18,7 @@ from agent.boards.finals.rows import NO_HEADER, Ranked, ranked_rows
 from agent.crdt.group import division_name
 from agent.store.lists.list_file import write_list
 from bench import profiles, requests, workload
+from bench.commands import measure
 from bench.figures import Figure
 from bench.load import Clients, Load
 from bench.scale import Scale
@@ -51,6 +52,10 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         yield Figure("disk per score and writing region", "bytes", (plain.disk_bytes,))
         yield Figure("Redis CPU per rank update", "µs", (plain.update_us,))
         yield Figure("disk per idempotency key", "bytes", (key_bytes,))
+        backup = folder / "backup"
+        await measure("backup", str(backup), "--config", str(ring["bench"].config))
+        percent = 100 * backup.stat().st_size / await _database_bytes(ring)
+        yield Figure("size of a backup, relative to the database", "%", (percent,))
 
         async with AsyncExitStack() as inner:
             other = await _populated(inner, folder / "grouped", players, 1, is_grouped=True)

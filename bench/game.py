@@ -45,7 +45,7 @@ from bench.mix import (
 from bench.postgres import Postgres, start_postgres
 from bench.postgres_service import RANKED_WINDOW
 from bench.rate_search import RateSearch
-from bench.scale import Scale
+from bench.scale import FULL, Scale
 from bench.usage import StolenTime, suspended, usage_of
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.reader import LocalReader
@@ -68,6 +68,16 @@ RATE_AIMS = {READER: Aim(1.5), AGENT: Aim(0.9)}
 CPU_AIMS = {RANK: {READER: Aim(1, at_least=False)}, WRITE: {AGENT: Aim(1.5, at_least=False)}}
 RESULT_COST = "agent CPU per result in the mix"
 READ_COST = "agent CPU per rank read and top-100 page in the mix"
+
+
+def _rate_name(scale: Scale, seconds: float) -> str:
+    regions = f"{scale.regions} regions" if scale.regions > 1 else "1 region"
+    return f"highest rate that holds for {seconds:g} s, {scale.mix_population:,} players, {regions}"
+
+
+GAME_RATE, GAME_READER_RATE = (
+    f"{LABELS[name]}: {_rate_name(FULL, SUSTAINED_TURN * FULL.seconds)}" for name in (AGENT, READER)
+)
 
 
 class Cost(NamedTuple):
@@ -307,8 +317,7 @@ class _Turns:
                 if (rate := round(rate * LOWER)) < RATE_MIN:
                     raise LoadError("no rate held for a long round; is the machine busy?")
                 rounds.append(await self._play(system, rate, seconds))
-        name = f"highest rate that holds for {seconds:g} s, {self.scale.mix_population:,} players"
-        name += f", {self.scale.regions} regions" if self.scale.regions > 1 else ", 1 region"
+        name = _rate_name(self.scale, seconds)
         held = {system: rounds[-1] for system, rounds in attempts.items()}
         highest = {system: [each.rate] for system, each in held.items()}
         figures = [*compared(name, "results/s", highest, RATE_AIMS, _stolen_note(attempts))]

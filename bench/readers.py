@@ -19,7 +19,7 @@ from typing import Any
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
-from bench.mix import RANK, TOP, serial_requests
+from bench.mix import RANK, serial_requests
 from bench.postgres import start_postgres
 from bench.scale import Scale
 from bench.usage import resident_bytes_of, usage_of
@@ -28,8 +28,7 @@ from cluster.local_ring.reader import LocalReader
 AGENT, ROUNDS, NAMES = "bench", 3, 20_000
 SATURATING, BUSY = 64, 8  # connections
 AGENT_SHARES = {"?details=false": Aim(0.05, at_least=False), "": Aim(0.3, at_least=False)}
-SIZING_SHARDS = 16
-READER_COST = "reader CPU per rank read and top-100 page, with details in Redis"
+MANY_SHARDS = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +65,8 @@ def _ranks(players: int, query: str) -> list[bytes]:
 
 
 async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Measure a reader in front of one shard, and in front of as many as a large region has."""
-    for shards, details in product((1, SIZING_SHARDS), (False, True)):
+    """Measure a reader in front of one shard, and in front of many."""
+    for shards, details in product((1, MANY_SHARDS), (False, True)):
         layout = f"{shards} shards{', details in Redis' if details else ''}"
         async with AsyncExitStack() as stack:
             place, players = folder / f"{shards}-{details}", scale.mix_population
@@ -89,8 +88,6 @@ async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 )
                 memory_mib = resident_bytes_of(pids[1]) / workload.MIB
                 yield Figure(f"memory of a reader, {layout}", "MiB", (memory_mib,))
-            elif details:
-                yield await _unit_cost(meter, reader.port, players)
 
 
 async def _agent_share(
@@ -125,12 +122,3 @@ async def _beside_service(
         return Figure(name, "µs", tuple(own))
     other, aim = "postgresql service", Aim(1.2, at_least=False)
     return Figure(name, "µs", tuple(own), aim, {other: tuple(theirs)}, other)
-
-
-async def _unit_cost(meter: _Meter, port: int, players: int) -> Figure:
-    loads = (
-        Load(_ranks, (players, "?neighbors=2"), BUSY),
-        Load(serial_requests, (TOP, players), BUSY, again=False),
-    )
-    rounds = [[(await meter.costs_us(load, port))[1] for load in loads] for _ in range(ROUNDS)]
-    return Figure(READER_COST, "µs", tuple(map(sum, rounds)))

@@ -1,6 +1,6 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match small-writes footprint readers | python -m bench.unit_costs
+python -m bench --json game match small-writes footprint | python -m bench.unit_costs
 """
 
 from __future__ import annotations
@@ -8,20 +8,23 @@ from __future__ import annotations
 import json
 import sys
 
-from bench.game import READ_COST, RESULT_COST
-from bench.readers import READER_COST
+from bench.game import GAME_RATE, GAME_READER_RATE, READ_COST, RESULT_COST
 from bench.small_writes import COPY_COST
 from cluster.sizing import COSTS_FILE
 
 FIGURES = {
+    "game_per_s": GAME_RATE,
+    "game_reader_per_s": GAME_READER_RATE,
     "result_us": RESULT_COST,
     "flush_us": "CPU per batched result, flush process",
     "merge_us": COPY_COST,
     "written_bytes": "disk writes per batched result",
     "agent_mib": "peak memory of the main process",
     "rank_bytes": "Redis memory per score",
+    "details_bytes": "Redis memory per score for details, besides data",
     "score_bytes": "disk per score and writing region",
     "key_bytes": "disk per idempotency key",
+    "backup_percent": "size of a backup, relative to the database",
     "final_bytes": "disk per row of final standings",
     "final_index_bytes": "index per row of final standings",
     "group_rank_bytes": "Redis memory per score and grouping",
@@ -35,7 +38,6 @@ FIGURES = {
     "read_shard_us": "agent CPU per rank read and additional shard",
     "redis_read_us": "Redis CPU per rank read",
     "redis_read_shard_us": "Redis CPU per rank read and additional shard",
-    "reader_us": READER_COST,
 }
 
 

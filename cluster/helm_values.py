@@ -9,6 +9,7 @@ from cluster.sizing import (
     BUSY_MAX,
     MEMORY_USED_MAX,
     SHARD_COUNTS,
+    SHARDS_RESOURCE,
     UnitCosts,
     Workload,
     size_of,
@@ -33,7 +34,7 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
     size = size_of(replace(load, redundant=False, details=True), costs)
     machines = min(size.machines - size.reader_machines, size.shards)
     groups = next(count for count in SHARD_COUNTS if count >= machines)
-    shard_cores = size.busy["the processes of the shards"] + size.busy["flush processes"]
+    shard_cores = size.busy[SHARDS_RESOURCE] + size.busy["flush processes"]
     shard_mib = math.ceil(size.agents_bytes / size.shards / MEMORY_USED_MAX / MIB)
     database_bytes = size.disk_bytes - size.finals_bytes
     volume_bytes = (DATABASE_COPIES * database_bytes + size.outage_disk_bytes_per_day) / groups

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import math
-import random
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import cycle, islice
@@ -25,30 +24,34 @@ SEASON_DAYS = 90
 DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
-DETAILS_BYTES = 69  # in Redis per score, besides `data`: the unit costs in docs/performance.md
-BACKUP_SHARE = 72 / 356  # of a database's size: the `backups` benchmark in docs/performance.md
 ARCHIVE_REQUESTS = 3  # per upload, besides one per board
-
-STEP_S, SIMULATED_S = 0.005, 30.0
+GAME_READS = 1.75  # rank reads per result in the `game` benchmark, each with a top-100 page
+GAME_WRITE_MS = 100  # its limit for the p99 of writes
+SHARDS_RESOURCE = "the processes of the shards"
 
 
 @dataclass(frozen=True, slots=True)
 class UnitCosts:
     """Measured costs. bench/unit_costs.py names the figure behind each field.
 
-    result_us, read_us: under a game's mix of small requests. A read includes one top-100 page.
-    reader_us: what such a read costs a reader, on 16 shards and with details in Redis.
+    game_per_s, game_reader_per_s: the most results per second at which one shard held the latency
+        limits under a game's mix of small requests, alone and with a reader.
+    result_us, read_us: under that mix. A read includes one top-100 page.
     group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
     """
 
+    game_per_s: float
+    game_reader_per_s: float
     result_us: float
     flush_us: float
     merge_us: float
     written_bytes: float
     agent_mib: float
     rank_bytes: float
+    details_bytes: float
     score_bytes: float
     key_bytes: float
+    backup_percent: float
     final_bytes: float
     final_index_bytes: float
     group_rank_bytes: float
@@ -62,7 +65,6 @@ class UnitCosts:
     read_shard_us: float
     redis_read_us: float
     redis_read_shard_us: float
-    reader_us: float
 
 
 def measured_costs() -> UnitCosts:
@@ -110,6 +112,7 @@ class Size:
     machines: all of them, including `reader_machines`. Memory and disk are those of one copy.
     direct_reads: always false; kept for programs that read the JSON.
     busy: utilization at the peak, by resource.
+    shard_load: a shard's load at the peak, as a share of the measured game's.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
         deletion of keys, with `outage_disk_bytes` of spare disk.
     outage_disk_bytes_per_day: the spare disk that each day of an outage needs, for keys and for
@@ -141,12 +144,18 @@ class Size:
     reader_processes: int
     reader_machines: int
     busy: dict[str, float]
+    shard_load: float
 
     @property
     def full_first(self) -> tuple[str, float]:
-        """The resource that is full first, and at how many times the peak."""
-        name = max(self.busy, key=self.busy.__getitem__)
-        return name, 1 / self.busy[name]
+        """The resource that reaches its limit first, and at how many times the peak."""
+        loads = self.busy | {SHARDS_RESOURCE: self.shard_load}
+        name = max(loads, key=loads.__getitem__)
+        return name, 1 / loads[name]
+
+    def wait_ms(self, times_peak: float) -> int | None:
+        """An upper bound for the p99 of writes; None if the load exceeds a resource's limit."""
+        return GAME_WRITE_MS if times_peak <= self.full_first[1] else None
 
 
 def size_of(load: Workload, costs: UnitCosts) -> Size:
@@ -172,11 +181,16 @@ def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None
     # A grouping adds a cell per score, which costs at most as much as the score.
     work_per_s = results_per_s * max(1.0, load.boards / 3) * (1 + load.groupings)
     write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
+    # Latency limits a shard before its CPU is full, so its limits are those of the measured game:
+    # the rate of the same layout, and the CPU time of a shard that was itself the bottleneck.
+    game_per_s = costs.game_reader_per_s if has_readers else costs.game_per_s
+    game_cores = costs.game_per_s * (costs.result_us + GAME_READS * costs.read_us) / 1e6
     for shards in SHARD_COUNTS:
         read_us = 0.0 if has_readers else costs.read_us + (shards - 1) * costs.read_shard_us
         shard_cores = (work_per_s * write_us + reads_per_s * read_us) / 1e6
         flush_cores = work_per_s * costs.flush_us / 1e6
-        if max(shard_cores, flush_cores, live_keys / load.facts_max) <= shards * BUSY_MAX:
+        games = max(work_per_s / game_per_s, shard_cores / game_cores)
+        if max(games, flush_cores, live_keys / load.facts_max) <= shards * BUSY_MAX:
             break
     else:
         return None
@@ -187,7 +201,7 @@ def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None
     scores, scores_per_day, largest_window, final_rows = _stored_rows(load)
     rank_bytes = costs.rank_bytes + load.groupings * costs.group_rank_bytes
     copied_bytes = rank_bytes * _copied_scores(load)  # copies have no details
-    rank_bytes += DETAILS_BYTES if load.details else 0
+    rank_bytes += costs.details_bytes if load.details else 0
     score_bytes = costs.score_bytes + load.groupings * costs.group_score_bytes
     profiles_in_redis = load.profiles * (load.profile_bytes + costs.profile_redis_bytes)
     profiles_on_disk = load.profiles * (load.profile_bytes + costs.profile_disk_bytes)
@@ -209,14 +223,14 @@ def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None
     )
     live_bytes = scores * score_bytes + live_keys * costs.key_bytes + profiles_on_disk
     machine_bytes = live_bytes * math.ceil(shards / machines) / shards
-    reader_cores = reads_per_s * costs.reader_us / 1e6 if has_readers else 0.0
-    reader_processes = math.ceil(reader_cores / BUSY_MAX)
+    full_readers = reads_per_s / (GAME_READS * game_per_s) if has_readers else 0.0
+    reader_processes = math.ceil(full_readers / BUSY_MAX)
     reader_machines = math.ceil(reader_processes / CORES) + (
         load.redundant and reader_processes > 0
     )
     copies = 2 if load.redundant else 1
     spare_keys = shards * load.facts_max - live_keys
-    backups_bytes = copies * live_bytes * BACKUP_SHARE  # each copy of a shard uploads it
+    backups_bytes = copies * live_bytes * costs.backup_percent / 100  # each copy uploads it
     list_bytes = costs.final_bytes + load.groupings * costs.group_final_bytes  # without the index
     lists_bytes_per_day = final_rows * list_bytes / max(1, load.history_days)
     return Size(
@@ -249,13 +263,14 @@ def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None
         reader_processes=reader_processes,
         reader_machines=reader_machines,
         busy={
-            "the processes of the shards": shard_cores / shards,
+            SHARDS_RESOURCE: shard_cores / shards,
             "flush processes": flush_cores / shards,
             "all processors": cores / CORES / machines,
             "the disks": written / DISK_BYTES_PER_S / machines,
             "Redis": redis_cores / redis_servers,
-            **({"readers": reader_cores / reader_processes} if reader_processes else {}),
+            **({"readers": full_readers / reader_processes} if reader_processes else {}),
         },
+        shard_load=games / shards,
     )
 
 
@@ -286,28 +301,3 @@ def _stored_rows(load: Workload) -> tuple[int, int, int, int]:
         final_rows += load.modes * members * (load.history_days // length_days)
         largest_window = max(largest_window, members)
     return scores, scores_per_day, largest_window, final_rows
-
-
-def wait_ms(size: Size, load: float, seed: int = 1) -> float | None:
-    """Simulate the queues of all shards; how long 99 % of the results wait at most, in ms.
-
-    Args:
-        load: times the peak.
-
-    Returns:
-        None where the queues only grow.
-    """
-    drawn = random.Random(seed)
-    mean_s = size.busy["the processes of the shards"] * load * STEP_S  # of work in each step
-    if mean_s >= STEP_S:
-        return None
-    arrivals = size.results_a_s * load / size.shards * STEP_S
-    cost_s = mean_s / arrivals
-    queues, waits = [0.0] * size.shards, list[float]()
-    for _ in range(int(SIMULATED_S / STEP_S)):
-        for shard, queue in enumerate(queues):
-            arrived = max(0.0, drawn.gauss(arrivals, math.sqrt(arrivals)))
-            waits.append(queue + arrived * cost_s)
-            queues[shard] = max(0.0, queue + arrived * cost_s - STEP_S)
-    waits.sort()
-    return 1_000 * waits[int(0.99 * len(waits))]

@@ -11,7 +11,7 @@ import click
 
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
 from cluster.helm_values import helm_values
-from cluster.sizing import Size, Workload, measured_costs, size_of, wait_ms
+from cluster.sizing import SHARDS_RESOURCE, Size, Workload, measured_costs, size_of
 
 F = TypeVar("F", bound=Callable[..., Any])
 UNITS = {"k": 1_000, "M": 1_000_000}
@@ -110,7 +110,7 @@ def size(
         return
     if as_json:
         what, times = found.full_first
-        waits = {"at_peak": wait_ms(found, 1.0), "at_twice": wait_ms(found, 2.0)}
+        waits = {"at_peak": found.wait_ms(1.0), "at_twice": found.wait_ms(2.0)}
         document = asdict(found) | {"full_first": what, "full_at": times, "wait_ms": waits}
         click.echo(json.dumps(document))
         return
@@ -123,10 +123,12 @@ def size(
     if found.reader_processes and not game.details:
         say("Rank reads must send details=false, so that readers do not call the shards.")
         say("Alternatively, set redis.details, and plan its memory with --details.")
-    for load, name in ((1.0, "At the peak"), (2.0, "At twice the peak")):
-        say(f"{name} {_waits(wait_ms(found, load))}.")
+    say(
+        f"At the peak a shard has {found.shard_load:.0%} of the highest load at which the"
+        " benchmark game held its latency limits."
+    )
     what, times = found.full_first
-    what = what.replace("the processes of the shards", "shard CPU")  # --json keeps the old value
+    what = what.replace(SHARDS_RESOURCE, "the shards")
     say(f"First bottleneck: {what}, at {times:.1f} times the peak.")
     say(
         "While a region is unreachable, writes continue and need"
@@ -166,9 +168,3 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
 def gigabytes(size: int) -> str:
     """A size for people."""
     return f"{size / 1e9:,.1f} GB"
-
-
-def _waits(ms: float | None) -> str:
-    if ms is None:
-        return "the agents are overloaded: writes are rejected with 'busy' and must be retried"
-    return f"p99 queueing delay is under {max(1, round(ms))} ms"

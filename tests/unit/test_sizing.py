@@ -9,17 +9,23 @@ import pytest
 from click.testing import CliRunner
 
 from agent.config import AgentSection
+from bench import mix
+from bench.unit_costs import FIGURES
+from cluster import sizing
 from cluster.commands.size import gigabytes, size
-from cluster.sizing import UnitCosts, Workload, measured_costs, size_of, wait_ms
+from cluster.sizing import UnitCosts, Workload, measured_costs, size_of
 from tests.unit.documents import page
 
 COSTS = replace(
     UnitCosts(*(1 for _ in fields(UnitCosts))),
+    game_per_s=2_000,
+    game_reader_per_s=2_500,
     result_us=300,
     merge_us=150,
     read_us=100,
     written_bytes=5_000,
     rank_bytes=120,
+    backup_percent=20,
 )
 PLAYERS = {"100,000": 10**5, "1 million": 10**6, "5 million": 5 * 10**6, "25 million": 25 * 10**6}
 
@@ -32,6 +38,14 @@ def test_the_page_has_the_table(text: str) -> None:
     assert f"| {' | '.join(map(str, row))} | {gigabytes(found.disk_bytes)} |" in page(
         "docs/operations/sizing.md"
     )
+
+
+def test_the_published_rates_are_those_of_the_plan():
+    costs, text = measured_costs(), page("docs/performance.md")
+    assert f"| {costs.game_reader_per_s:,} | {costs.game_per_s:,} |" in text
+    assert f"hold {costs.game_reader_per_s:,} results" in page("README.md")
+    for name, rate in (("agent", costs.game_per_s), ("reader", costs.game_reader_per_s)):
+        assert f"--systems {name}={int(sizing.BUSY_MAX * rate)}`" in text, "run the planned rate"
 
 
 def test_cpu_covers_writes_and_reads():
@@ -57,10 +71,10 @@ def test_final_standings_are_on_the_machine_of_shard_0():
     one = size_of(Workload(1_000_000), measured_costs())
     assert (one.machines, one.shard_0_disk_bytes, one.other_disk_bytes) == (1, one.disk_bytes, 0)
     large = size_of(Workload(25_000_000), measured_costs())
-    assert (large.shards, large.machines - large.reader_machines) == (32, 4)
-    eight_shards = (large.disk_bytes - large.finals_bytes) * 8 / 32
-    assert large.other_disk_bytes == pytest.approx(eight_shards)
-    assert large.shard_0_disk_bytes == pytest.approx(eight_shards + large.finals_bytes)
+    assert (large.shards, large.machines - large.reader_machines) == (64, 5)
+    thirteen_shards = (large.disk_bytes - large.finals_bytes) * 13 / 64
+    assert large.other_disk_bytes == pytest.approx(thirteen_shards)
+    assert large.shard_0_disk_bytes == pytest.approx(thirteen_shards + large.finals_bytes)
     output = CliRunner().invoke(size, ["--players", "25M"]).output
     assert "machines that run shard 0" in output
     assert gigabytes(large.shard_0_disk_bytes) in output
@@ -75,10 +89,9 @@ def test_archive_requests_follow_shards_boards_and_the_interval():
 
 
 def test_backups_count_retention_copies_and_final_standings():
-    assert "72 MiB for a database of 356 MiB" in page("docs/performance.md")
     load = Workload(1_000_000, history_days=0)
     plain = size_of(load, COSTS)
-    one = plain.disk_bytes * 72 / 356
+    one = plain.disk_bytes / 5
     kept = 25 + 42 + 12  # 6 hours of all, then hourly up to 2 days, then daily
     assert plain.backup_bytes == pytest.approx(kept * one)
     assert plain.backup_bytes_per_day == pytest.approx(96 * one)
@@ -122,15 +135,15 @@ def test_redis_memory_per_member_can_be_overridden():
 
 def test_reads_that_exceed_the_agents_go_to_readers():
     load = Workload(8_640_000, matches=1, regions=1, reads=1_000)  # 1,000,000 reads/s at the peak
-    found = size_of(load, replace(COSTS, reader_us=57))
-    assert (found.direct_reads, found.reader_processes, found.reader_machines) == (False, 95, 12)
+    found = size_of(load, replace(COSTS, game_reader_per_s=10_000))
+    assert (found.direct_reads, found.reader_processes, found.reader_machines) == (False, 96, 12)
     assert found.busy["the processes of the shards"] == pytest.approx(0.3)
 
 
 def test_readers_are_planned_where_they_save_machines():
     load = Workload(8_640_000, matches=1, regions=1, reads=50)  # 50,000 reads/s at the peak
-    on_agents = size_of(load, replace(COSTS, read_us=300, reader_us=10_000))
-    on_readers = size_of(load, replace(COSTS, read_us=300, reader_us=50))
+    on_agents = size_of(load, replace(COSTS, read_us=300, game_reader_per_s=60))
+    on_readers = size_of(load, replace(COSTS, read_us=300, game_reader_per_s=10_000))
     assert on_agents.reader_processes == 0
     assert (on_readers.shards, on_readers.reader_machines) == (1, 1)
     assert on_readers.machines < on_agents.machines
@@ -144,7 +157,7 @@ def test_the_design_load_needs_no_direct_reads():
 
 
 def test_details_add_only_redis_memory():
-    costs = replace(COSTS, rank_bytes=69)
+    costs = replace(COSTS, details_bytes=COSTS.rank_bytes)
     plain, detailed = (size_of(Workload(1_000, details=on), costs) for on in (False, True))
     assert detailed == replace(plain, redis_bytes=2 * plain.redis_bytes)
     assert "details=false" not in CliRunner().invoke(size, "--players=25M --details").output
@@ -177,15 +190,39 @@ def test_the_default_key_limit_is_the_agents():
     assert Workload(1).facts_max == AgentSection(region="eu").facts_max
 
 
-def test_queues_grow_where_there_is_more_work_than_time() -> None:
-    found = size_of(Workload(5_000_000), COSTS)
-    what, times = found.full_first
-    assert what == "the processes of the shards"
-    calm, full = wait_ms(found, 0.5 * times), wait_ms(found, 0.99 * times)
-    assert calm is not None
-    assert full is not None
-    assert calm < full
-    assert wait_ms(found, 1.01 * times) is None
+@pytest.mark.parametrize("regions", [1, 3, 8])
+@pytest.mark.parametrize("reads", [0, 17, 50])
+@pytest.mark.parametrize("readers", [False, True])
+def test_no_shard_is_planned_above_60_percent_of_the_measured_game(regions, reads, readers):
+    costs = measured_costs()
+    game_cores = costs.game_per_s * (costs.result_us + 1.75 * costs.read_us) / 1e6
+    for players in range(100_000, 10_000_000, 100_000):
+        found = size_of(Workload(players, regions=regions, reads=reads, readers=readers), costs)
+        measured = (
+            costs.game_reader_per_s if readers or found.reader_processes else costs.game_per_s
+        )
+        assert found.results_a_s / found.shards <= 0.6 * measured
+        assert found.busy["the processes of the shards"] <= 0.6 * game_cores
+
+
+def test_the_games_own_mix_is_planned_at_60_percent_of_its_rate():
+    def planned(results_per_s, *, readers=False):
+        load = Workload(8_640 * results_per_s, matches=1, regions=1, reads=1.75, readers=readers)
+        return size_of(load, COSTS)
+
+    assert (planned(1_199).shards, planned(1_201).shards) == (1, 2)
+    for rate, processes in ((1_499, 1), (1_501, 2)):
+        with_reader = planned(rate, readers=True)
+        assert with_reader.shards == with_reader.reader_processes == processes
+    half = planned(1_000)
+    assert half.full_first == ("the processes of the shards", pytest.approx(2))
+    assert (half.wait_ms(1.99), half.wait_ms(2.01)) == (100, None)
+
+
+def test_the_plan_assumes_the_mix_and_limit_of_the_benchmark():
+    assert mix.PER_RESULT[mix.RANK] == mix.PER_RESULT[mix.TOP] == sizing.GAME_READS
+    assert mix.P99_LIMITS_MS[mix.WRITE] == sizing.GAME_WRITE_MS
+    assert set(FIGURES) == {field.name for field in fields(UnitCosts)}
 
 
 def test_bad_numbers_are_refused_with_their_limit() -> None:
