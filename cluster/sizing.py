@@ -165,12 +165,16 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         ValueError: the load exceeds the maximum number of shards.
     """
     layouts = (_size(load, costs, has_readers=each) for each in (load.readers, True))
-    if not (sizes := [size for size in layouts if size is not None]):
-        raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
-    return min(sizes, key=lambda size: size.machines)
+    if sizes := [size for size in layouts if size is not None]:
+        return min(sizes, key=lambda size: size.machines)
+    if without_headroom := _size(load, costs, has_readers=True, shard_load_max=1.0):
+        return without_headroom
+    raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
 
 
-def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None:
+def _size(
+    load: Workload, costs: UnitCosts, *, has_readers: bool, shard_load_max: float = BUSY_MAX
+) -> Size | None:
     """The size of one layout; None if it needs too many shards."""
     results_per_s = PEAK * load.players * load.matches / DAY_S
     reads_per_s = PEAK * load.players * load.reads / DAY_S / load.regions
@@ -189,8 +193,9 @@ def _size(load: Workload, costs: UnitCosts, *, has_readers: bool) -> Size | None
         read_us = 0.0 if has_readers else costs.read_us + (shards - 1) * costs.read_shard_us
         shard_cores = (work_per_s * write_us + reads_per_s * read_us) / 1e6
         flush_cores = work_per_s * costs.flush_us / 1e6
-        games = max(work_per_s / game_per_s, shard_cores / game_cores)
-        if max(games, flush_cores, live_keys / load.facts_max) <= shards * BUSY_MAX:
+        games = max(results_per_s / game_per_s, shard_cores / game_cores)
+        others = max(flush_cores, live_keys / load.facts_max)
+        if max(games / shard_load_max, others / BUSY_MAX) <= shards:
             break
     else:
         return None

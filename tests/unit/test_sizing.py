@@ -219,6 +219,14 @@ def test_the_games_own_mix_is_planned_at_60_percent_of_its_rate():
     assert (half.wait_ms(1.99), half.wait_ms(2.01)) == (100, None)
 
 
+def test_the_design_load_with_groupings_uses_the_headroom_of_the_last_shard_count():
+    one, two = (size_of(Workload(25_000_000, groupings=n), measured_costs()) for n in (1, 2))
+    assert one.shards == two.shards == 64
+    assert one.shard_load < 0.6 < two.shard_load < 1
+    with pytest.raises(ValueError, match="maximum is 64"):
+        size_of(Workload(25_000_000, groupings=4), measured_costs())
+
+
 def test_the_plan_assumes_the_mix_and_limit_of_the_benchmark():
     assert mix.PER_RESULT[mix.RANK] == mix.PER_RESULT[mix.TOP] == sizing.GAME_READS
     assert mix.P99_LIMITS_MS[mix.WRITE] == sizing.GAME_WRITE_MS
