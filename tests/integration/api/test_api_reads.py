@@ -24,9 +24,9 @@ from agent.service.answers import PageAnswer
 from agent.store.manual_clock import ManualClock
 from tests.integration.fixtures.api_rig import Api, is_ready, running_api
 from tests.integration.fixtures.command_rig import Cli
-from tests.virtual_time import idle
 from tests.waiting import eventually
 
+# test_rank_servers_api.py repeats these tests in real time, so they cannot use `idle`.
 pytestmark = pytest.mark.virtual_time
 
 MONDAY = "2026-11-30T13:00:00Z"
@@ -116,8 +116,7 @@ async def test_a_row_that_is_gone_is_still_a_place(api: Api) -> None:
     assert [line["member"] for line in page["entries"]] == ["d", "c"]
     assert page["previous"] is None
     await api.call("PUT", "/v1/boards/cup/bans/c")
-    await idle()
-    assert await hidden(api, "c")
+    await eventually(lambda: hidden(api, "c"))
     rest = await read(api, f"/v1/boards/cup/entries?limit=9&cursor={page['next']}")
     assert [line["member"] for line in rest["entries"]] == ["b", "a", "e"]
     assert (rest["offset"], rest["next"]) == (1, None)
@@ -158,8 +157,7 @@ async def test_friends_are_ranked_among_themselves(api: Api, order: str, ties: s
         after = (await api.post("/v1/boards/cup/entries", entry)).body["position"]
     await read(api, f"/v1/boards/cup/entries?after={after}")
     await api.call("PUT", "/v1/boards/cup/bans/z")
-    await idle()
-    assert await hidden(api, "z")
+    await eventually(lambda: hidden(api, "z"))
     wanted = ["y", "q", "p", "nobody", "z", "q"]
     answer = await api.post("/v1/boards/cup/among", {"members": wanted})
     assert answer.status == 200, answer
@@ -197,12 +195,10 @@ async def test_the_rank_in_the_window_before(api: Api) -> None:
     await api.define("cup", rule="best", windows=[{"name": "day", "grace": "0s"}, {"name": "all"}])
     after = await write(api, "cup", {"a": 5, "b": 7})
     await read(api, f"/v1/boards/cup/entries?after={after}")
-    await idle()
-    assert await total(api, "cup") == 2
+    await eventually(lambda: shows(api, "cup", 2))
     await api.post("/v1/clock", {"now": TUESDAY})
     after = await write(api, "cup", {"a": 9, "c": 2})
-    await idle()
-    assert await total(api, "cup") == 2
+    await eventually(lambda: shows(api, "cup", 2))
     found = await read(api, f"/v1/boards/cup/entries/a?previous=true&after={after}")
     assert found["previous"] == {
         "window": "day:2026-11-30",
@@ -254,8 +250,7 @@ async def test_several_boards_in_one_request(api: Api) -> None:
     await write(api, "cup", {"a": 5, "b": 7})
     after = await write(api, "laps", {"a": 61, "b": 65})
     await read(api, f"/v1/boards/laps/entries?after={after}")
-    await idle()
-    assert await total(api, "cup") == 2
+    await eventually(lambda: shows(api, "cup", 2))
     reads = [
         {"board": "cup", "member": "a", "neighbors": 1},
         {"board": "laps", "limit": 1},
@@ -280,16 +275,15 @@ async def test_several_boards_in_one_request(api: Api) -> None:
         assert (await api.post("/v1/ranks", {"reads": asked})).status in (400, 413)
 
 
-async def total(api: Api, board: str) -> int:
-    return int((await read(api, f"/v1/boards/{board}/entries"))["total"])
+async def shows(api: Api, board: str, total: int) -> bool:
+    return bool((await api.get(f"/v1/boards/{board}/entries")).body.get("total") == total)
 
 
 async def test_pages_have_tags_and_a_top_page_is_kept_for_a_second(api: Api) -> None:
     await api.define("cup", rule="best")
     after = await write(api, "cup", {"a": 5, "b": 7})
     await read(api, f"/v1/boards/cup/entries?after={after}")
-    await idle()
-    assert await total(api, "cup") == 2
+    await eventually(lambda: shows(api, "cup", 2))
     first = await api.get("/v1/boards/cup/entries")
     assert first.headers["Cache-Control"] == "private, max-age=1"
     tag = first.headers["Etag"]
@@ -304,8 +298,7 @@ async def test_pages_have_tags_and_a_top_page_is_kept_for_a_second(api: Api) -> 
     assert again.status == 304
 
     await write(api, "cup", {"c": 9})
-    await idle()
-    assert await total(api, "cup") == 3
+    await eventually(lambda: shows(api, "cup", 3))
     changed = await api.call("GET", "/v1/boards/cup/entries", headers={"If-None-Match": tag})
     assert (changed.status, changed.body["entries"][0]["member"]) == (200, "c")
 
@@ -337,15 +330,13 @@ async def test_a_ban_or_a_definition_made_here_is_seen_at_once(api: Api) -> None
     await api.define("cup", rule="best")
     after = await write(api, "cup", {"a": 5, "b": 7})
     await read(api, f"/v1/boards/cup/entries?after={after}")
-    await idle()
-    assert await total(api, "cup") == 2
+    await eventually(lambda: shows(api, "cup", 2))
     await api.call("PUT", "/v1/boards/cup/bans/b")
-    await eventually(lambda: hidden(api, "b"))  # `idle` would outlast the cached page
+    await eventually(lambda: hidden(api, "b"))
     page = await read(api, "/v1/boards/cup/entries")
     assert [line["member"] for line in page["entries"]] == ["a"]
     await api.define("cup", rule="best", score={"min": 0, "max": 99})
-    await idle()
-    assert await total(api, "cup") == 1
+    await eventually(lambda: shows(api, "cup", 1))
     key = "lb:{s0}:cup:all"
     rows = cast("list[tuple[bytes, float]]", await api.redis.zrevrange(key, 0, -1, withscores=True))
     assert [name for name, _ in rows] == [b"a"]
