@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tarfile
 import time
+import tomllib
 from contextlib import closing, suppress
 from datetime import datetime
 from http.client import HTTPConnection
@@ -25,7 +26,7 @@ FINALS = Path(__file__).with_name("finals")
 
 def export_release(commit, folder, paths=("agent", "client", "cluster", "docs")):
     """Extract a release's code from git and return its tree. Skips a test without that history."""
-    export = ["git", "archive", commit, *paths]
+    export = ["git", "archive", commit, "pyproject.toml", *paths]
     extract = ["tar", "-x"]
     try:
         archive = subprocess.run(export, cwd=ROOT, capture_output=True, check=True)
@@ -34,6 +35,9 @@ def export_release(commit, folder, paths=("agent", "client", "cluster", "docs"))
     tree = folder / commit
     tree.mkdir()
     subprocess.run(extract, cwd=tree, input=archive.stdout, check=True)
+    # Otherwise the release would report the installed version.
+    version = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["version"]
+    (tree / "tallyring.egg-info").write_text(f"Name: tallyring\nVersion: {version}\n")
     return tree
 
 

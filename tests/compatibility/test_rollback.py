@@ -63,9 +63,12 @@ def listed(agent, store):
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(("release", "shards"), [("91e760db", 1), ("91e760db", 2), ("3387e5b", 1)])
+@pytest.mark.parametrize(
+    ("release", "shards"), [("b6e4c489", 2), ("91e760db", 1), ("91e760db", 2), ("3387e5b", 1)]
+)
 def test_a_rollback_keeps_every_acknowledged_write(release, shards, tmp_path):
     store, is_scheduled = tmp_path / "store", release != "3387e5b"
+    old_version = "0.5.0" if release == "b6e4c489" else "<=0.4.0"
     expected, numbers = Counter(), count()
 
     def play(agent):
@@ -100,15 +103,16 @@ def test_a_rollback_keeps_every_acknowledged_write(release, shards, tmp_path):
             assert agent.tree == ROOT
             source = {"s3://bucket/prefix": agent.config.with_suffix(".backup"), TIME: None}
             if is_scheduled:
-                wait_for(lambda a=agent: {*listed(a, store)}, {"<=0.4.0", version("tallyring")})
-                source = {"s3://bucket/prefix": store, TIME: listed(agent, store)["<=0.4.0"][-1]}
+                wait_for(lambda a=agent: {*listed(a, store)}, {old_version, version("tallyring")})
+                source = {"s3://bucket/prefix": store, TIME: listed(agent, store)[old_version][-1]}
             last_entries = play(agent)
             wait_for(lambda agent=agent: is_drained(agent))
             agent.stop()
             play(other)
             agent.tree = old_tree
             restore = documented("restore", agent, source)
-            assert run(agent, *restore)[0] != 0  # it rejects the new settings
+            if old_version == "<=0.4.0":
+                assert run(agent, *restore)[0] != 0  # it rejects the new settings
             agent.config.write_text(settings[agent])
             code, output = run(agent, *restore)
             assert code == 0, output

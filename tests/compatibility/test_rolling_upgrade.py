@@ -54,6 +54,21 @@ def certified_rows(ring, board, day, version):
     return first["entries"]
 
 
+def test_a_ring_with_an_agent_of_0_5_certifies_and_revises(tmp_path):
+    with released_ring(tmp_path, "b6e4c489", shards=2) as ring:
+        eu, us = ring
+        eu.api.send("PUT", "/v1/boards/cup", history.BOARDS_SINCE_3387E5B["rewards"])
+        history.play(eu, "cup", NAMES)
+        wait_for(lambda: len(us.scores("cup")), len(NAMES))
+        upgrade(eu, TUESDAY)
+        us.set_clock(noon(TUESDAY))
+        winner, *others = (row["member"] for row in certified_rows(ring, "cup", MONDAY, 0))
+        eu.api.send("PUT", f"/v1/bans/{winner}", {"reason": "bot"})
+        revise = final("cup", MONDAY).replace("/final", "/certify")
+        eu.api.send("POST", revise, {"revise": True, "reason": "bot"})
+        assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+
+
 def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
     with released_ring(tmp_path, "3387e5b", shards=1) as ring:
         eu, us = ring
