@@ -12,7 +12,7 @@ agent b never changes, as cursors, shards and certificates depend on it; such a 
 exceeds 53 bits. Only a sorted set that has to hold one is *wide*: stored with b - headroom.
 
 A decaying trend ranks by unrounded weights: its b bits are the fraction of weight + 1/2. Its sorted
-set stores composite / 2**b, and declares b = 0, so a reader that rounds down finds the score.
+set has b = 0 and whole scores like any other, and a second set of *weights* has composite / 2**b.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from agent.errors import OutOfRange
 
 HEADROOM_BITS_MAX = 10  # keeps composites within a signed 64-bit integer
 FRACTION_BITS = HEADROOM_BITS_MAX
+WEIGHTS_SUFFIX = "@weights"
 TICKS_MS = (1, 1_000, 60_000)
 
 

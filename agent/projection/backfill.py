@@ -125,7 +125,7 @@ class Backfill:
         """
         window, change = self._window_of(filling), Change()
         if filling.served and not filling.refreshes:
-            change.unlink_set(window.key)
+            window.unlink(window.key, change)
             change.unlink(window.meta)
             filling.served, filling.in_place = False, True
         else:

@@ -8,8 +8,10 @@ are found by the scrubber (agent/repair/redis_scrubber.py).
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import compress
 
 from agent.boards.catalog import BoardWindow
+from agent.boards.score_encoding import WEIGHTS_SUFFIX
 from agent.projection.expected import read_members
 from agent.projection.parts import Parts
 from agent.projection.window import MaterialisedWindow, WindowId
@@ -71,15 +73,16 @@ class MissingKeys:
         return lost
 
     async def _lost_indexes(self, windows: list[MaterialisedWindow]) -> set[WindowId]:
-        """The windows that lack a key of their group index. A sorted set implies both keys."""
-        grouped = [window for window in windows if window.placed.definition.groups]
-        keys = [key for window in grouped for key in (window.key, *index_keys(window.key))]
-        exist = await self._writer.client.existing(keys) if keys else []
-        triples = zip(grouped, exist[::3], exist[1::3], exist[2::3], strict=True)
+        """Windows that lack their weights or a key of their group index, which a set implies."""
+        implied = {w: index_keys(w.key) for w in windows if w.placed.definition.groups} | {
+            w: (w.key + WEIGHTS_SUFFIX,) for w in windows if w.placed.encoding.is_fractional
+        }
+        keys = [key for window, others in implied.items() for key in (window.key, *others)]
+        existing = {*compress(keys, await self._writer.client.existing(keys) if keys else [])}
         return {
             window.id
-            for window, has_set, has_index, has_members in triples
-            if has_index != has_members or has_set > has_index
+            for window, others in implied.items()
+            if existing & {window.key, *others} and not existing.issuperset(others)
         }
 
     def _next(self) -> list[MaterialisedWindow]:

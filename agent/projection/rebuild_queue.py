@@ -47,7 +47,7 @@ class RebuildQueue:
         filling = window.filling
         if filling is None:
             return False
-        change.unlink_set(filling.key)
+        window.unlink(filling.key, change)
         restarted = Filling(
             filling.placed, filling.key, filling.served, filling.in_place, window.needs_wide
         )
@@ -62,7 +62,7 @@ class RebuildQueue:
     def abandon(self, window: MaterialisedWindow, change: Change) -> None:
         """Remove a window and its new key, if it is being filled."""
         if window.filling is not None:
-            change.unlink_set(window.filling.key)
+            window.unlink(window.filling.key, change)
             self._fillings.remove(window.filling)
             window.filling = None
 
@@ -120,7 +120,7 @@ class RebuildQueue:
         filling = window.filling
         assert filling is not None
         # Unlinked first: a rename over a big key would free it within the script.
-        change.unlink_set(window.key)
+        window.unlink(window.key, change)
         if filling.filled:
             for source, target in zip(
                 window.keys_of(filling.key), window.keys_of(window.key), strict=True

@@ -9,9 +9,10 @@ from typing import TypeAlias
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
+from agent.boards.score_encoding import WEIGHTS_SUFFIX
 from agent.projection.sliding import SlidingScan
 from agent.ranks.group_index import index_keys
-from agent.ranks.keys import DETAILS, DETAILS_SUFFIX, TENURE, Keys
+from agent.ranks.keys import DETAILS, DETAILS_SUFFIX, TENURE, WEIGHTS, Keys
 from agent.ranks.scripts import Change
 
 WindowId: TypeAlias = tuple[str, str]
@@ -95,7 +96,7 @@ class Filling:
     @property
     def id(self) -> WindowId:
         """The window's id."""
-        return self.placed.board.name, self.placed.set_id
+        return self.placed.board.name, self.placed.redis_id
 
     @property
     def is_routine(self) -> bool:
@@ -148,7 +149,7 @@ class MaterialisedWindow:
     @property
     def id(self) -> WindowId:
         """The board's name and the window's id."""
-        return self.placed.board.name, self.placed.set_id
+        return self.placed.board.name, self.placed.redis_id
 
     @property
     def key(self) -> str:
@@ -161,12 +162,21 @@ class MaterialisedWindow:
         return self.keys.meta(*self.id)
 
     def keys_of(self, set_key: str) -> tuple[str, ...]:
-        """One of its sorted sets, with that set's group index and details if it has them."""
+        """One of its sorted sets, with any weights, group index and details of that set."""
+        if self.placed.encoding.is_fractional:
+            return set_key, set_key + WEIGHTS_SUFFIX
         index = index_keys(set_key) if self.placed.definition.groups else ()
         return (set_key, *index, *([set_key + DETAILS_SUFFIX] if self.has_details else ()))
 
+    def unlink(self, set_key: str, change: Change) -> None:
+        """Add the steps that delete one of its sets, and what any definition kept beside it."""
+        change.unlink_set(set_key)
+        change.unlink(set_key + WEIGHTS_SUFFIX)
+
     def filled_in(self, tenure: str) -> dict[str, str]:
         """The meta fields that say how a complete set was filled."""
+        if self.placed.encoding.is_fractional:
+            return {TENURE: tenure, WEIGHTS: "1"}
         return {TENURE: tenure, DETAILS: "1"} if self.has_details else {TENURE: tenure}
 
     @property

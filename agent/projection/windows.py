@@ -13,6 +13,7 @@ from operator import attrgetter
 
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import COUNTERS
+from agent.boards.score_encoding import WEIGHTS_SUFFIX
 from agent.crdt.cell import Row
 from agent.crdt.space import decode_space
 from agent.limits import CLOCK_OFF_MS
@@ -184,7 +185,7 @@ class MaterialisedWindows:
         """Remove a window, and add the steps that delete its keys."""
         name, window_id = window.id
         self.rebuild_queue.abandon(window, change)
-        change.unlink_set(window.key)
+        window.unlink(window.key, change)
         change.unlink(window.meta)
         del self._boards[name][window_id]
         if not self._boards[name]:
@@ -274,7 +275,7 @@ class MaterialisedWindows:
         if window.stored or window.placed.board.name == COUNTERS:
             self.rebuild_queue.begin(window, served=False)
             return
-        change.unlink_set(window.key)
+        window.unlink(window.key, change)
         change.fields(
             window.meta, meta_of(window.placed) | window.filled_in(self.rebuild_queue.tenure)
         )
@@ -533,6 +534,10 @@ class MaterialisedWindows:
         if window.placed.day is None:
             self.column_ranges.observe(window, pairs)
         change.add(key, self._encoded(window, key, pairs))
+        if (encoding := window.placed.encoding).is_fractional:  # only `all`, which never expires
+            weights = list(pairs)
+            weights[::2] = [b"%r" % (int(each) / (1 << encoding.b)) for each in pairs[::2]]
+            change.add(key + WEIGHTS_SUFFIX, weights)
         ttl_ms = window.ttl_ms(self.clock)
         if ttl_ms is not None:
             change.expire(key, ttl_ms)
@@ -547,7 +552,7 @@ class MaterialisedWindows:
             self.clamp_suspects.setdefault(window.id, 0)
         if declared.is_fractional:
             encoded = list(pairs)
-            encoded[::2] = [b"%r" % (each / (1 << declared.b)) for each in composites]
+            encoded[::2] = [b"%d" % declared.score_of(each) for each in composites]
             return encoded
         wide = filling.wide if filling is not None and key == filling.key else window.wide
         if not wide and greatest <= declared.score_limit >> declared.headroom:
@@ -587,6 +592,8 @@ class MaterialisedWindows:
         window.shrank = True
         for key in (window.key,) if window.filling is None else (window.key, window.filling.key):
             change.remove(key, member)
+            if window.placed.encoding.is_fractional:
+                change.remove(key + WEIGHTS_SUFFIX, member)
             if window.placed.definition.groups:
                 change.index(key, [self._hidden(member, groups=False)])
             if window.has_details:
@@ -600,9 +607,8 @@ class MaterialisedWindows:
         return key.startswith(b"lb:") and not self._owns_key(key)
 
     def _owns_key(self, key: bytes) -> bool:
-        stems = {
-            key.removesuffix(suffix.encode()) for suffix in ("", *INDEX_SUFFIXES, DETAILS_SUFFIX)
-        }
+        suffixes = "", *INDEX_SUFFIXES, DETAILS_SUFFIX, WEIGHTS_SUFFIX
+        stems = {key.removesuffix(suffix.encode()) for suffix in suffixes}
         for id_ in (id_ for stem in stems for id_ in self._keys.windows_in(stem)):
             window = self.find(id_)
             if window is not None:

@@ -137,4 +137,4 @@ def _days(catalog: Catalog, now_ms: int) -> Days:
 
 def _expected(catalog: Catalog, days: Days) -> dict[WindowId, BoardWindow]:
     copies = (copy_of(catalog.board(name), spec, day) for (name, spec), day in days.items())
-    return {(each.board.name, each.set_id): each for each in copies if each is not None}
+    return {(each.board.name, each.redis_id): each for each in copies if each is not None}

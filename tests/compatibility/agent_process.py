@@ -24,7 +24,7 @@ RELEASES = Path(__file__).with_name("releases")
 FINALS = Path(__file__).with_name("finals")
 
 
-def export_release(commit, folder, paths=("agent", "client", "cluster", "docs")):
+def export_release(commit, folder, paths=(".", ":!tests")):
     """Extract a release's code from git and return its tree. Skips a test without that history."""
     export = ["git", "archive", commit, "pyproject.toml", *paths]
     extract = ["tar", "-x"]
@@ -39,6 +39,31 @@ def export_release(commit, folder, paths=("agent", "client", "cluster", "docs"))
     version = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["version"]
     (tree / "tallyring.egg-info").write_text(f"Name: tallyring\nVersion: {version}\n")
     return tree
+
+
+def released_with(releases, path):
+    """The trees of the releases that have a file."""
+    assert (ROOT / path).exists(), "later releases would not be tested"
+    return [tree for tree in releases.values() if (tree / path).exists()]
+
+
+def run_in(tree, script, *arguments):
+    """Run a script with a source tree's packages, and decode the JSON lines that it prints."""
+    check = f"""
+import sys
+for name in {{"agent", "cluster", "tallyring"}} & sys.modules.keys():
+    assert sys.modules[name].__file__.startswith({str(tree)!r}), name
+"""
+    run = subprocess.run(
+        [sys.executable, "-c", script + check, *arguments],
+        cwd=tree,
+        env=os.environ | {"PYTHONPATH": f"{tree}:{tree / 'client'}"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert run.returncode == 0, (tree.name, run.stderr)
+    return [json.loads(line) for line in run.stdout.splitlines()]
 
 
 def archive(folder, target):

@@ -133,6 +133,7 @@ def redis_names(text: str) -> Problems:
                 names.board("BOARD", "WINDOW"),
                 names.meta("BOARD", "WINDOW"),
                 names.board("BOARD", "WINDOW@MS"),
+                names.board("BOARD", "all") + keys.WEIGHTS_SUFFIX,
                 names.board("BOARD", "WINDOW") + keys.DETAILS_SUFFIX,
                 names.filling("BOARD", "WINDOW", "NONCE"),
                 names.counter(b"NAME").decode(),

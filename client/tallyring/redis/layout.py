@@ -48,6 +48,12 @@ def window_keys(shard: int, board: str, window: str) -> tuple[str, str]:
     return key, f"{key}:meta"
 
 
+def weights_key(shard: int, board: str, window: str) -> str:
+    """The sorted set that ranks a decaying trend by unrounded weights."""
+    key, _ = window_keys(shard, board, window)
+    return f"{key}@weights"
+
+
 def group_keys(shard: int, board: str, window: str) -> tuple[str, str]:
     """The sorted set and the hash of a window's group index."""
     key, _ = window_keys(shard, board, window)

@@ -1,7 +1,7 @@
 -- Runs queries on one shard of a window, atomically with its watermark and metadata.
 -- read_window.lua or read_group.lua is prepended, and defines `queries`.
 --
--- KEYS     watermark, window index, sorted set, metadata; for a group, the group index's two keys
+-- KEYS     watermark, window index, sorted set, metadata; then the weights, or the group index's two keys
 -- ARGV[1]  JSON list of queries: a function name from `queries`, then its arguments
 -- Returns  JSON. A query's result is {rows, members ahead of the target, members with a better
 --          composite}. Scores travel as text, because cjson keeps only 14 digits.

@@ -1,6 +1,6 @@
 -- The queries of read.lua on a whole window. Sets `reply.total`.
 local function queries(meta, reply)
-  local set = KEYS[3]
+  local set = meta.weights and KEYS[5] or KEYS[3]
   local low = meta.order == 'low'
   local RANGE, RANK = low and 'ZRANGE' or 'ZREVRANGE', low and 'ZRANK' or 'ZREVRANK'
 

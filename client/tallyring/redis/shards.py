@@ -18,6 +18,7 @@ from tallyring.redis.layout import (
     group_keys,
     index_key,
     watermark_key,
+    weights_key,
     window_keys,
 )
 
@@ -98,7 +99,7 @@ class Shards:
         try:
             queries, run = json.dumps([*batch.queries.values()]), self._connection.run
             if group is None:
-                reply = await run(SCRIPT, keys, queries)
+                reply = await run(SCRIPT, (*keys, weights_key(shard, board, window)), queries)
             else:
                 index = group_keys(shard, board, window)
                 reply = await run(GROUP_SCRIPT, (*keys, *index), queries, group)

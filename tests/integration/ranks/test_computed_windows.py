@@ -289,6 +289,38 @@ async def test_what_fades_is_computed_again_by_itself(agent: Rig) -> None:
         await agent.serving({}, "hot")
 
 
+async def test_weights_follow_bans_and_are_restored(agent: Rig) -> None:
+    key = KEYS.board("hot", "all")
+
+    async def members() -> list[list[bytes]]:
+        return [await agent.redis.zrange(each, 0, -1) for each in (key, f"{key}@weights")]
+
+    agent.define("hot", rule="trend", half_life="1h")
+    agent.write("hot", [Entry("a", add=2), Entry("b", add=1)])
+    async with agent.projecting():
+        await agent.serving({"a": 2, "b": 1}, "hot")
+        for lost in key, f"{key}@weights":
+            assert await agent.redis.delete(lost)
+            await eventually(members, equals=[[b"b", b"a"]] * 2)
+        agent.ban("a")
+        await eventually(members, equals=[[b"b"]] * 2)
+        agent.at_ms += 24 * HOUR_MS
+        await eventually(members, equals=[[], []])
+
+
+async def test_fractions_that_0_5_left_in_redis_are_replaced(agent: Rig) -> None:
+    key = KEYS.board("hot", "all")
+    agent.define("hot", rule="trend", half_life="1h")
+    agent.write("hot", [Entry("a", add=2)])
+    async with agent.projecting():
+        await agent.serving({"a": 2}, "hot")
+    await agent.redis.rename(f"{key}@weights", key)
+    assert await agent.redis.hdel(f"{key}:meta", "weights")
+    async with agent.projecting():
+        await agent.serving({"a": 2}, "hot")
+        assert await agent.redis.zscore(key, "a") == 2
+
+
 async def test_a_trend_holds_a_bounded_number_of_members(
     agent: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
