@@ -15,6 +15,7 @@ import uvloop
 from aiohttp import ClientError
 from rich.console import Console
 
+from agent.config import SHARDS
 from bench.archive import archive
 from bench.background import background
 from bench.backups import backups
@@ -39,6 +40,7 @@ from bench.reads import reads
 from bench.replication import peer, regions
 from bench.rewind import rewind
 from bench.scale import DAILY, FULL, QUICK, SEARCH_ROUNDS, Scale
+from bench.shards import shards
 from bench.small_writes import small_writes
 from cluster.local_ring.ring import RingError
 from cluster.processes import log_warnings_only
@@ -55,6 +57,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "peer": peer,
     "regions": regions,
     "small-writes": small_writes,
+    "shards": shards,
     "footprint": footprint,
     "imports": imports,
     "rewind": rewind,
@@ -100,12 +103,20 @@ def _parser() -> argparse.ArgumentParser:
         "--compare-with",
         type=Path,
         metavar="CHECKOUT",
-        help="peer, reads, catch-up: also measure this version",
+        help="peer, reads, catch-up, shards: also measure this version",
     )
     parser.add_argument(
         "--backlog", type=int, metavar="RESULTS", help="catch-up: one backlog, this version alone"
     )
     parser.add_argument("--regions", type=int, choices=(1, 3), default=1, help="game: default 1")
+    parser.add_argument(
+        "--shards",
+        type=int,
+        choices=SHARDS,
+        default=1,
+        help="game, small-writes: default 1; shards: default 4",
+    )
+    parser.add_argument("--cluster", action="store_true", help="the same groups: use Redis Cluster")
     parser.add_argument(
         "--rate", type=int, metavar="RESULTS", help="groups with a mix: results per second"
     )
@@ -157,6 +168,8 @@ def main() -> int:
         compare_with=options.compare_with,
         backlog=options.backlog,
         regions=options.regions,
+        shards=options.shards,
+        cluster=options.cluster,
         rate=options.rate,
         serial=options.serial,
         systems=options.systems,

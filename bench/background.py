@@ -20,10 +20,10 @@ from redis.asyncio import Redis
 from bench import requests, workload
 from bench.delayed_ring import REGIONS, delay_links
 from bench.figures import Aim, Figure
-from bench.game import target_of
 from bench.load import Clients, Load, LoadError
 from bench.mix import P99_LIMITS_MS, Mix, play, pooled
 from bench.scale import Scale
+from bench.systems import target_of
 from bench.workload import POLL_S, START_S, call, metric
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
@@ -47,7 +47,7 @@ class MixLoad:
     async def running(self) -> AsyncIterator[None]:
         """Send the mix within this context; `figures` is filled at its end."""
         stop_file = self.agent.folder / "stop-load"
-        mix = Mix((target_of(self.agent),), self.players, self.rate, START_S, stop_file)
+        mix = Mix((await target_of(self.agent),), self.players, self.rate, START_S, stop_file)
         with Clients() as clients:
             await clients.run(pooled, ())  # start its process and import the client
             playing = asyncio.create_task(clients.run(play, mix))
@@ -161,7 +161,7 @@ async def _catch_up(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoa
     redis = await stack.enter_async_context(Redis.from_url(agent.redis_url))
 
     async def caught_up() -> bool:
-        return await redis.zscore(target_of(agent).key, "last") is not None
+        return await redis.zscore((await target_of(agent)).key, "last") is not None
 
     async with load.running():
         ring.heal()

@@ -20,9 +20,9 @@ from bench import workload
 from bench.background import RESULTS_PER_S, MixLoad
 from bench.delayed_ring import REGIONS
 from bench.figures import Figure
-from bench.game import KEYS_MAX
 from bench.load import LoadError
 from bench.scale import Scale
+from bench.systems import KEYS_MAX
 from bench.workload import MIB, START_S
 from cluster.local_ring.ring import LocalRing
 

@@ -100,6 +100,13 @@ async def _start_region(stack: AsyncExitStack, links: LocalRing, name: str, tree
     valkey = await start_server(stack, links.folder.parent / name, "--save", "")
     links.use_redis(name, valkey.url)
     agent = await links.add(name, start=False)
+    return Region(agent, await start_agent_of(stack, tree, agent), valkey)
+
+
+async def start_agent_of(
+    stack: AsyncExitStack, tree: Path, agent: LocalAgent
+) -> asyncio.subprocess.Process:
+    """Start an agent from a source tree, without waiting for it."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "agent", "--config", agent.config),
         cwd=tree,
@@ -109,4 +116,4 @@ async def _start_region(stack: AsyncExitStack, links: LocalRing, name: str, tree
     )
     stack.push_async_callback(process.wait)
     stack.callback(process.kill)
-    return Region(agent, process, valkey)
+    return process

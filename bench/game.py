@@ -3,6 +3,7 @@
     reader      an agent takes the writes, and one reader process serves the reads
     agent       the same agent serves both
     forwarding  the reader serves the reads, and forwards the writes
+    receiver    a second reader process receives the writes
     service     the baseline
 
 The agent has `redis.details` set. Processes that are not being measured are suspended, so none can
@@ -11,22 +12,13 @@ do its background work between rounds. CPU times cover all of a system's process
 
 from __future__ import annotations
 
-import sys
-import time
 from argparse import ArgumentTypeError
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import fmean
-from typing import NamedTuple
-from urllib.parse import urlsplit
 
-from redis.asyncio import Redis
-
-from bench import workload
-from bench.delayed_ring import REGIONS, delay_links
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.mix import (
@@ -36,9 +28,7 @@ from bench.mix import (
     TOP,
     WRITE,
     Mix,
-    Played,
     Target,
-    play,
     pooled,
     serial_requests,
 )
@@ -46,20 +36,28 @@ from bench.postgres import Postgres, start_postgres
 from bench.postgres_service import RANKED_WINDOW
 from bench.rate_search import RateSearch
 from bench.scale import FULL, Scale
-from bench.usage import StolenTime, suspended, usage_of
-from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.reader import LocalReader
+from bench.systems import (
+    KEYS_MAX,
+    READER,
+    RECEIVER,
+    VALKEY,
+    Round,
+    System,
+    start_system,
+    with_readers,
+)
+from bench.usage import StolenTime
 
-READER, AGENT, FORWARDING, SERVICE = "reader", "agent", "forwarding", "service"
+AGENT, FORWARDING, SERVICE = "agent", "forwarding", "service"
 DEFAULT_SYSTEMS = READER, AGENT, SERVICE
-FIRST_RATES = {READER: 675, AGENT: 450, FORWARDING: 450, SERVICE: 450}  # results/s of one region
+FIRST_RATES = {READER: 675, RECEIVER: 675, AGENT: 450, FORWARDING: 450, SERVICE: 450}
 LABELS = {
     READER: "agent and reader",
     AGENT: "agent alone",
     FORWARDING: "agent behind a reader",
+    RECEIVER: "agent, reader and receiver",
     SERVICE: "postgresql service",
 }
-KEYS_MAX = 200_000  # stored before the first round, one per player
 ROUNDS, SERIAL_ROUNDS = 3, 7
 WARM_UP, TURN, SERIAL_TURN = 0.4, 2, 0.35  # in multiples of `Scale.seconds`
 SUSTAINED_TURN = 150  # five minutes by default, which span a flush
@@ -72,54 +70,13 @@ READ_COST = "agent CPU per rank read and top-100 page in the mix"
 
 def _rate_name(scale: Scale, seconds: float) -> str:
     regions = f"{scale.regions} regions" if scale.regions > 1 else "1 region"
+    regions += f", {scale.shards} shards" * (scale.shards > 1) + ", Redis Cluster" * scale.cluster
     return f"highest rate that holds for {seconds:g} s, {scale.mix_population:,} players, {regions}"
 
 
 GAME_RATE, GAME_READER_RATE = (
     f"{LABELS[name]}: {_rate_name(FULL, SUSTAINED_TURN * FULL.seconds)}" for name in (AGENT, READER)
 )
-
-
-class Cost(NamedTuple):
-    """CPU time per request or result, in all processes and in the one that serves HTTP."""
-
-    total_us: float
-    main_us: float
-    units: float  # the number of requests or results
-
-
-class Round(NamedTuple):
-    """A round's samples after its warm-up, and the cost per result of all of it."""
-
-    rate: int
-    played: Played
-    cost: Cost
-    stolen: str  # a warning, or empty
-
-
-@dataclass(slots=True)
-class System:
-    """A layout of the agents, or the service, with the rounds that it has played."""
-
-    name: str
-    targets: tuple[Target, ...]
-    pids: tuple[int, ...]  # the first one serves HTTP
-    valkey_pids: tuple[int, ...]
-    flush: Callable[
-        [], Awaitable[None]
-    ]  # completes the deferred work of the first process's writes
-    rounds: list[Round] = field(default_factory=list)
-    serial: dict[str, list[Cost]] = field(default_factory=dict)  # by kind; first the warm-up
-
-    def cpu_us(self) -> tuple[float, float]:
-        """Return the CPU time so far of all processes, and of the one that serves HTTP."""
-        usages = [usage_of(pid) for pid in (*self.pids, *self.valkey_pids)]
-        return 1e6 * sum(each.main_s + each.children_s for each in usages), 1e6 * usages[0].main_s
-
-    def cost_since(self, before: tuple[float, float], units: float) -> Cost:
-        """Return the CPU time per unit since an earlier `cpu_us`."""
-        total_us, main_us = self.cpu_us()
-        return Cost((total_us - before[0]) / units, (main_us - before[1]) / units, units)
 
 
 def parse_systems(text: str) -> dict[str, int | None]:
@@ -141,7 +98,7 @@ async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     async with AsyncExitStack() as stack:
         clients, systems, baseline = stack.enter_context(Clients()), [], None
         if chosen.keys() - {SERVICE}:
-            systems += await _layouts(stack, folder, scale, keys, [*chosen])
+            systems += await _layouts(stack, folder, scale, [*chosen])
         if SERVICE in chosen and scale.regions == 1:
             baseline = await start_postgres(stack, folder / "pg", players, keys)
         if baseline:
@@ -163,56 +120,24 @@ async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 
 async def _layouts(
-    stack: AsyncExitStack, folder: Path, scale: Scale, keys: int, names: Sequence[str]
+    stack: AsyncExitStack, folder: Path, scale: Scale, names: Sequence[str]
 ) -> list[System]:
     """Start one ring, and return its named layouts."""
-    regions, settings = REGIONS[: scale.regions], {"redis": {"details": True}}
-    ring = await workload.start_ring(
-        stack, folder, regions, settings=settings, links=len(regions) > 1
-    )
-    await workload.populate(ring, scale.mix_population, keys, time.time_ns() // 1_000_000)
-    if len(regions) > 1:
-        delay_links(ring)
-    agents = [*ring.agents.values()]
-    for agent in agents:
-        await workload.flushed(agent)
-    layouts = {AGENT: (alone := await system_of(agents))}
-    if READER in names or FORWARDING in names:
-        readers = [await stack.enter_async_context(LocalReader(agent)) for agent in agents]
-        pids = *alone.pids, *(reader.process.pid for reader in readers if reader.process)
-        for name in (READER, FORWARDING):
-            targets = tuple(
-                target._replace(
-                    write_port=reader.port if name == FORWARDING else target.write_port,
-                    read_port=reader.port,
-                )
-                for target, reader in zip(alone.targets, readers, strict=True)
-            )
-            layouts[name] = System(name, targets, pids, alone.valkey_pids, alone.flush)
-    return [layouts[name] for name in names if name != SERVICE]
-
-
-def target_of(agent: LocalAgent) -> Target:
-    """Return the addresses of an agent, with the sorted set of its shard 0."""
-    key, *_ = agent.keys(f"{workload.BOARD}:{workload.SEASON['name']}")
-    return Target(agent.port, agent.port, urlsplit(agent.redis_url).port or 0, key)
-
-
-async def system_of(agents: Sequence[LocalAgent]) -> System:
-    """Return the addresses and processes of some agents and their Valkeys."""
-    valkey_pids = []
-    for agent in agents:
-        async with Redis.from_url(agent.redis_url) as redis:
-            valkey_pids.append((await redis.info("server"))["process_id"])
-    pids = tuple(map(workload.pid_of, agents))
-    flush = partial(workload.flushed, agents[0])
-    return System(AGENT, tuple(map(target_of, agents)), pids, tuple(valkey_pids), flush)
+    layouts = {AGENT: await start_system(stack, folder, scale, details=True)}
+    if {*names} - {AGENT, SERVICE}:
+        read = layouts[READER] = await with_readers(stack, layouts[AGENT], READER)
+        targets = tuple(each._replace(write_port=each.read_port) for each in read.targets)
+        layouts[FORWARDING] = replace(read, targets=targets)
+    if RECEIVER in names:
+        layouts[RECEIVER] = await with_readers(stack, layouts[READER], RECEIVER)
+    return [replace(layouts[name], name=name) for name in names if name != SERVICE]
 
 
 def _service(baseline: Postgres) -> System:
     port, valkey = baseline.service_port, baseline.valkey
     target = Target(port, port, valkey.port, RANKED_WINDOW)
-    return System(SERVICE, (target,), baseline.pids, (valkey.process.pid,), baseline.checkpoint)
+    processes = {SERVICE: baseline.pids[0], VALKEY: valkey.process.pid}
+    return System(SERVICE, (target,), baseline.pids, processes, baseline.checkpoint)
 
 
 def compared(
@@ -240,12 +165,6 @@ class _Turns:
     scale: Scale
     _suspended: ExitStack
 
-    def _switch_to(self, system: System) -> None:
-        """Resume a system, and suspend all other processes until their next turn."""
-        self._suspended.close()
-        others = {pid for each in self.systems for pid in each.pids} - {*system.pids}
-        self._suspended.enter_context(suspended(*others))
-
     async def serial(self) -> AsyncIterator[Figure]:
         """Measure the CPU time of each kind of request on one connection."""
         # The layouts share one agent, so only one of them can be charged for its flush.
@@ -255,8 +174,8 @@ class _Turns:
             stolen = StolenTime()
             for turn in (WARM_UP / 2, *[SERIAL_TURN] * SERIAL_ROUNDS):
                 for system in systems:
-                    self._switch_to(system)
-                    port, before = system.targets[0].port_of(kind), system.cpu_us()
+                    system.switch_to(self.systems, self._suspended)
+                    port, before = system.targets[0].port_of(kind), system.cpu_s()
                     driven = await self.clients.drive(load.at(port, turn * self.scale.seconds))
                     cost = system.cost_since(before, driven.requests)
                     system.serial.setdefault(kind, []).append(cost)
@@ -266,8 +185,8 @@ class _Turns:
                 yield figure
         costs_us = {}
         for system in writers:
-            self._switch_to(system)
-            before, writes = system.cpu_us(), system.serial[WRITE]
+            system.switch_to(self.systems, self._suspended)
+            before, writes = system.cpu_s(), system.serial[WRITE]
             await system.flush()
             deferred = system.cost_since(before, sum(cost.units for cost in writes))
             costs_us[system.name] = [cost.total_us + deferred.total_us for cost in writes[1:]]
@@ -298,11 +217,10 @@ class _Turns:
         """Yield the rates that the search found, and the costs in its fastest rounds that held."""
         highest, costs_us = {}, {}
         for system, rate in zip(self.systems, rates, strict=True):
-            held = (each for each in system.rounds if each.rate <= rate and each.played.holds)
-            rounds = sorted(held, key=_rate)[-ROUNDS:]
+            rounds = system.near(rate)
             highest[system.name] = [rate]
             costs_us[system.name] = [fmean(each.cost.total_us for each in rounds)]
-            if system.name == AGENT and system.serial:
+            if system.name == AGENT and system.serial and self.scale.shards == 1:
                 yield from _unit_costs(system, rounds)
         note = _stolen_note({system.name: system.rounds for system in self.systems})
         yield from compared("highest rate in short rounds", "results/s", highest, note=note)
@@ -324,7 +242,8 @@ class _Turns:
         for kind in P99_LIMITS_MS:
             p99 = {system: [each.played.latency_ms(kind, 0.99)] for system, each in held.items()}
             figures += compared(f"{kind} at that rate, p99", "ms", p99)
-        return figures
+        name = "CPU per result and its reads at that rate"
+        return figures + [each.cost.figure(f"{LABELS[s]}: {name}") for s, each in held.items()]
 
     async def at_rate(self, rate: int) -> list[Figure]:
         """Measure latencies and CPU time at one rate."""
@@ -341,6 +260,7 @@ class _Turns:
             figures += compared(f"{kind} at {rate} results/s, p99", "ms", p99, note=note)
         costs_us = {system: [each.cost.total_us for each in own] for system, own in rounds.items()}
         name = f"CPU per result and its reads at {rate} results/s"
+        figures += [own[-1].cost.figure(f"{LABELS[s]}: {name}") for s, own in rounds.items()]
         return [*figures, *compared(name, "µs", costs_us, note=note)]
 
     async def _play(self, system: System, rate: int, long_s: float = 0.0) -> Round:
@@ -348,25 +268,8 @@ class _Turns:
         warm_up_s = 0.0 if long_s else WARM_UP * self.scale.seconds
         seconds = warm_up_s + (long_s or TURN * self.scale.seconds)
         mix = Mix(system.targets, self.scale.mix_population, rate, seconds, gives_up=bool(long_s))
-        self._switch_to(system)
-        before, stolen = system.cpu_us(), StolenTime()
-        played = await self.clients.run(play, mix)
-        requests = sum(len(played.samples[kind]) for kind in PER_RESULT)
-        results = requests / sum(PER_RESULT.values())
-        cost = system.cost_since(before, results)
-        measured = played.between(played.began_s + warm_up_s)
-        round_ = Round(rate, measured, cost, stolen.mark())
-        system.rounds.append(round_)
-        parts = (
-            f"  {LABELS[system.name]} at {rate} results/s {measured}",
-            f"CPU per result {cost.total_us:.0f} µs",
-            f"client {played.client_cpu_s * 1e6 / results:.0f} µs",
-            f"{time.monotonic() - played.began_s:.0f} s",
-            round_.stolen,
-            played.first_error,
-        )
-        print("; ".join(filter(None, parts)), file=sys.stderr)
-        return round_
+        system.switch_to(self.systems, self._suspended)
+        return await system.play(self.clients, mix, warm_up_s)
 
 
 def _stolen_note(rounds: Mapping[str, Sequence[Round]]) -> str:
@@ -376,10 +279,6 @@ def _stolen_note(rounds: Mapping[str, Sequence[Round]]) -> str:
         if (count := sum(bool(each.stolen) for each in own))
     )
     return f"STOLEN CPU time in {listed}" if (listed := ", ".join(counts)) else ""
-
-
-def _rate(round_: Round) -> int:
-    return round_.rate
 
 
 def _unit_costs(agent: System, rounds: Sequence[Round]) -> Iterator[Figure]:

@@ -30,7 +30,7 @@ WRITE, TOP, RANK, AGE = "write", "top-100 page", "rank with neighbors", "rank ag
 RESULTS_PER_WRITE, READS_PER_RESULT = 4, 3.5
 PER_RESULT = {WRITE: 1 / RESULTS_PER_WRITE, TOP: READS_PER_RESULT / 2, RANK: READS_PER_RESULT / 2}
 P99_LIMITS_MS = {WRITE: 100, TOP: 30, RANK: 30, AGE: 1_000}
-CONNECTIONS = 64  # per port
+CONNECTIONS = 64  # per port; twice as many for writes alone, which wait longer than reads
 MARKER_S = 0.05  # between writes that include a new member, whose rank age is measured
 POLL_S = 0.02  # between looks for those members in Valkey; the resolution of rank age
 BACKLOG_S_MAX = 2.0  # a request that waits this long for a connection ends the round
@@ -61,6 +61,7 @@ class Mix:
 
     stop_file: the round ends early when this file exists.
     gives_up: it also ends once it cannot hold, because a request failed or too many were slow.
+    estimates: ranks are read with `exact=false`, without neighbors.
     """
 
     targets: tuple[Target, ...]
@@ -70,6 +71,14 @@ class Mix:
     stop_file: Path | None = None
     has_reads: bool = True
     gives_up: bool = False
+    has_writes: bool = True
+    estimates: bool = False
+
+    @property
+    def shares(self) -> dict[str, float]:
+        """The requests per result, for the kinds that are sent."""
+        kinds = [WRITE] * self.has_writes + [TOP, RANK] * self.has_reads
+        return {kind: PER_RESULT[kind] for kind in kinds}
 
     def is_lost(self, slow: Mapping[str, int]) -> bool:
         """Whether requests over their limit, by kind, exceed 1% of those of the whole round."""
@@ -113,19 +122,19 @@ class Played:
     @property
     def failures(self) -> int:
         """The number of requests that were rejected or could not be sent."""
-        return sum(each.latency_s == inf for kind in PER_RESULT for each in self.samples[kind])
+        return sum(each.latency_s == inf for samples in self.samples.values() for each in samples)
 
     @property
     def holds(self) -> bool:
         """Whether no request failed and every p99 is within its limit."""
         return not self.failures and all(
-            self.latency_ms(kind, 0.99) <= limit_ms for kind, limit_ms in P99_LIMITS_MS.items()
+            self.latency_ms(kind, 0.99) <= P99_LIMITS_MS[kind] for kind in self.samples
         )
 
     def __str__(self) -> str:
         latencies = ", ".join(
             f"{kind} {self.latency_ms(kind, 0.5):.1f}/{self.latency_ms(kind, 0.99):.0f}"
-            for kind in P99_LIMITS_MS
+            for kind in self.samples
         )
         verdict = "holds" if self.holds else "misses"
         return f"{verdict}; p50/p99 ms: {latencies}; {self.failures} failed"
@@ -208,18 +217,20 @@ class _Round:
         self._marker_s = 0.0
         self.first_error = ""
         self._slow = dict.fromkeys(PER_RESULT, 0)
-        self.samples: dict[str, list[Sample]] = {kind: [] for kind in P99_LIMITS_MS}
+        kinds = [*mix.shares, *[AGE] * mix.has_writes]
+        self.samples: dict[str, list[Sample]] = {kind: [] for kind in kinds}
 
     def run(self, began_s: float) -> None:
         """Send until the time is up, then wait for all responses and markers."""
         mix = self._mix
-        per_result = sum(PER_RESULT.values()) if mix.has_reads else PER_RESULT[WRITE]
+        per_result = sum(mix.shares.values())
+        least_draw = 0 if mix.has_writes else PER_RESULT[WRITE]
         planned_s = poll_s = began_s
         end_s = began_s + mix.seconds
         while planned_s < end_s or self._calls or any(each.unranked for each in self._regions):
             now_s = time.monotonic()
             while planned_s <= now_s and planned_s < end_s:
-                self._arrive(planned_s, self._random.random() * per_result)
+                self._arrive(planned_s, least_draw + self._random.random() * per_result)
                 planned_s += self._random.expovariate(mix.results_per_s * per_result)
             if poll_s <= now_s:
                 poll_s = now_s + POLL_S
@@ -253,6 +264,8 @@ class _Round:
             self._marker_s = planned_s + MARKER_S
             marker = _marker(self._random)
         request = request_of(kind, self._random, region.players, marker)
+        if self._mix.estimates:
+            request = request.replace(b"neighbors=2", b"exact=false")
         pool = region.writes if kind == WRITE else region.reads
         pool.waiting.append(_Call(pool, kind, planned_s, request, marker))
         self._send(pool)
@@ -269,6 +282,8 @@ class _Round:
         if not http_complete(True, call.response):
             return
         now_s, succeeded = time.monotonic(), call.response.startswith(b"HTTP/1.1 200")
+        if call.kind == WRITE and b'"refused"' in call.response:  # by one of its shards
+            succeeded = False
         latency_s = now_s - call.planned_s if succeeded else inf
         self.samples[call.kind].append(Sample(call.planned_s, latency_s))
         self._slow[call.kind] += latency_s * 1_000 > P99_LIMITS_MS[call.kind]
@@ -335,7 +350,8 @@ def play(mix: Mix) -> Played:
             return connection
 
         ports = {port for target in mix.targets for port in (target.write_port, target.read_port)}
-        pools = {port: _Pool(deque(connect(port) for _ in range(CONNECTIONS))) for port in ports}
+        count = CONNECTIONS if mix.has_reads else 2 * CONNECTIONS
+        pools = {port: _Pool(deque(connect(port) for _ in range(count))) for port in ports}
         regions = [
             _Region(
                 range(home, mix.players, len(mix.targets)),

@@ -20,6 +20,8 @@ class Scale:
     compare_with: Path | None = None  # a checkout of another version
     backlog: int | None = None  # catch-up: this many results, on this version alone
     regions: int = 1  # game
+    shards: int = 1  # game, small-writes and shards
+    cluster: bool = False  # likewise: each region has a Redis Cluster of three primaries
     rate: int | None = None  # groups with a mix: this many results per second
     serial: bool = False  # game: only the CPU time of requests that are sent one at a time
     systems: Mapping[str, int | None] | None = None  # game: those to run, with their first rates

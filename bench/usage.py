@@ -39,6 +39,11 @@ class StolenTime:
         return f"STOLEN: {stolen_s:.2f} s of CPU time in {elapsed_s:.0f} s"
 
 
+def cpu_s_of(pid: int) -> float:
+    """Return the CPU time of a process so far, without its children's."""
+    return float(sum(psutil.Process(pid).cpu_times()[:2]))
+
+
 def usage_of(pid: int) -> Usage:
     """Return what a process tree has used so far, including children that have exited."""
     main, *children = _tree(pid)

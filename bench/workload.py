@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -14,6 +15,7 @@ from typing import Any, TypeAlias
 
 import aiohttp
 from redis.asyncio import Redis
+from redis.exceptions import MovedError
 
 from agent.boards.windows.record_buckets import keys_space
 from agent.boards.windows.routing import WindowRouting
@@ -29,9 +31,9 @@ from bench import requests
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import Clients, Load
+from cluster.local_ring import rank_servers
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
-from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 
 BOARD = "match"
@@ -105,7 +107,7 @@ def pid_of(agent: LocalAgent) -> int:
 
 def segments_of(agent: LocalAgent) -> list[Path]:
     """Return the journal's files: more than one while a flush is pending."""
-    return sorted(agent.data_dir.glob(f"{DATABASE}{SUFFIX}*"))
+    return sorted(agent.data_dir.rglob(f"{DATABASE}{SUFFIX}*"))
 
 
 def journal_bytes(agent: LocalAgent) -> int:
@@ -119,7 +121,7 @@ def journal_bytes(agent: LocalAgent) -> int:
 
 async def flushed(agent: LocalAgent) -> None:
     """Wait until an idle agent has flushed its journal to SQLite."""
-    while journal_bytes(agent) > UNFLUSHED_BYTES_MAX:  # noqa: ASYNC110 -- another process
+    while journal_bytes(agent) > agent.shards * UNFLUSHED_BYTES_MAX:  # noqa: ASYNC110 -- no event
         await asyncio.sleep(POLL_S)
 
 
@@ -131,9 +133,15 @@ async def start_ring(
     settings: Mapping[str, Mapping[str, Any]] | None = None,
     *,
     links: bool = False,
+    cluster: bool = False,
 ) -> LocalRing:
     """Start agents that know the board. Each has an external Valkey, which outlives restarts."""
-    urls = {name: (await start_server(stack, folder / name, "--save", "")).url for name in names}
+    urls = {}
+    for name in names:
+        if cluster:
+            urls[name] = (await stack.enter_async_context(rank_servers.cluster(folder / name))).url
+        else:
+            urls[name] = (await rank_servers.start_server(stack, folder / name, "--save", "")).url
     ring = LocalRing(names, folder=folder / "ring", links=links, redis_urls=urls, settings=settings)
     await stack.enter_async_context(ring)
     stack.callback(_kill, ring)
@@ -168,8 +176,16 @@ async def fill_shards(agent: LocalAgent, rows: ShardRows) -> None:
     with Clients(agent.shards) as clients:
         tasks = ((rows, each, shard, agent.shards) for shard, each in enumerate(agent.databases))
         await asyncio.gather(*(clients.run(_fill_shard, task) for task in tasks))
-    async with Redis.from_url(agent.redis_url) as redis:  # a rebuild is faster than the log
-        await redis.delete(*(Keys(shard).watermark for shard in range(agent.shards)))
+    for port in valkey_ports(agent):  # a rebuild is faster than the log
+        async with Redis(host="127.0.0.1", port=port) as redis:
+            for shard in range(agent.shards):
+                with suppress(MovedError):
+                    await redis.delete(Keys(shard).watermark)
+
+
+def valkey_ports(agent: LocalAgent) -> list[int]:
+    """Return the ports of an agent's Valkey servers."""
+    return [*map(int, re.findall(r":(\d+)", agent.redis_url))]
 
 
 def _fill_shard(task: tuple[ShardRows, Path, int, int]) -> None:

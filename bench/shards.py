@@ -1,0 +1,77 @@
+"""Measures what shards add to the capacity for small writes, in turns with one shard.
+
+That shard runs the version of `--compare-with`, or else this one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import replace
+from pathlib import Path
+from statistics import median
+
+from bench.figures import Figure
+from bench.load import Clients, Load, LoadError
+from bench.mix import WRITE, Mix, serial_requests
+from bench.rate_search import RateSearch
+from bench.scale import Scale
+from bench.small_writes import PLAYERS_MAX
+from bench.systems import RECEIVER, SHARD, System, start_system, with_readers
+
+SHARDS, FIRST_RATE = 4, 3_000
+TURN, SERIAL_TURN = 2, 0.4  # in multiples of `Scale.seconds`
+CLIENTS, SERIAL_ROUNDS = (1, 3, 16), 3
+
+
+async def shards(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure sequential clients, the highest rates, and the busiest shard near those."""
+    players = min(scale.mix_population, PLAYERS_MAX)
+    async with AsyncExitStack() as stack:
+        clients = stack.enter_context(Clients())
+        systems = await _start(stack, folder, replace(scale, mix_population=players))
+        suspensions = stack.enter_context(ExitStack())
+
+        def compared(name: str, unit: str, values: list[list[float]]) -> list[Figure]:
+            beside = {systems[0].name: tuple(values[0])}
+            pairs = zip(systems[1:], values[1:], strict=True)
+            return [Figure(f"{s.name}: {name}", unit, tuple(own), None, beside) for s, own in pairs]
+
+        for count in CLIENTS:
+            load = Load(serial_requests, (WRITE, players), count, again=False)
+            rates: list[list[float]] = [[] for _ in systems]
+            for system, own in [*zip(systems, rates, strict=True)] * SERIAL_ROUNDS:
+                system.switch_to(systems, suspensions)
+                turn = load.at(system.targets[0].write_port, SERIAL_TURN * scale.seconds)
+                own.append((await clients.drive(turn)).per_s)
+            for figure in compared(f"{count} sequential clients", "writes/s", rates):
+                yield figure
+        searches = [(system, RateSearch(scale.rate or FIRST_RATE)) for system in systems]
+        for system, search in searches * scale.search_rounds:
+            system.switch_to(systems, suspensions)
+            mix = Mix(system.targets, players, search.rate, TURN * scale.seconds, has_reads=False)
+            search.record((await system.play(clients, mix, mix.seconds / 8)).played.holds)
+        if not all(search.highest for _, search in searches):
+            raise LoadError("no rate was within the limits; is the machine busy?")
+        highest = [[float(search.highest)] for _, search in searches]
+        busiest = [
+            [median(max(each.cost.each_us(SHARD)) for each in system.near(search.highest))]
+            for system, search in searches
+        ]
+        for figure in (
+            *compared("highest rate of small writes", "results/s", highest),
+            *compared("CPU per result of the busiest shard near that rate", "µs", busiest),
+        ):
+            yield figure
+
+
+async def _start(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[System]:
+    systems, many = [], scale.shards if scale.shards > 1 else SHARDS
+    for tree in (scale.compare_with, None) if scale.compare_with else (None,):
+        for count in (1, many):
+            name = f"{count} shard{'s' * (count > 1)}{f' of {tree.name}' if tree else ''}"
+            layout = replace(scale, shards=count)
+            system = await start_system(stack, folder / name, layout, details=False, tree=tree)
+            systems.append(replace(system, name=name))
+    received = await with_readers(stack, systems[-1], RECEIVER)
+    return [*systems, replace(received, name=f"{received.name} and a receiver")]

@@ -1,0 +1,195 @@
+"""Starts the layouts that play the game, and accounts for the CPU time of their processes."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from redis.asyncio import Redis
+
+from agent.ranks.keys import TAGS
+from agent.ranks.primary import Finder, Servers
+from bench import workload
+from bench.delayed_ring import REGIONS, delay_links, start_agent_of
+from bench.figures import Figure
+from bench.load import Clients
+from bench.mix import Mix, Played, Target, play
+from bench.scale import Scale
+from bench.usage import StolenTime, cpu_s_of, listener_of, suspended, usage_of
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.reader import LocalReader
+
+KEYS_MAX = 200_000  # stored before the first round, one per player
+SHARD, READER, RECEIVER, VALKEY, OTHERS = "shard", "reader", "receiver", "Valkey", "others"
+
+
+class Cost(NamedTuple):
+    """CPU time per request or result, by process; the first is the one on the base port."""
+
+    by_process_us: Mapping[str, float]
+    units: float  # the number of requests or results
+
+    @property
+    def total_us(self) -> float:
+        """Of all processes."""
+        return sum(self.by_process_us.values())
+
+    @property
+    def main_us(self) -> float:
+        """Of the process on the base port."""
+        return next(iter(self.by_process_us.values()))
+
+    def each_us(self, role: str) -> list[float]:
+        """Of each process with a role."""
+        return [us for name, us in self.by_process_us.items() if role in name]
+
+    def figure(self, name: str) -> Figure:
+        """The busiest process, which limits what more cores could add, with the rest as a note."""
+        busiest_us = max(us for process, us in self.by_process_us.items() if process != OTHERS)
+        return Figure(f"{name}, busiest process", "µs", (busiest_us,), note=str(self))
+
+    def __str__(self) -> str:
+        processes = ", ".join(f"{name} {us:.0f}" for name, us in self.by_process_us.items())
+        return f"{self.total_us:.0f} µs ({processes})"
+
+
+class Round(NamedTuple):
+    """A round's samples after its warm-up, and the cost per result of all of it."""
+
+    rate: int
+    played: Played
+    cost: Cost
+    stolen: str  # a warning, or empty
+
+
+@dataclass(slots=True)
+class System:
+    """A layout of the agents, or the service, with the rounds that it has played.
+
+    pids: the roots of its process trees, without Valkey.
+    processes: those that are reported by name. The rest, such as flushes, are OTHERS.
+    flush: completes the deferred work of the first region's writes.
+    """
+
+    name: str
+    targets: tuple[Target, ...]
+    pids: tuple[int, ...]
+    processes: Mapping[str, int]
+    flush: Callable[[], Awaitable[None]]
+    agents: Sequence[LocalAgent] = ()
+    rounds: list[Round] = field(default_factory=list, init=False)
+    serial: dict[str, list[Cost]] = field(default_factory=dict, init=False)  # first the warm-up
+
+    def cpu_s(self) -> dict[str, float]:
+        """Return the CPU time so far, by process."""
+        times_s = {name: cpu_s_of(pid) for name, pid in self.processes.items()}
+        trees_s = sum(each.main_s + each.children_s for each in map(usage_of, self.pids))
+        named_s = sum(seconds for name, seconds in times_s.items() if VALKEY not in name)
+        return times_s | {OTHERS: trees_s - named_s}
+
+    def cost_since(self, before: Mapping[str, float], units: float) -> Cost:
+        """Return the CPU time per unit since an earlier `cpu_s`."""
+        now = self.cpu_s()
+        return Cost({name: 1e6 * (now[name] - before[name]) / units for name in now}, units)
+
+    async def play(self, clients: Clients, mix: Mix, warm_up_s: float = 0.0) -> Round:
+        """Play, record and print a round."""
+        before, stolen = self.cpu_s(), StolenTime()
+        played = await clients.run(play, mix)
+        results = sum(len(played.samples[kind]) for kind in mix.shares) / sum(mix.shares.values())
+        cost = self.cost_since(before, results)
+        measured = played.between(played.began_s + warm_up_s)
+        self.rounds.append(round_ := Round(round(mix.results_per_s), measured, cost, stolen.mark()))
+        parts = (
+            f"  {self.name} at {round_.rate} results/s {measured}",
+            f"CPU per result {cost}",
+            f"client {played.client_cpu_s * 1e6 / results:.0f} µs",
+            f"{time.monotonic() - played.began_s:.0f} s",
+            round_.stolen,
+            played.first_error,
+        )
+        print("; ".join(filter(None, parts)), file=sys.stderr)
+        return round_
+
+    def near(self, rate: int) -> list[Round]:
+        """The three fastest rounds that held, up to a rate."""
+        held = (each for each in self.rounds if each.rate <= rate and each.played.holds)
+        return sorted(held, key=lambda each: each.rate)[-3:]
+
+    def switch_to(self, systems: Sequence[System], suspensions: ExitStack) -> None:
+        """Resume this system, and suspend the other processes until their next turn."""
+        suspensions.close()
+        others = {pid for each in systems for pid in each.pids} - {*self.pids}
+        suspensions.enter_context(suspended(*others))
+
+
+async def start_system(
+    stack: AsyncExitStack, folder: Path, scale: Scale, *, details: bool, tree: Path | None = None
+) -> System:
+    """Start agents that have all players. Clients and peers use only the base port.
+
+    Args:
+        tree: the source of another version for the agents to run.
+    """
+    names, players = REGIONS[: scale.regions], scale.mix_population
+    settings: dict[str, dict[str, object]] = {"redis": {"details": details}}
+    settings["ring"] = {"shards": scale.shards}
+    ring = await workload.start_ring(
+        stack, folder, names, settings=settings, links=len(names) > 1, cluster=scale.cluster
+    )
+    agents, pids, processes = [*ring.agents.values()], [], {}
+    for agent in agents:
+        while len(agent.proxies) > 1:
+            await agent.proxies.pop().stop()
+    await workload.populate(ring, players, min(players, KEYS_MAX), time.time_ns() // 1_000_000)
+    delay_links(ring)
+    for agent in agents:
+        await workload.flushed(agent)
+        pids.append(workload.pid_of(agent))
+        if tree is not None:
+            await ring.stop(agent.name)
+            pids[-1] = (await start_agent_of(stack, tree, agent)).pid
+            for url in agent.urls:
+                await workload.call(f"{url}/readyz?for=ranks")
+        for shard in range(agent.shards):
+            processes[f"{agent.name} {SHARD} {shard}"] = listener_of(pids[-1], agent.port + shard)
+        for number, port in enumerate(workload.valkey_ports(agent)):
+            async with Redis(host="127.0.0.1", port=port) as redis:
+                info = await redis.info()
+            if info["role"] == "master":
+                processes[f"{agent.name} {VALKEY} {number}"] = info["process_id"]
+    targets = tuple([await target_of(agent) for agent in agents])
+    return System("", targets, tuple(pids), processes, partial(workload.flushed, agents[0]), agents)
+
+
+async def with_readers(stack: AsyncExitStack, system: System, role: str) -> System:
+    """Add a reader process per region: a READER gets the reads, and a RECEIVER the writes."""
+    targets, processes = [], {}
+    for agent, target in zip(system.agents, system.targets, strict=True):
+        reader = await stack.enter_async_context(LocalReader(agent))
+        assert reader.process is not None
+        processes[f"{agent.name} {role}"] = reader.process.pid
+        reads, writes = (
+            target._replace(read_port=reader.port),
+            target._replace(write_port=reader.port),
+        )
+        targets.append(reads if role == READER else writes)
+    pids = *system.pids, *processes.values()
+    return replace(
+        system, targets=tuple(targets), pids=pids, processes={**system.processes, **processes}
+    )
+
+
+async def target_of(agent: LocalAgent) -> Target:
+    """Return the addresses of an agent, with the sorted set of its shard 0."""
+    key, *_ = agent.keys(f"{workload.BOARD}:{workload.SEASON['name']}")
+    port, *others = workload.valkey_ports(agent)
+    if others:
+        _, port = await Finder(Servers.of(agent.redis_url), TAGS[0], {}).find(0.0)
+    return Target(agent.port, agent.port, port, key)
