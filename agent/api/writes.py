@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from agent.api.call import Call
+from agent.api.call import RankCall
 from agent.api.http.bodies import Decoder, media_of
 from agent.entry import Amount, BoardEntry, Entry, Name
 from agent.errors import EntryError, Malformed
@@ -47,7 +47,7 @@ _raw_values: Decoder[dict[str, msgspec.Raw]] = Decoder(dict[str, msgspec.Raw])
 _amount: Decoder[int | float] = Decoder(int | float)  # type: ignore[arg-type]
 
 
-async def keyed(call: Call) -> object:
+async def keyed(call: RankCall) -> object:
     """Run a single write whose `key` may come from the header."""
     request = await call.bind()
     write = getattr(request, call.route.body) if call.route.body else request
@@ -55,12 +55,12 @@ async def keyed(call: Call) -> object:
     return await call.run(request)
 
 
-async def with_data(call: Call) -> object:
+async def with_data(call: RankCall) -> object:
     """Run an action whose rows have `data`, which stays in the encoding of the body."""
     return await call.run(await call.bind(data_format=media_of(call.request)))
 
 
-async def entry_or_batch(call: Call) -> object:
+async def entry_or_batch(call: RankCall) -> object:
     """Write a body that is either one entry or a batch."""
     data, media = await call.body()
     entries = _decode_entries(data, media)
@@ -71,7 +71,7 @@ async def entry_or_batch(call: Call) -> object:
     return await call.run(await call.bind(entries=entries, data_format=media))
 
 
-async def board_batch(call: Call) -> object:
+async def board_batch(call: RankCall) -> object:
     """Write a batch for several boards."""
     data, media = await call.body()
     entries = _board_entry_batch.decode(data, media).entries
@@ -79,7 +79,7 @@ async def board_batch(call: Call) -> object:
     return await call.run(await call.bind(entries=entries, data_format=media))
 
 
-async def counter_batch(call: Call) -> object:
+async def counter_batch(call: RankCall) -> object:
     """Write a batch of counters."""
     data, media = await call.body()
     try:
@@ -91,7 +91,7 @@ async def counter_batch(call: Call) -> object:
     return await call.run(await call.bind(amounts=amounts))
 
 
-def _key_of(call: Call, given: str | None) -> str | None:
+def _key_of(call: RankCall, given: str | None) -> str | None:
     """Return a write's idempotency key. The header must agree with a `given` one."""
     key = call.request.headers.get(KEY_HEADER)
     if key is None:
@@ -103,7 +103,7 @@ def _key_of(call: Call, given: str | None) -> str | None:
     return key
 
 
-def _reject_key(call: Call) -> None:
+def _reject_key(call: RankCall) -> None:
     if KEY_HEADER in call.request.headers:
         raise Malformed(
             "only valid for a single entry; in a batch, set `key` on each entry", field=KEY_HEADER

@@ -33,7 +33,7 @@ _SET_HERE = frozenset(
 
 
 async def forward(call: RankCall) -> AnyResponse:
-    """Have an agent serve a request: any shard a write, and shard 0 anything else if it can.
+    """Have an agent serve a request: preferably the member's shard a write, and shard 0 the rest.
 
     Raises:
         Unavailable: no agent is reachable, or none responded to a read.
@@ -42,6 +42,8 @@ async def forward(call: RankCall) -> AnyResponse:
     shards, route = call.services.shards, call.route
     is_write = route.scope in ("submit", "write")
     first = random.randrange(shards.count) if is_write else 0  # noqa: S311 -- spreads the load
+    if is_write and "member" in call.parts:
+        first = shards.of(call.parts["member"])
     silence_s = WRITE_SILENCE_S if is_write else OTHER_SILENCE_S
     options = {
         "headers": _request_headers(call.request.headers),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping
 from copy import copy
+from functools import partial
 from typing import NoReturn
 
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
@@ -74,11 +75,21 @@ class ReaderSite:
                 served = copy(route)
                 if not runs_on_readers(route):
                     served.adapter = own.get(route.function, forward)
+                elif route.scope == "submit":
+                    served.adapter = partial(self._write, route)
                 yield served
+
+    async def _write(self, route: Route, call: RankCall) -> object:
+        """Divide entries among their shards here, which needs current definitions."""
+        follower = self._services.follower
+        if self._services.shards.count == 1 or follower.heard_ms is None or follower.loop.error:
+            return await forward(call)
+        return await (route.adapter(call) if route.adapter else call.run(await call.bind()))
 
     def _check(self, route: Route, _parts: Mapping[str, str]) -> None:
         is_empty = self._services.follower.heard_ms is None
-        if is_empty and route.adapter is not forward and route.tag.name != "agent":
+        is_forwarded = route.adapter is forward or route.scope == "submit"
+        if is_empty and not is_forwarded and route.tag.name != "agent":
             hint = "check that shard 0 is running at ring.machines, and use another URL meanwhile"
             raise Unavailable("busy", "this reader has not loaded the definitions yet", hint=hint)
 

@@ -10,9 +10,10 @@ from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import Indefinite, Refused
 from agent.region.consistency import Freshness, least_fresh
+from agent.region.counting import restore_data, sendable
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
-from agent.region.writing import refused_with, restore_data, sendable
+from agent.region.writing import refused_with
 from agent.replica.imports import ImportResults, ImportScores
 from agent.replica.operation import Imported
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Generic, TypeVar
 
 import aiohttp
@@ -21,6 +21,7 @@ from agent.errors import (
     NotReplicated,
     Refused,
     TallyringError,
+    TooLarge,
     Unavailable,
     words_of,
 )
@@ -232,14 +233,26 @@ class Shards:
         """
         call = request, asyncio.get_running_loop().time()
         if local:
-            ((succeeded, answer),) = await self._send_batch(shard, name, (request,), local=True)
+            urls = self.candidates(shard, local=True)
+            (answered,) = await self._send_batch(shard, name, (request,), urls)
         elif waits or self._reached.get(shard) in self.silent:  # do not queue behind a hung call
-            ((succeeded, answer),) = await self._send_calls((shard, name), (call,))
+            (answered,) = await self._send_calls((shard, name), (call,))
         else:
-            succeeded, answer = await self._calls.ask((shard, name), call)
-        if not succeeded:
-            raise _failure.decode(answer).error()
-        return answer
+            answered = await self._calls.ask((shard, name), call)
+        return _result(answered)
+
+    async def ask_any_copy(
+        self, shard: int, name: str, request: bytes, *, waits: bool
+    ) -> msgspec.Raw:
+        """As `ask`, but try the other machines if one is unavailable, such as while it leaves."""
+        try:
+            return await self.ask(shard, name, request, waits=waits)
+        except Unavailable:
+            urls = self.candidates(shard)
+            for url in reversed(urls) if len(urls) > 1 else ():
+                with suppress(Unavailable):
+                    return _result(*await self._send_batch(shard, name, (request,), (url,)))
+            raise
 
     async def _send_calls(
         self, subject: tuple[int, str], calls: Sequence[tuple[bytes, float]]
@@ -257,17 +270,17 @@ class Shards:
                 if asyncio.get_running_loop().time() - queued_s > WAITED_S:
                     message = f"shard {subject[0]} is not responding"
                     raise Unavailable("busy", message, hint="retry in a few seconds")
-                results += await self._send_batch(*subject, batch)
+                results += await self._send_batch(*subject, batch, self.candidates(subject[0]))
             except (Refused, Indefinite) as error:  # the calls before it may have succeeded
                 failure = msgspec.Raw(_encode(Failure.of(error)))
                 results += [(False, failure)] * len(batch)
         return results
 
     async def _send_batch(
-        self, shard: int, name: str, requests: Sequence[bytes], *, local: bool = False
+        self, shard: int, name: str, requests: Sequence[bytes], urls: Sequence[str]
     ) -> list[Answered]:
         body = _encode([msgspec.Raw(request) for request in requests])
-        status, results = await self._post(shard, PATH + name, body, local=local)
+        status, results = await self._post(shard, PATH + name, body, urls)
         if status == 404:
             raise version_mismatch(shard)
         message = f"shard {shard} returned HTTP status {status}"
@@ -277,8 +290,10 @@ class Shards:
             raise Unavailable("busy", message)
         return _results.decode(results)
 
-    async def _post(self, shard: int, path: str, body: bytes, *, local: bool) -> tuple[int, bytes]:
-        """Send a request to a shard, on whichever machine it runs; returns status and body.
+    async def _post(
+        self, shard: int, path: str, body: bytes, urls: Sequence[str]
+    ) -> tuple[int, bytes]:
+        """Send a request to a shard, at the first URL that serves it; returns status and body.
 
         Raises:
             Unavailable: it is unreachable or not ready, so nothing was done.
@@ -289,7 +304,7 @@ class Shards:
         token = shard_token(self._secrets()[0], self._region, ring)
         headers = {"Authorization": f"{SHARD} {token}"}
         problem = "is unreachable"
-        for url in self.candidates(shard, local=local):
+        for url in urls:
             try:
                 async with self.request(
                     "POST", url, path, data=body, headers=headers, timeout=timeout
@@ -349,6 +364,13 @@ class Shards:
             ssl=self._tls.client() or True,
             **options,
         )
+
+
+def _result(answered: Answered) -> msgspec.Raw:
+    succeeded, answer = answered
+    if not succeeded:
+        raise _failure.decode(answer).error()
+    return answer
 
 
 def _is_refused(error: BaseException) -> bool:
@@ -419,13 +441,25 @@ class ShardCall(Generic[Request, Answer]):
         *,
         waits: bool = False,
         local: bool = False,
+        is_shared: bool = False,
     ) -> Answer:
-        """Call another shard, like `Shards.ask`. A read raises only Refused."""
+        """Call another shard, like `Shards.ask`. A read raises only Refused.
+
+        Args:
+            is_shared: it carries several callers' work, so it is rejected above CALLS_BYTES_MAX.
+        """
+        try:
+            packed = _pack(request)
+        except UnicodeEncodeError:
+            raise Malformed("the request contains text that is not valid UTF-8") from None
+        if is_shared and len(packed) > CALLS_BYTES_MAX:
+            raise TooLarge(f"{len(packed)} bytes exceed the limit of {CALLS_BYTES_MAX} per call")
         try:
             async with asyncio.timeout(shards.read_s if self._is_read else None):
-                answer = await shards.ask(
-                    shard, self.name, _pack(request), waits=waits, local=local
-                )
+                if self._writes and shards.own == NO_SHARD:  # a reader belongs to no machine
+                    answer = await shards.ask_any_copy(shard, self.name, packed, waits=waits)
+                else:
+                    answer = await shards.ask(shard, self.name, packed, waits=waits, local=local)
         except (Indefinite, TimeoutError) as error:
             if self._writes:
                 raise

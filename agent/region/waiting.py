@@ -62,8 +62,13 @@ async def shown_after(
     except NotFound:
         if await region.refresh_policy():
             raise
-        message = "shard 0 did not respond, so this reader may lack the board's newest definition"
-        raise Unavailable("busy", message, hint="retry shortly") from None
+        raise outdated_policy() from None
+
+
+def outdated_policy() -> Unavailable:
+    """The error of a reader that cannot confirm that a board or window is unknown."""
+    message = "shard 0 did not respond, so this reader may lack the board's newest definition"
+    return Unavailable("busy", message, hint="retry shortly")
 
 
 async def _wait_for_other_shard(region: RankRegion, shard: int, awaited: Awaited) -> None:

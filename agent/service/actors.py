@@ -19,9 +19,9 @@ from agent.errors import Malformed
 from agent.limits import PAGE_DEFAULT
 from agent.region.consistency import AsOf
 from agent.service.answers import WindowAnswer, about
-from agent.service.dispatch import Context, action
+from agent.service.dispatch import Context, RankContext, action
 from agent.service.paging import MemberRead, Page, PageCell, find_cells, read_page
-from agent.service.writes import WriteRequest, submit_one
+from agent.service.writes import WriteRequest, refresh_if_rejected, submit_one
 from agent.store.snapshot import SqliteSnapshot
 
 
@@ -69,21 +69,26 @@ class ChangeActor(WriteRequest):
     at: int | str | None = None
 
 
-@action("submit", writes=True, placement="member")
-async def put_actor(context: Context, request: ChangeActor) -> ActorChange:
+@action("submit", writes=True, placement="entries")
+async def put_actor(context: RankContext, request: ChangeActor) -> ActorChange:
     """Add an actor to a member of a `distinct` board."""
     return await _write(context, request, present=True)
 
 
-@action("submit", writes=True, placement="member")
-async def delete_actor(context: Context, request: ChangeActor) -> ActorChange:
+@action("submit", writes=True, placement="entries")
+async def delete_actor(context: RankContext, request: ChangeActor) -> ActorChange:
     """Remove an actor from a member of a `distinct` board."""
     return await _write(context, request, present=False)
 
 
-async def _write(context: Context, request: ChangeActor, *, present: bool) -> ActorChange:
+async def _write(context: RankContext, request: ChangeActor, *, present: bool) -> ActorChange:
     services, name = context.services, request.board
-    _check_distinct(services.queue.state.catalog.board(name))
+
+    def check() -> None:
+        _check_distinct(services.state.catalog.board(name))
+
+    await refresh_if_rejected(services, check)
+    check()
     entry = Entry(request.member, actor=request.actor, present=present, at=request.at)
     submitted = await submit_one(context, request, name, entry)
     (answer,) = submitted.answers

@@ -15,9 +15,9 @@ from agent.crdt.total import saturated
 from agent.entry import Amount, Entry, KeyText, Time, name_bytes
 from agent.errors import Refused
 from agent.region.consistency import AsOf
-from agent.region.writing import Counted
+from agent.region.counting import Counted
 from agent.service.answers import EntryProblem
-from agent.service.dispatch import Context, FreshRead, action
+from agent.service.dispatch import Context, FreshRead, RankContext, action
 from agent.service.writes import WriteRequest, listed_problems, submit, submit_one
 
 
@@ -67,14 +67,9 @@ class AddToCounter(WriteRequest):
     name: str
     increment: CounterAdd
 
-    @property
-    def member(self) -> str:
-        """The name that selects the shard."""
-        return self.name
 
-
-@action("submit", boards="counters", writes=True, placement="member")
-async def add_to_counter(context: Context, request: AddToCounter) -> CounterAnswer:
+@action("submit", boards="counters", writes=True, placement="entries")
+async def add_to_counter(context: RankContext, request: AddToCounter) -> CounterAnswer:
     """Increment or decrement a counter."""
     increment = request.increment
     entry = Entry(request.name, increment.by, key=increment.key, at=increment.at)
@@ -120,7 +115,7 @@ class AddToCounters(WriteRequest):
 
 
 @action("submit", boards="counters", writes=True)
-async def add_to_counters(context: Context, request: AddToCounters) -> CountersAnswer:
+async def add_to_counters(context: RankContext, request: AddToCounters) -> CountersAnswer:
     """Update several counters.
 
     The batch is atomic within each shard unless `partial=true`.

@@ -109,12 +109,13 @@ class Merged:
 
 
 Placement: TypeAlias = (
-    Literal["any", "receiver", "member", "policy", "policy_copy", "each"] | Merged
+    Literal["any", "receiver", "entries", "member", "policy", "policy_copy", "each"] | Merged
 )
 """Which shards run an action.
 
 any: the one that received the request, unless the request names a `shard`.
 receiver: always that one, because the result cannot be sent between shards.
+entries: that one, which sends the entries to their shards. Older agents forward it as "member".
 member: the shard of the request's member.
 policy: shard 0, which has the final standings, and whose definitions, bans and erasures the others
     copy. A change waits for them.
@@ -228,10 +229,7 @@ async def run_in(
     if shard == services.shards.own:
         return await _execute(cast("Context", context), action, request)
     forwarded = context.caller, services.config.name, request
-    try:
-        return await action.shard_call.ask(services.shards, shard, forwarded, waits=True)
-    except UnicodeEncodeError:
-        raise Malformed("the request contains text that is not valid UTF-8") from None
+    return await action.shard_call.ask(services.shards, shard, forwarded, waits=True)
 
 
 async def _execute(

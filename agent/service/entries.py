@@ -15,13 +15,20 @@ from agent.boards.rules.base import BoardEntries, errors_of
 from agent.entry import BoardEntry, Entry
 from agent.errors import EntryError, Malformed, Refused
 from agent.region.consistency import AsOf
+from agent.region.counting import Counted, EntryAnswer
 from agent.region.rank_region import window_of
-from agent.region.writing import Counted, EntryAnswer
 from agent.service.answers import EntryProblem
-from agent.service.dispatch import Context, action
+from agent.service.dispatch import RankContext, action
 from agent.service.ranks import ranks_of
-from agent.service.services import Services
-from agent.service.writes import WriteRequest, leave_data, listed_problems, submit, submit_one
+from agent.service.services import RankServices
+from agent.service.writes import (
+    WriteRequest,
+    leave_data,
+    listed_problems,
+    refresh_if_rejected,
+    submit,
+    submit_one,
+)
 
 
 class WriteAnswer(msgspec.Struct):
@@ -48,7 +55,7 @@ class WriteEntries(WriteRequest):
 
 
 @action("submit", writes=True)
-async def write_entries(context: Context, request: WriteEntries) -> WriteAnswer:
+async def write_entries(context: RankContext, request: WriteEntries) -> WriteAnswer:
     """Write one entry or a batch to a board.
 
     A batch is atomic within each shard unless `partial=true`.
@@ -56,6 +63,7 @@ async def write_entries(context: Context, request: WriteEntries) -> WriteAnswer:
     services, board, entries = context.services, request.board, request.entries
     leave_data((entries,) if isinstance(entries, Entry) else entries, request.data_format)
     if request.rank:
+        await refresh_if_rejected(services, lambda: services.window(board, request.window))
         _check_window(services, board, request.window)
     elif request.window is not None:
         raise Malformed(
@@ -78,7 +86,7 @@ class WriteBoardEntries(WriteRequest):
 
 
 @action("submit", boards="any", writes=True)
-async def write_entries_of_boards(context: Context, request: WriteBoardEntries) -> WriteAnswer:
+async def write_entries_of_boards(context: RankContext, request: WriteBoardEntries) -> WriteAnswer:
     """Write entries to several boards.
 
     The batch is atomic within each shard unless `partial=true`.
@@ -89,11 +97,13 @@ async def write_entries_of_boards(context: Context, request: WriteBoardEntries) 
         entries, indexes = by_board.setdefault(entry.board, ([], []))
         entries.append(entry)
         indexes.append(index)
+    catalog = context.services.state.catalog
+    await refresh_if_rejected(context.services, lambda: [*map(catalog.board, by_board)])
     accepted, refused = list[BoardEntries](), list[EntryError]()
     for board, (entries, indexes) in by_board.items():
         try:
             context.caller.check_board(board)
-            context.services.queue.state.catalog.board(board)
+            context.services.state.catalog.board(board)
         except Refused as error:
             if not request.partial:
                 error.errors = errors_of([(indexes[0], error)])
@@ -105,15 +115,15 @@ async def write_entries_of_boards(context: Context, request: WriteBoardEntries) 
     return _acknowledgement(request, counted)
 
 
-def _check_window(services: Services, name: str, window: str | None) -> None:
+def _check_window(services: RankServices, name: str, window: str | None) -> None:
     """Reject an unknown window before writing. The commit queue rejects unknown boards."""
-    state = services.queue.state
+    state = services.state
     board = state.catalog.find(name)
     if board is not None and board.definition is not None:
         window_of(services, state, board, window)
 
 
-async def _add_ranks(services: Services, request: WriteEntries, counted: Counted) -> None:
+async def _add_ranks(services: RankServices, request: WriteEntries, counted: Counted) -> None:
     """Add each member's new rank to the answers, if Redis includes the write in time."""
     accepted = [answer for answer in counted.answers if answer is not None]
     members = {answer.member for answer in accepted}

@@ -19,9 +19,9 @@ from agent.limits import (
     PAGE_DEFAULT,
 )
 from agent.region.consistency import AsOf
+from agent.region.counting import DATA_DECODERS
 from agent.region.overload import Reads
 from agent.region.profiles import decode_profile, set_profiles
-from agent.region.writing import DATA_DECODERS
 from agent.replica.profiles import ProfileChange, entry_error
 from agent.service.answers import EntryProblem, entry_problems
 from agent.service.dispatch import Context, FreshRead, Merged, Request, action

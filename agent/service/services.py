@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from prometheus_client import CollectorRegistry
@@ -22,7 +23,10 @@ from agent.finals.supply import Supply
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
 from agent.leagues.loop import Leagues
+from agent.region.counting import count_in
 from agent.region.counts import SAMPLES_MAX, Sample
+from agent.region.gathering import Gathering, wait_s_of
+from agent.region.merging import WriteMerger
 from agent.region.profiles import ProfileLookup
 from agent.region.rank_region import RankRegion
 from agent.region.region import Region
@@ -40,7 +44,7 @@ LARGE_ANSWERS_MAX = 16  # made at once: each holds megabytes until it is written
 
 @dataclass(frozen=True, kw_only=True)
 class RankServices(RankRegion):
-    """What the actions that read ranks use. Readers have nothing else.
+    """What the actions that read ranks or write entries use. Readers have nothing else.
 
     registry: collects this process's metrics.
     """
@@ -51,11 +55,14 @@ class RankServices(RankRegion):
         default_factory=lambda: asyncio.Semaphore(LARGE_ANSWERS_MAX)
     )
     tokens: TokenStore = field(init=False)
+    merger: WriteMerger = field(init=False)
 
     def __post_init__(self) -> None:
         """Create the services that follow from the others."""
         super().__post_init__()
         object.__setattr__(self, "tokens", TokenStore(self.config.auth.tokens_file))
+        gathering = Gathering(wait_s_of(self.shards.count))
+        object.__setattr__(self, "merger", WriteMerger(partial(count_in, self), gathering))
 
     def room_for(self, rows: int) -> AbstractAsyncContextManager[None]:
         """Wait until an answer of so many rows may be made: of large ones only a few at once."""

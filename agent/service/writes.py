@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from msgspec import UNSET, UnsetType
 
@@ -11,9 +11,12 @@ from agent.crdt.body import undecoded
 from agent.entry import Entry
 from agent.errors import EntryError, Malformed, Refused, TooLarge
 from agent.limits import DATA_TOTAL_BYTES_MAX
-from agent.region.writing import DATA_DECODERS, Counted, WriteOptions, write
+from agent.region.counting import DATA_DECODERS, Counted, WriteOptions
+from agent.region.waiting import outdated_policy
+from agent.region.writing import write
 from agent.service.answers import EntryProblem, entry_problems
-from agent.service.dispatch import Context, Request
+from agent.service.dispatch import RankContext, Request
+from agent.service.services import RankServices
 
 
 class WriteRequest(Request, kw_only=True):
@@ -29,8 +32,17 @@ class WriteRequest(Request, kw_only=True):
     data_format: str = "application/json"
 
 
+async def refresh_if_rejected(services: RankServices, check: Callable[[], object]) -> None:
+    """Fetch the newest definitions if a check fails, because a reader's copy may be behind."""
+    try:
+        check()
+    except Refused:
+        if not await services.refresh_policy():
+            raise outdated_policy() from None
+
+
 async def submit_one(
-    context: Context, request: WriteRequest, board: str, entry: Entry, **fields: str
+    context: RankContext, request: WriteRequest, board: str, entry: Entry, **fields: str
 ) -> Counted:
     """Submit a single entry, as `submit` does.
 
@@ -48,7 +60,7 @@ async def submit_one(
 
 
 def submit(
-    context: Context,
+    context: RankContext,
     request: WriteRequest,
     *by_board: BoardEntries,
     refused: Sequence[EntryError] = (),
@@ -68,7 +80,7 @@ def submit(
     options = WriteOptions(
         request.data_format, request.partial, ack != "local", context.caller.name
     )
-    return write(context.services, by_board, options, refused)
+    return write(context.services, context.services.merger, by_board, options, refused)
 
 
 def listed_problems(

@@ -35,7 +35,7 @@ from agent.api.http.openapi import codes_of
 from agent.api.routes import ROUTES
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
-from agent.region.writing import EntryAnswer
+from agent.region.counting import EntryAnswer
 from agent.service.answers import PageAnswer, RankedEntry
 from agent.service.bulk_reads import AmongAnswer
 from agent.service.ranks import MemberAnswer

@@ -16,7 +16,7 @@ from agent.errors import NotFound, Refused
 from agent.limits import TIME_MS_MAX
 from agent.region import shard_server
 from agent.region.shard_client import Shards
-from agent.service.dispatch import Action, dispatch
+from agent.service.dispatch import Action, RankContext, dispatch, run_in
 from agent.service.tokens import LOOPBACK
 from agent.store.manual_clock import ManualClock
 from tests.integration.fixtures.api_rig import CALL_PEERS, config_of, start_agent
@@ -55,7 +55,7 @@ class Caller:
     def __init__(self):
         self.services, self.called, self.forwarded = [], set(), set()
 
-    async def post(self, shard, path, body, *, local):  # noqa: ARG002
+    async def post(self, shard, path, body, _urls):
         """Replace the transport between shards."""
         name = path.rpartition("/")[2]
         self.forwarded.add(name.rpartition(".")[2])
@@ -64,6 +64,8 @@ class Caller:
     async def run(self, token, name, /, **fields):
         action = ACTIONS[name]
         request = msgspec.convert(fields, action.request_type)
+        if action.placement == "entries" and token is LOOPBACK:  # as an older agent forwards it
+            return await run_in(RankContext(self.services[1], token), 0, action, request)
         return await dispatch(self.services[1], token, action, request)
 
     async def __call__(self, name, /, **fields):

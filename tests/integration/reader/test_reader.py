@@ -1,5 +1,6 @@
 """A reader gives the responses of an agent, on one shard and on four."""
 
+import asyncio
 import gzip
 import json
 import signal
@@ -256,6 +257,33 @@ async def test_headers_bodies_and_streams_are_forwarded(region, tmp_path):
         assert (await region.ask("POST", path, {}))[1]["code"] == "unknown_route"
 
 
+async def test_entries_reach_their_shards_directly_even_on_a_new_board(region):
+    agent, members = region.ring["eu"], [f"m{n}" for n in range(8)]
+
+    async def received_by_agents():
+        async with region.session.get(f"{agent.url}/metrics?shard=all") as response:
+            lines = (await response.text()).splitlines()
+        counted = [each for each in lines if each.startswith("tallyring_requests_total")]
+        return sum(float(each.split()[-1]) for each in counted if '"/v1/entries"' in each)
+
+    for board in ("likes-1", "likes-2", "likes-3"):
+        await region.ask("PUT", f"/v1/boards/{board}", {"rule": "distinct"}, agent.url)
+        batches = [
+            {"entries": [{"board": board, "member": name, "actor": f"a{n}"} for name in members]}
+            for n in range(10)
+        ]
+        await asyncio.gather(*(region.ok("POST", "/v1/entries", each) for each in batches))
+        for name in members:
+            liked = await region.ok("PUT", f"/v1/boards/{board}/actors/{name}/last")
+            assert liked["score"] == {"all": 11}
+    assert await received_by_agents() == (30 if agent.shards == 1 else 0)
+    _, problem = await region.ask("PUT", "/v1/boards/nothing/actors/m1/a")
+    assert problem["code"] == "unknown_board"
+    unknown = {"entries": [{"board": "nothing", "member": "m1", "add": 1}]}
+    (problem,) = (await region.ok("POST", "/v1/entries?partial=true", unknown))["refused"]
+    assert problem["code"] == "unknown_board"
+
+
 async def test_ranks_are_served_while_the_agents_are_down(region):
     path, ring = f"{BOARD}/entries/m9?details=false&neighbors=1&profiles=true", region.ring
     before = await region.ok("GET", path)
@@ -331,4 +359,5 @@ async def test_routes_that_readers_serve_themselves():
         ("POST", "/v1/boards/{board}/among"),
         ("POST", "/v1/boards/{board}/live"),
         ("POST", "/v1/ranks"),
+        *((route.method, route.path) for route in ROUTES if route.scope == "submit"),
     }

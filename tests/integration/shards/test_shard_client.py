@@ -10,12 +10,14 @@ from pathlib import Path
 import msgspec
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import TestServer
+from aiohttp.test_utils import RawTestServer, TestServer
 
 from agent.config import parse
 from agent.errors import Indefinite, Unavailable
 from agent.region import shard_client
-from agent.region.shard_client import CALLS_BYTES_MAX, Shards
+from agent.region.consistency import Freshness
+from agent.region.counting import SHARD_COUNT, Counted, ShardEntries
+from agent.region.shard_client import CALLS_BYTES_MAX, Failure, Shards
 from tests.waiting import eventually
 
 
@@ -168,3 +170,29 @@ async def test_silent_shard_is_not_called_until_it_responds_to_a_probe():
         resumed.set()
         assert await hung
         await eventually(ask)
+
+
+@pytest.mark.parametrize("error", [Unavailable("busy", "leaving"), Indefinite("failed")])
+async def test_reader_tries_another_machine_only_if_nothing_was_stored(error):
+    def machine(result):
+        async def respond(_request):
+            return web.Response(body=msgspec.msgpack.encode([result]))
+
+        return RawTestServer(respond)
+
+    counted = Counted([], [], "position", Freshness({}, 0))
+    async with machine((False, Failure.of(error))) as first, machine((True, counted)) as second:
+        urls = [f"http://127.0.0.1:{each.port}" for each in (first, second)]
+        document = {
+            "agent": {"region": "a"},
+            "ring": {"name": "r", "secret_file": "secret", "shards": 2, "machines": urls},
+            "api": {"shard_read_s": 60.0},
+        }
+        shards = Shards(parse(document, Path("/nowhere"), {}), lambda: [b"s"], is_reader=True)
+        request = ShardEntries([], "", partial=False, replicated=False)
+        (outcome,) = await asyncio.gather(
+            SHARD_COUNT.ask(shards, 0, request), return_exceptions=True
+        )
+        await shards.close()
+    assert type(outcome) is (Counted if error.definite else Indefinite)
+    assert shards.candidates(0)[0] == urls[error.definite]
