@@ -45,6 +45,9 @@ readers:
   resources:
     requests: {cpu: "1", memory: 512Mi}
 
+# Pods that receive writes and divide them among the shards. They have the readers' resources.
+receivers: 0
+
 redis:
   # Keep `data` and exact times in Redis, so that reads call no agent. About doubles its memory use.
   # `auto` is decided as for readers.enabled.

@@ -20,6 +20,9 @@
 {{- if and .Values.split (eq $shards 1) }}
 {{- fail "split: requires at least 2 shards" }}
 {{- end }}
+{{- if and .Values.receivers (eq (int .Values.shards) 1) }}
+{{- fail "receivers: must be 0 with one shard, which receives its own writes" }}
+{{- end }}
 {{- if gt (int .Values.readers.min) (int .Values.readers.max) }}
 {{- fail (printf "readers.min: must be at most readers.max (%d)" (int .Values.readers.max)) }}
 {{- end }}

@@ -1,6 +1,12 @@
-{{- if include "tallyring.isOn" (list . .Values.readers.enabled) }}
-{{- $name := printf "%s-readers" .Release.Name }}
-{{- $labels := dict "app" $name -}}
+{{- /* Receivers are readers that clients send their writes to. Their number is fixed. */ -}}
+{{- $roles := list }}
+{{- if include "tallyring.isOn" (list . .Values.readers.enabled) }}{{ $roles = list "readers" }}{{ end }}
+{{- if .Values.receivers }}{{ $roles = append $roles "receivers" }}{{ end }}
+{{- range $role := $roles }}
+{{- with $ }}
+{{- $name := printf "%s-%s" .Release.Name $role }}
+{{- $labels := dict "app" $name }}
+---
 apiVersion: v1
 kind: Service
 metadata: {name: {{ $name }}}
@@ -14,6 +20,7 @@ metadata: {name: {{ $name }}}
 spec:
   maxUnavailable: 25% # rounded up
   selector: {matchLabels: {app: {{ $name }}}}
+{{- if eq $role "readers" }}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
@@ -27,12 +34,17 @@ spec:
       resource:
         name: cpu
         target: {type: Utilization, averageUtilization: {{ .Values.readers.cpuPercent }}}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: {{ $name }}}
 spec:
+  {{- if eq $role "readers" }}
   # No `replicas`, or every upgrade would undo the autoscaler's choice.
+  {{- else }}
+  replicas: {{ int .Values.receivers }}
+  {{- end }}
   selector: {matchLabels: {app: {{ $name }}}}
   template:
     metadata:
@@ -58,4 +70,5 @@ spec:
           resources: {{ toJson .Values.readers.resources }}
           volumeMounts:
             {{- include "tallyring.mounts" . | nindent 12 }}
+{{- end }}
 {{- end }}

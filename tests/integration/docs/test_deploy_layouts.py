@@ -32,15 +32,18 @@ async def echo(name, request):
 
 
 @pytest.mark.parametrize("program", PROXIES)
-async def test_proxy_sends_only_rank_reads_to_a_running_reader(program, tmp_path):
+@pytest.mark.parametrize("writes_to", ["agent", "receiver"])
+async def test_proxy_routes_to_the_readers_that_are_running(program, writes_to, tmp_path):
     await Cli().says("tls", "init", "eu", "--dir", tmp_path)
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=tmp_path / "ca.pem"))
     async with (
         RawTestServer(partial(echo, "agent")) as agent,
         RawTestServer(partial(echo, "reader")) as reader,
+        RawTestServer(partial(echo, "receiver")) as receiver,
         aiohttp.ClientSession(connector=connector) as session,
     ):
         ports = {"port": free_port(), "agent_port": agent.port, "reader_port": reader.port}
+        ports["receiver_port"] = receiver.port if writes_to == "receiver" else None
         url = f"https://127.0.0.1:{ports['port']}"
 
         async def check(route, server):
@@ -50,14 +53,17 @@ async def test_proxy_sends_only_rank_reads_to_a_running_reader(program, tmp_path
             async with session.request(route.method, url + path, data=body or None) as response:
                 assert await response.json() == [server, path, body]
 
-        reads = [route for route in ROUTES if route.scope and runs_on_readers(route)]
+        writes = [route for route in ROUTES if route.scope == "submit"]
+        reads = [route for route in ROUTES if route.scope == "read" and runs_on_readers(route)]
         assert {route.method for route in reads} == {"GET", "POST"}
         with reverse_proxy(program, tmp_path / "eu", **ports):
             await eventually(partial(get, session, f"{url}/healthz"), poll_s=0.1)
             for route in ROUTES:
-                await check(route, "reader" if route in reads else "agent")
+                other = writes_to if route in writes else "agent"
+                await check(route, "reader" if route in reads else other)
             await reader.close()
-            for route in reads:
+            await receiver.close()
+            for route in reads + writes:
                 await check(route, "agent")
 
 

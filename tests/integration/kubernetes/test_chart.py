@@ -52,6 +52,17 @@ def test_sized_values_run_each_shard_once_with_enough_disk(players):
     assert (("Deployment", "tallyring-valkey") in objects) == (estimate.redis_servers == 1)
 
 
+def test_receivers_are_a_fixed_number_of_readers_with_their_own_service():
+    objects = rendered("{shards: 4, receivers: 3, readers: {enabled: true}}")
+    for kind in ("Service", "PodDisruptionBudget", "Deployment"):
+        readers = yaml.safe_dump(objects[kind, "tallyring-readers"])
+        expected = yaml.safe_load(readers.replace("-readers", "-receivers"))
+        expected["spec"] |= {"replicas": 3} if kind == "Deployment" else {}
+        assert objects[kind, "tallyring-receivers"] == expected
+    assert ("HorizontalPodAutoscaler", "tallyring-receivers") not in objects
+    assert ("Service", "tallyring-receivers") not in rendered("shards: 4")
+
+
 def test_default_volume_holds_a_million_players():
     estimate = size_of(Workload(1_000_000), measured_costs())
     assert volume_bytes(rendered("")["StatefulSet", "tallyring"]) > estimate.disk_bytes
@@ -112,6 +123,7 @@ def test_a_changed_setting_restarts_agents_and_readers():
         ("agents: {replicas: 0}", "replicas", "1"),
         ("agents: {storage: 20g}", "storage", "[GT]i"),
         ("regions: {us: us.example.com}", "regions", "eu"),
+        ("receivers: 2", "receivers", "one shard"),
         ("readers: {min: 9}", "readers.min", "readers.max (8)"),
         ("redis: {details: always}", "details", "auto"),
         ("redis: {maxmemory: 1Gi}", "maxmemory", "[mg]b"),
