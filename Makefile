@@ -30,10 +30,10 @@ MINUTES ?= 10
 
 # Tests share nothing but the processor (own folders, own ports), so they run in four processes: some always wait.
 # A module stays in one process, which starts its ring once; tests/conftest.py orders the modules.
-# PYTEST_WORKERS=0 runs them in this one, for a debugger; PYTEST_ARGS selects tests.
+# PYTEST_WORKERS=0 runs them in this one, for a debugger; PYTEST_ARGS selects tests; .ci/run sets PYTEST_OPTIONS.
 PYTEST_WORKERS ?= 4
 PYTEST_ARGS ?=
-PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadfile --no-loadscope-reorder --durations=20 $(PYTEST_ARGS)
+PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadfile --no-loadscope-reorder --durations=20 $(PYTEST_OPTIONS) $(PYTEST_ARGS)
 
 # What depends on the date or the hour: windows, grace, ends of bans and keys, beside Redis' own clock.
 # TESTS=tests runs everything.
