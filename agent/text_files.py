@@ -37,16 +37,21 @@ def decode_text(content: bytes, source: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
+def read_limited(path: Path) -> bytes:
+    """Read a whole file. Raises OSError, or TextFileError if it exceeds FILE_BYTES_MAX."""
+    with path.open("rb") as file:
+        content = file.read(FILE_BYTES_MAX + 1)
+    if len(content) > FILE_BYTES_MAX:
+        raise TextFileError(f"{path} exceeds the limit of {FILE_BYTES_MAX // 2**20} MiB")
+    return content
+
+
 def read_text(path: Path) -> str:
     """Read and decode a whole file. Every failure is a TextFileError that names the path."""
     try:
-        with path.open("rb") as file:
-            content = file.read(FILE_BYTES_MAX + 1)
+        return decode_text(read_limited(path), str(path))
     except OSError as error:
         raise TextFileError(f"cannot read {path}: {error.strerror}") from error
-    if len(content) > FILE_BYTES_MAX:
-        raise TextFileError(f"{path} exceeds the limit of {FILE_BYTES_MAX // 2**20} MiB")
-    return decode_text(content, str(path))
 
 
 def parse_toml(text: str, source: str) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from agent.config import TlsSection
 from agent.errors import ConfigError, words_of
-from agent.text_files import TextFileError, read_text
+from agent.text_files import TextFileError, read_limited, read_text
 
 T = TypeVar("T")
 
@@ -64,10 +64,10 @@ class Reloading(Generic[T]):
             return [
                 {file: file.stat().st_ctime_ns for file in path.iterdir() if file.exists()}
                 if path.is_dir()
-                else path.read_bytes()
+                else read_limited(path)
                 for path in self._paths
             ]
-        except OSError:
+        except (OSError, TextFileError):
             return None  # loading reports the reason
 
     def current(self) -> T:
@@ -84,7 +84,7 @@ class Reloading(Generic[T]):
             try:
                 self._value, self.error = self._load(), ""
                 log.info(self._reloaded)
-            except (ConfigError, OSError) as error:
+            except (ConfigError, OSError, TextFileError) as error:
                 cause = describe(error) if isinstance(error, OSError) else str(error)
                 if cause != self.error:
                     log.warning(self._unusable, error=cause)
@@ -176,6 +176,7 @@ def _load(settings: TlsSection) -> Contexts:
         expiry_s["cert_file"] = min(each.not_valid_after_utc for each in chain).timestamp()
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         with _key_errors(settings):
+            read_limited(settings.key_file)  # OpenSSL has no limit
             for context in (server, client):
                 context.load_cert_chain(settings.cert_file, settings.key_file, _reject_password)
         if settings.mutual:
@@ -229,5 +230,7 @@ def _key_errors(settings: TlsSection) -> Iterator[None]:
             f"cannot load {key} with {certificate}: {describe(error)}",
             hint="both must be PEM files saved as UTF-8",
         ) from None
+    except TextFileError as error:
+        raise ConfigError("tls.key_file", str(error)) from None
     except OSError as error:
         raise ConfigError("tls.key_file", f"cannot read {key}: {error.strerror}") from None

@@ -17,7 +17,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from agent.errors import ConfigError
-from agent.text_files import TextFileError, decode_text
+from agent.text_files import TextFileError, decode_text, read_limited
 
 RECHECK_S = 1.0  # minimum interval between checks of the secret file
 SECRET_BYTES_MIN = 16
@@ -44,11 +44,13 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
     """Read the ring's secrets; empty lines and those that begin with `# ` are skipped.
 
     Raises:
-        ConfigError: unreadable, no secret or too many, one shorter than 16 bytes, or a line that
-            could be either a comment or a secret.
+        ConfigError: unreadable or too large, no secret or too many, one shorter than 16 bytes, or a
+            line that could be either a comment or a secret.
     """
     try:
-        content = path.read_bytes()
+        content = read_limited(path)
+    except TextFileError as error:
+        raise ConfigError("ring.secret_file", str(error)) from None
     except OSError as error:
         raise ConfigError(
             "ring.secret_file",

@@ -9,6 +9,7 @@ from typing import Any
 
 from redis.asyncio.connection import SSLConnection
 
+from agent.text_files import read_limited
 from agent.tls import Reloading
 
 _FILE_OPTIONS = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
@@ -34,4 +35,6 @@ class RedisTls:
         return self._files.current()
 
     def _load(self) -> ssl.SSLContext:
+        for path in filter(Path.is_file, self._paths):
+            read_limited(path)  # OpenSSL has no limit
         return SSLConnection(**self._options).ssl_context.get()

@@ -1,8 +1,15 @@
 """Text files are read as editors and shells save them."""
 
+import tracemalloc
+
 import pytest
 
+from agent.config import TlsSection
+from agent.errors import ConfigError
+from agent.gossip.ring_secret import read_secrets
+from agent.ranks.tls_files import RedisTls
 from agent.text_files import TextFileError, read_text
+from agent.tls import Tls
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
@@ -28,3 +35,23 @@ def test_errors_name_the_file_and_cause_but_not_the_content(tmp_path, content, c
         read_text(path)
     assert str(path) in str(raised.value)
     assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "load",
+    [
+        read_secrets,
+        lambda path: Tls(TlsSection(ca_file=path)),
+        lambda path: RedisTls({"ssl_ca_certs": path}).context(),
+    ],
+)
+def test_huge_secret_or_certificate_is_rejected_without_being_read(tmp_path, load):
+    with (tmp_path / "huge").open("wb") as file:
+        file.truncate(600 * 2**20)
+    tracemalloc.start()
+    try:
+        with pytest.raises((ConfigError, TextFileError), match="16 MiB"):
+            load(tmp_path / "huge")
+        assert tracemalloc.get_traced_memory()[1] < 64 * 2**20
+    finally:
+        tracemalloc.stop()

@@ -199,6 +199,15 @@ def test_unusable_files_name_their_setting(folder, setting, file, words):
     assert caught.value.field == f"tls.{setting}"
 
 
+@pytest.mark.parametrize("setting", ["cert_file", "key_file"])
+def test_huge_files_name_their_setting_and_the_limit(folder, setting):
+    with (folder / "huge").open("wb") as file:
+        file.truncate(16 * 2**20 + 1)
+    with pytest.raises(ConfigError, match="16 MiB") as caught:
+        Tls(replace(settings_of(folder, "eu"), **{setting: folder / "huge"}))
+    assert caught.value.field == f"tls.{setting}"
+
+
 def test_an_expired_certificate_is_a_problem(folder):
     assert not Tls(settings_of(folder, "eu")).problem()
     write_pair(folder, "eu", invalid_pairs(folder)["has expired"])
