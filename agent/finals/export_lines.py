@@ -23,6 +23,7 @@ from agent.boards.score_format import ScoreFormat
 from agent.entry import Score
 
 FORMAT: Literal["tallyring final 1"] = "tallyring final 1"
+"""Released verifiers reject unknown fields, so a new field or hash input needs the next number."""
 SIGNED_PREFIX = b"tallyring final export 1\n"
 """What stands before the header's bytes in what is signed: the key signs nothing else like it."""
 

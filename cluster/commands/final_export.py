@@ -6,6 +6,7 @@ The rows' digests make the hash, the header holds the hash, and the signature co
 
 from __future__ import annotations
 
+import re
 from codecs import BOM_UTF8
 from collections.abc import Generator, Mapping
 from contextlib import closing
@@ -21,18 +22,31 @@ from agent.boards.finals.rows import FinalHash, FinalRow, hash_of_shards
 from agent.boards.score_format import INTEGERS
 from agent.crdt.space import decode_space
 from agent.errors import Refused
-from agent.finals.export_lines import EndLine, HeaderLine, RowLine, read_line, read_row, value_of
+from agent.finals.export_lines import (
+    FORMAT,
+    EndLine,
+    HeaderLine,
+    RowLine,
+    read_line,
+    read_row,
+    value_of,
+)
 from agent.finals.signing import is_signed
 from agent.text_files import encoding_of
 from cluster.commands.final_order import MergedOrder
 from cluster.commands.final_places import Places
 
 LINE_BYTES_MAX = 64 * 2**10  # the longest line is far shorter; a file of another kind may have any
+_FORMAT_NAME = re.compile(rb'\{"format":"(tallyring final \d{1,9})"')
 WHOLE_LINE = (b"}\n", b"}\r\n")
 
 
 class ExportError(ValueError):
     """A file is not an export, or was changed; the text names the line."""
+
+
+class NewerFormatError(ExportError):
+    """An export has a format that this version does not know."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +173,10 @@ class Hashes:
 
 
 def _header(line: bytes) -> HeaderLine:
+    if (name := _FORMAT_NAME.match(line)) and name[1].decode() != FORMAT:
+        raise NewerFormatError(
+            f"format {name[1].decode()!r} is newer than this version's {FORMAT!r}"
+        )
     try:
         header = read_line(HeaderLine, line)
         decoded = decode_space(bytes.fromhex(header.space))

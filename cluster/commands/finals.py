@@ -222,10 +222,12 @@ def _check_newest(
 
 def _verified(path: Path, key: str | None) -> dict[str, Any]:
     """Verify an export and return its description."""
-    from cluster.commands.final_export import ExportError, verify
+    from cluster.commands.final_export import ExportError, NewerFormatError, verify
 
     try:
         export = verify(path)
+    except NewerFormatError as error:
+        raise _wrong(path, str(error), "upgrade Tallyring to verify this file") from None
     except ExportError as error:
         hint = "the file was changed or is incomplete: export to another file"
         raise _wrong(path, str(error), hint) from None

@@ -17,16 +17,24 @@ from tests.compatibility.agent_process import (
     FINALS,
     ROOT,
     Agent,
-    export_release,
+    released_with,
+    run_in,
     unpack,
     wait_for,
     without_new_fields,
 )
 from tests.compatibility.finals_history import BOARDS, FRIDAY, MONDAY, NAMES, THURSDAY, noon
-from tests.compatibility.record_finals import FIRST_RELEASE, LAST_OF_ITS_FORMAT
+from tests.compatibility.record_finals import FIRST_RELEASE
 from tests.unit.documents import fences
 
 RELEASES = sorted(path.name for path in FINALS.iterdir())
+# The boards whose exports have fields that a release predates; see "Known exceptions" in
+# docs/guarantees.md. Do not add to these: a new field needs a new format name.
+TOO_NEW = {
+    "14b558d": {"laps", "rewards", "shrunk"},
+    "4d0c380": {"rewards", "shrunk"},
+    **{name: {"shrunk"} for name in ("3387e5b", "a3704085", "91e760db", "658ff327")},
+}
 SOURCES = sorted(
     path for name in ("*.tar.xz", "*.backup", "*.backup.0") for path in FINALS.glob(f"*/{name}")
 )
@@ -171,18 +179,12 @@ def test_feed_keeps_its_items_and_old_cursors_continue(upgraded):
             assert sorted(following) == sorted(unread)
 
 
-@pytest.fixture(scope="module")
-def released_trees(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("releases")
-    return {name: export_release(name, folder) for name in RELEASES}
-
-
 @pytest.mark.parametrize("release", [name for name in RELEASES if name != FIRST_RELEASE])
-def test_long_list_is_unchanged(released_trees, release, tmp_path):
+def test_long_list_is_unchanged(releases, release, tmp_path):
     """Its rows are stored in several chunks, unlike those of any recorded list."""
     page = history.final("points", MONDAY)
     urls = [f"{page}?format=jsonl", f"{page}?offset=1990&limit=20", f"{page}/m7"]
-    with Agent(tmp_path, "eu", noon(MONDAY), released_trees[release], shards=2) as old:
+    with Agent(tmp_path, "eu", noon(MONDAY), releases[release], shards=2) as old:
         old.start()
         old.set_clock(noon(MONDAY))
         old.api.send("PUT", "/v1/boards/points", BOARDS["points"])
@@ -202,9 +204,8 @@ def test_long_list_is_unchanged(released_trees, release, tmp_path):
 
 
 def assert_manual_accepts(tree, file):
-    folder = "guides" if tree.name in (FIRST_RELEASE, LAST_OF_ITS_FORMAT) else "reference"
-    blocks = fences((tree / "docs" / folder / "final-standings.md").read_text())
-    (script,) = (block.body for block in blocks if block.info == "python")
+    blocks = (b for path in tree.glob("docs/**/*final*.md") for b in fences(path.read_text()))
+    (script,) = (block.body for block in blocks if "import msgpack" in block.body)
     output = subprocess.check_output([sys.executable, "-c", script, file], text=True)
     assert output.strip() == "True", (tree.name, file.name)
 
@@ -226,16 +227,17 @@ def assert_cli_accepts(tree, files):
 
 
 @pytest.mark.parametrize("shards", [1, 2])
-def test_released_verifiers_accept_new_exports(released_trees, shards, tmp_path):
+def test_released_verifiers_accept_new_exports(releases, shards, tmp_path):
     boards = {name: BOARDS[name] for name in ("points", "laps", "shared", "one-sided", "revised")}
     boards["rewards"] = history.BOARDS_SINCE_3387E5B["rewards"]
+    boards["shrunk"] = boards["rewards"]
     files = {board: tmp_path / f"{board}.jsonl" for board in boards}
     with Agent(tmp_path, "eu", noon(MONDAY), shards=shards) as agent:
         agent.start()
         agent.set_clock(noon(MONDAY))
         for board, definition in boards.items():
             agent.api.send("PUT", f"/v1/boards/{board}", definition)
-        for board in ("points", "shared", "revised"):
+        for board in ("points", "shared", "revised", "shrunk"):
             history.play(agent, board, NAMES)
         history.play(agent, "one-sided", history.SECOND_SHARD)
         for place, (name, score) in enumerate(history.SCORES.items()):
@@ -245,16 +247,27 @@ def test_released_verifiers_accept_new_exports(released_trees, shards, tmp_path)
         agent.set_clock(noon(FRIDAY))
         wait_until_served(agent, (history.final(board, MONDAY) for board in boards))
         history.certify(agent, "revised", MONDAY, 1, revise=True)
+        agent.api.send("PUT", f"/v1/bans/{history.BANNED_AFTER}", {"reason": "bot"})
+        history.certify(agent, "shrunk", MONDAY, 1, revise=True)
         history.erase(agent, history.ERASED_LAST)
         for board, file in files.items():
             status, export = agent.fetch(f"{history.final(board, MONDAY)}?format=jsonl")
             assert (status, b'"member":null' in export) == (200, True)
             file.write_bytes(export)
 
-    without_rewards = [file for board, file in files.items() if board != "rewards"]
-    for tree in (*released_trees.values(), ROOT):
-        # The first release predates bands and groups.
-        accepted = without_rewards if tree.name == FIRST_RELEASE else list(files.values())
+    assert "band_total" in files["shrunk"].read_text()
+    for tree in (*released_with(releases, "cluster/commands/final_export.py"), ROOT):
+        accepted = [file for name, file in files.items() if name not in TOO_NEW.get(tree.name, ())]
         assert_cli_accepts(tree, accepted)
-        for file in accepted:
+        for file in accepted if tree.name != "14b558d" else ():  # its manual has no script
             assert_manual_accepts(tree, file)
+
+
+def test_export_format_1_has_the_fields_of_0_5(releases):
+    """This also covers fields that no export of the test above has."""
+    script = (
+        "import json, msgspec, agent.finals.export_lines as e\n"
+        "_, types = msgspec.json.schema_components([e.HeaderLine, e.RowLine, e.EndLine])\n"
+        "print(json.dumps(sorted([*each['properties']] for each in types.values())))"
+    )
+    assert run_in(ROOT, script) == run_in(releases["b6e4c489"], script)

@@ -2,10 +2,14 @@
 
 import codecs
 import gzip
+import subprocess
+import sys
 
 import pytest
+from click.testing import CliRunner
 
 from agent.gossip.ring_secret import name_of_secret, read_secrets
+from cluster.cli import main
 from cluster.commands.api import _clean_token
 from cluster.commands.final_export import ExportError, read_partial, verify
 from cluster.commands.secret_rotation import rotate
@@ -13,6 +17,7 @@ from cluster.commands.terminal import CommandError
 from cluster.demo.workload import InputError, OwnInput
 from cluster.expected import BoardSpec, Entry
 from tests.compatibility.agent_process import RELEASES
+from tests.unit.documents import fences, page
 
 EXPORT = RELEASES / "14b558d" / "final.jsonl"
 CSV = "region,board,member,add,at\neu,points,zoë,3,1000\n"
@@ -107,3 +112,16 @@ def test_token_is_stripped_and_never_printed():
     with pytest.raises(CommandError) as raised:
         _clean_token("abc\ndef")
     assert "abc" not in raised.value.message
+
+
+def test_export_in_an_unknown_format_is_reported_as_newer(tmp_path):
+    text = EXPORT.read_text().replace('final 1"', 'final 2","added":1')
+    path = save(tmp_path / "final.jsonl", text)
+    result = CliRunner().invoke(main, ["final", "verify", str(path)])
+    assert result.exit_code == 1
+    assert "newer" in result.stderr
+    assert "changed" not in result.stderr
+    blocks = fences(page("docs/reference/final-standings.md"))
+    (script,) = (block.body for block in blocks if block.info == "python")
+    run = subprocess.run([sys.executable, "-c", script, path], capture_output=True, check=False)
+    assert (run.returncode, b"newer" in run.stderr) == (1, True)
