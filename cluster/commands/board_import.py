@@ -24,6 +24,7 @@ from cluster.commands.terminal import dry_run_option
 @click.option(
     "--replace", is_flag=True, help="Set each member's score, overriding entries and corrections."
 )
+@click.option("--sum-rows", is_flag=True, help="On a sum board, add up the rows of each member.")
 @click.option("--round", "rounding", is_flag=True, help="Round scores to the board's decimals.")
 @click.option("--durations", is_flag=True, help="Read clock times such as 1:23.456 as seconds.")
 @click.option("--member-column", help="Column of member IDs. Default: member.")
@@ -49,7 +50,8 @@ from cluster.commands.terminal import dry_run_option
 @click.option(
     "--total-row",
     type=click.Choice(["skip", "keep"]),
-    help="How to treat a last row that holds the sum of the others. Default: reject it.",
+    help="How to treat a last row that holds the sum of the others. Default: reject it."
+    " Such a row elsewhere gets a warning, unless you pass keep.",
 )
 @decimal_mark_option
 @date_order_option

@@ -61,6 +61,8 @@ class _FileOptions:
     uneven_rows: bool
     json_key: str | None
     header: str | None
+    keys: str | None
+    sum_rows: bool
 
 
 def run_import(
@@ -85,6 +87,8 @@ def run_import(
         raise CommandError(
             f"board {board!r} has columns, but a sorted set has one score per member"
         )
+    if options.sum_rows and (definition.rule != "sum" or options.results):
+        raise click.UsageError("--sum-rows requires a board with the rule sum, and no --results")
     target = None if options.results else window or "all"
     content_keys = options.results and not options.id_column
     try:
@@ -96,7 +100,9 @@ def run_import(
                 reader = RedisSource(source, redis_key, validator)
             spool = stack.enter_context(closing(Spool(content_keys=content_keys)))
             progress = stack.enter_context(progress_bar())
-            job = Import(api, board, target, definition, reader, progress, replace)
+            job = Import(
+                api, board, target, definition, reader, progress, replace, options.sum_rows
+            )
             summary = job.run(spool, dry_run=dry_run)
     except InputError as error:
         raise CommandError(str(error)) from None
@@ -126,6 +132,7 @@ def _file_source(
         options.uneven_rows,
         options.json_key,
         options.header,
+        options.keys,
     )
     file, name = stack.enter_context(rereadable(path))
     table = Table(file, fields, conventions, name)

@@ -42,11 +42,17 @@ _json_key_option = click.option(
 _header_option = click.option(
     "--header",
     metavar="NAMES",
-    help="Column names of a CSV file without a header, in order and separated by commas.",
+    help="Column names of CSV or JSON arrays without a header, in order and separated by commas.",
+)
+_keys_option = click.option(
+    "--keys",
+    type=click.Choice(["members", "fields"]),
+    help="Whether the keys of a JSON object are members, or the fields of one row. Default:"
+    " inferred, with a warning if in doubt.",
 )
 
 
 def reader_options(command: Command) -> Command:
     """Add the options that every importer passes to `Conventions`."""
-    command = _header_option(command)
+    command = _keys_option(_header_option(command))
     return _quotes_option(_apostrophes_option(_uneven_rows_option(_json_key_option(command))))

@@ -2,22 +2,32 @@
 
 A file has one or more documents, such as the pages of an API. Its rows are the documents
 themselves, the elements of an array, or the values of a keyed object, whose keys are members.
+Where a file has a second plausible reading, a warning names the option that selects it.
 """
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
 from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized
+from cluster.tables.headers import NUMBER, ArrayHeader
 from cluster.tables.json_reader import JsonReader
 
 ROOT = "."
 _MEMBER = Field(("member",))  # the column that has the keys of a keyed object
 _ID = Field(("id",))
 _KEY_CHARS_MAX = 1_000
+_RESPONSE_FIELD = re.compile(
+    r"(err(or)?|status|http)[_-]?(code|message|msg|description|status)?|errors|errno|code|message"
+    r"|msg|detail|retry[_-]?after.*|(rate[_-]?)?limit|offset|count|(per[_-]?)?page"
+    r"|total[_-]?(count|pages|results)",
+    re.IGNORECASE,
+)
+_NOT_ARRAYS = "--header applies only to CSV and to rows that are JSON arrays"
 _Rows = Iterator[tuple[int, dict[str, Any]]]
 
 
@@ -30,7 +40,7 @@ class LayoutError(Exception):
 
 
 class _Table(NamedTuple):
-    """An array of objects, or an object of objects.
+    """An array of objects or arrays, or an object of objects.
 
     `fitting` counts its sampled rows with the required fields. `is_alike` is whether its rows look
     like rows whatever their fields are called.
@@ -49,9 +59,19 @@ class JsonRows:
     """The rows under the dotted key `chosen`, or in the only plausible place.
 
     Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
+    `keys` and `header` are as in `Layout`. `warnings` has one message of each kind.
     """
 
-    def __init__(self, fields: Mapping[str, Field], chosen: str | None) -> None:
+    def __init__(
+        self,
+        fields: Mapping[str, Field],
+        chosen: str | None,
+        keys: str | None,
+        header: list[str] | None,
+    ) -> None:
+        self.warnings: dict[str, str] = {}
+        self._fields, self._keys, self._header = [*fields.values()], keys, header
+        self._arrays = ArrayHeader(self._fields, header)
         self._required = [field for field in fields.values() if field.required]
         self._member = fields.get("member", _MEMBER)
         self._value = next((f.headers[0] for f in self._required if f is not self._member), "")
@@ -63,7 +83,8 @@ class JsonRows:
         self._is_keyed = False if chosen is None else None  # None until the first object is seen
         self._tables: list[_Table] = []
         self._opening = ""
-        self._other_key = ""  # an object that may be keyed, to suggest in an error
+        self._is_single = False  # whether the file is one object
+        self._other_reading = ""  # to suggest in an error
 
     def locate(self, reader: JsonReader) -> None:
         """Infer from the first document where the rows are."""
@@ -71,28 +92,37 @@ class JsonRows:
         if self._opening != "{":
             return
         first = reader.outline()
+        self._is_single = not reader.peek()
         self._tables = [*self._tables_in(first, keys_are_members=True)]
-        if self._chosen is not None or self._fits(first):
-            return
+        if self._chosen is None and (self._header or not self._fits(first)):
+            self._infer(first)
+
+    def _infer(self, first: dict[str, Any]) -> None:
         names = [*self._flattened(first)]
         has_members = any(table.key == ROOT and table.fitting > 1 for table in self._tables)
         has_field = not has_members and any(field.matches(names) for field in self._required)
-        is_single = not reader.peek()
-        may_be_keyed = is_single and not has_field
+        may_be_keyed = self._is_single and not has_field
         tables = [table for table in self._tables if may_be_keyed or not table.is_keyed]
-        candidates = _fitting(tables)
-        if not candidates and (is_single or not has_field):
-            candidates = _outermost([table for table in tables if table.is_alike])
+        grids = [_Table(key, False, 0, True) for key, each in _leaves(first) if _is_grid(each)]
+        candidates = grids if self._header else _fitting(tables)
+        if not candidates and (self._is_single or not has_field):
+            candidates = _outermost([table for table in tables if table.is_alike]) or grids
         if len(candidates) > 1:
-            raise LayoutError(f"has several sets of rows; {_choose(candidates)}")
+            choice = f"has several sets of rows; {_choose(candidates)}"
+            candidates = [table for table in candidates if table.fitting and not table.is_keyed]
+            if len(candidates) != 1:
+                raise LayoutError(choice)
+            self.warnings["sets"] = f"only {candidates[0].key!r:.60} is read, but the file {choice}"
         if candidates:
             self._key, self._is_keyed = candidates[0].key, candidates[0].is_keyed
+            if grids and candidates != grids:
+                self._other_reading = (
+                    f"if the rows are the arrays, pass {_option(grids[0].key)} or --header"
+                )
             return
         self._is_keyed = may_be_keyed and _is_keyed(first)
         if sizes := {name: len(each) for name, each in first.items() if isinstance(each, dict)}:
-            self._other_key = max(sizes, key=sizes.__getitem__)
-        elif is_single and not self._is_keyed:
-            self._other_key = ROOT
+            self._other_reading = _as_members(max(sizes, key=sizes.__getitem__))
 
     def require_fields(self, reader: JsonReader) -> None:
         """Raise LayoutError if there are rows, but none has one of the required fields."""
@@ -102,11 +132,9 @@ class JsonRows:
             if not (unseen := [field for field in unseen if not field.matches(names)]):
                 return
         if first is not None:
-            cause = unseen[0].not_among(islice(_leaves(first), NAMES_SHOWN_MAX))
-            if key := self._other_key:
-                keys = "the outermost keys" if key == ROOT else f"the keys of {key!r:.60}"
-                cause += f"; if {keys} are the members, pass {_option(key)}"
-            raise LayoutError(f"no row has a field {cause}")
+            cause = unseen[0].not_among(name for name, _ in islice(_leaves(first), NAMES_SHOWN_MAX))
+            hint = self.warnings.get("inner rows", self._other_reading)
+            raise LayoutError(f"no row has a field {cause}" + (f"; {hint}" if hint else ""))
 
     def read(self, reader: JsonReader) -> _Rows:
         """Yield each row with its line. Selected nested fields have dotted names."""
@@ -142,22 +170,57 @@ class JsonRows:
 
     def _rows_of(self, reader: JsonReader, *, is_array: bool) -> _Rows:
         if is_array:
-            return (self._row(reader) for _ in reader.elements())
-        if self._is_keyed is None and reader.peek() == "{":
+            for _ in reader.elements():
+                if reader.peek() == "[":
+                    yield from self._array_row(reader)
+                else:
+                    yield self._row(reader)
+            return
+        if self._header:
+            raise LayoutError(_NOT_ARRAYS)
+        if self._keys is not None:
+            self._is_keyed = self._keys == "members"
+        elif self._is_keyed is None and reader.peek() == "{":
             self._is_keyed = not self._member.matches([*self._flattened(reader.preview() or {})])
-        return self._keyed_rows(reader) if self._is_keyed else iter([self._row(reader)])
+        if self._is_keyed:
+            yield from self._keyed_rows(reader)
+            return
+        line, row = self._row(reader)
+        if self._is_single and self._keys is None:
+            self._check_lone_row(row)
+        yield line, row
+
+    def _array_row(self, reader: JsonReader) -> _Rows:
+        line, cells = reader.line, reader.value()
+        try:
+            row = self._arrays.row(cells)
+        except ValueError as error:
+            raise LayoutError(str(error), line) from None
+        if row is not None:
+            yield line, row
 
     def _row(self, reader: JsonReader) -> tuple[int, dict[str, Any]]:
         reader.peek()
         line, row = reader.line, reader.value()
         if not isinstance(row, dict):
             raise LayoutError("not a JSON object; expected one object per row", line)
+        if self._header:
+            raise LayoutError(_NOT_ARRAYS, line)
         if self._chosen is None and not {list, dict}.isdisjoint(map(type, row.values())):
-            self._reject_inner_rows(row, line)
+            self._check_inner_rows(row, line)
         return line, row
 
-    def _reject_inner_rows(self, row: dict[str, Any], line: int) -> None:
-        """A club with a list of members has the fields of a row too."""
+    def _check_lone_row(self, row: dict[str, Any]) -> None:
+        """Counts by word have the fields of a row if `member` and `score` are among the words."""
+        self._other_reading = self._other_reading or _as_members(self._key)
+        if all(each is None or NUMBER.fullmatch(str(each)) for each in row.values()):
+            self.warnings["lone row"] = (
+                "an object of numbers is read as one row; pass --keys members if its keys are the"
+                " members, or else --keys fields"
+            )
+
+    def _check_inner_rows(self, row: dict[str, Any], line: int) -> None:
+        """A club with a list of members has the fields of a row too. Alone, it is ambiguous."""
         for table in self._tables_in(row, keys_are_members=False):
             if not table.fitting or table.key == ROOT:
                 continue
@@ -165,10 +228,13 @@ class JsonRows:
             if is_row and (name == "data" or self._data.matches([name])):
                 continue
             inner = table.key if self._key == ROOT else f"{self._key}.{table.key}"
-            remedy = f"pass {_option(inner)} to import those"
+            cause = f"rows under {table.key!r:.60}; pass {_option(inner)} to import those"
             if is_row:
-                remedy += f", or {_option(self._key)} to import the outer objects"
-            raise LayoutError(f"the object has rows under {table.key!r:.60}; {remedy}", line)
+                cause += f", or {_option(self._key)} to import the outer objects"
+            is_alone = self._is_single and self._key == ROOT
+            if is_alone or not self._member.matches([*self._flattened(row)]):
+                raise LayoutError(f"the object has {cause}", line)
+            self.warnings.setdefault("inner rows", f"line {line} has unread {cause}")
 
     def _keyed_rows(self, reader: JsonReader) -> _Rows:
         kinds = set()
@@ -179,6 +245,10 @@ class JsonRows:
             if len(kinds) > 1 or isinstance(value, list):
                 cause = f"{key!r:.60} is not a member's row like the others"
                 raise LayoutError(f"{cause}; remove it, or select the rows with --json-key", line)
+            if self._keys is None and _RESPONSE_FIELD.fullmatch(key):
+                cause = f"{key!r:.60} is read as a member, but may be a field of a saved response"
+                remedy = "check the file, and pass --keys members if it is a member"
+                self.warnings.setdefault("response", f"{cause} or error; {remedy}")
             yield line, _with_key(key, value if isinstance(value, dict) else {self._value: value})
 
     def _tables_in(
@@ -248,9 +318,22 @@ def _with_key(key: str, row: dict[str, Any]) -> dict[str, Any]:
     return row if "member" in map(str.casefold, row) else {"member": key} | row
 
 
-def _leaves(value: dict[str, Any], path: str = "") -> Iterator[str]:
+def _leaves(value: dict[str, Any], path: str = "") -> Iterator[tuple[str, Any]]:
     for name, child in value.items():
-        yield from _leaves(child, f"{path}{name}.") if isinstance(child, dict) else [path + name]
+        if isinstance(child, dict):
+            yield from _leaves(child, f"{path}{name}."[:_KEY_CHARS_MAX])
+        else:
+            yield path + name, child
+
+
+def _is_grid(value: object) -> bool:
+    """Whether this is an array of arrays."""
+    return isinstance(value, list) and bool(value) and isinstance(value[0], list)
+
+
+def _as_members(key: str) -> str:
+    keys = "the outermost keys" if key == ROOT else f"the keys of {key!r:.60}"
+    return f"if {keys} are the members, pass {_option(key)} --keys members"
 
 
 def _option(key: str) -> str:

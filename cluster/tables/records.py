@@ -7,21 +7,21 @@ import csv
 import gzip
 import json
 import re
-import shlex
 import sys
 import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
 from io import TextIOWrapper
-from itertools import chain
+from itertools import chain, product
 from pathlib import Path
 from shutil import copyfileobj
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from agent.text_files import encoding_of
-from cluster.tables.fields import NAMES_SHOWN_MAX, Field
+from cluster.tables.fields import Field
+from cluster.tables.headers import NUMBER, no_header
 from cluster.tables.json_reader import JsonReader
 from cluster.tables.json_rows import JsonRows, LayoutError
 from cluster.tables.quotes import joins_rows, needlessly_quoted
@@ -33,8 +33,9 @@ COLUMNS_MAX = 2**14  # as in Excel
 NULLS = ("NULL", "\\N")  # as databases write them
 _HEADER_CHARS_MAX = 100
 _PIECE_CHARS_MAX = ROW_CHARS_MAX + len("\r\n")
-_NUMBER = re.compile(r"\s*[+-]?\d[\d.,: ]*")
 _DELIMITERS = ",;\t|"
+_SPACES = " "  # one or more; the delimiter only if no other fits
+_SEPARATOR = re.compile(f"[{_DELIMITERS}]")
 _JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
 _JSON_ARRAY = re.compile(r'\[\s*([{\]]|\[\s*["\d]|$)')
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
@@ -55,13 +56,15 @@ class Layout(NamedTuple):
     quotes: `csv` or `literal`.
     uneven_rows: extra empty cells and missing last cells are not caused by an unquoted delimiter.
     json_key: the dotted key of the rows in a JSON document; `.` for the document itself.
-    header: the comma-separated column names of a CSV file that has no header.
+    header: the comma-separated column names of CSV lines or JSON arrays that have no header.
+    keys: whether the keys of a JSON object are `members`, or the `fields` of one row.
     """
 
     quotes: str | None = None
     uneven_rows: bool = False
     json_key: str | None = None
     header: str | None = None
+    keys: str | None = None
 
 
 class Record(NamedTuple):
@@ -188,9 +191,7 @@ class Records:
                 raise InputError(f"{place}: {error}") from None
 
     def _json_records(self) -> Iterator[Record]:
-        if self._layout.header is not None:
-            raise InputError(f"{self.name}: is JSON, but --header applies only to CSV")
-        rows = JsonRows(self.fields, self._layout.json_key)
+        rows = JsonRows(self.fields, self._layout.json_key, self._layout.keys, self._given_names())
         for step in rows.locate, rows.require_fields:
             with self._json_reader() as reader:
                 step(reader)
@@ -207,29 +208,38 @@ class Records:
                     if cells[index] == "" and self.fields[name].keeps_empty:
                         record.values[name] = ""
                 yield record
+        self.warnings |= {kind: f"{self.name}: {cause}" for kind, cause in rows.warnings.items()}
 
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
         """Return the header, and the rows that are neither empty nor repeat it."""
-        if self._layout.header is None:
+        if (names := self._given_names()) is None:
             skipped, self.delimiter = self._find_header(head)
             rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
             header = next(rows)
         else:
-            header = self._given_header(self._layout.header, head)
+            header = self._given_header(names, head)
             rows = self._csv_rows(chain(head, rest), 1, header[1][0])
         return header, (row for row in rows if "".join(row[2]).strip() and row[2] != header[2])
 
-    def _given_header(self, text: str, head: list[str]) -> _Row:
-        """The header as the file would have it. Sets the delimiter that gives rows its length."""
-        names = [name.strip() for name in text.split(",")]
+    def _given_names(self) -> list[str] | None:
+        if self._layout.header is None:
+            return None
+        names = [name.strip() for name in self._layout.header.split(",")]
         if missing := self._missing(names):
             raise InputError(f"--header has no column {missing[0].headers[0]!r}")
+        return names
+
+    def _given_header(self, names: list[str], head: list[str]) -> _Row:
+        """The header as the file would have it. Sets the delimiter that gives rows its length."""
 
         def fitting_rows(delimiter: str) -> tuple[int, int]:
             widths = [len(self._cells(head[index:], delimiter)) for index in range(len(head))]
             return widths.count(len(names)), sum(width > 1 for width in widths)
 
         self.delimiter = max("\t;,|", key=fitting_rows)  # `ann;4,5` has a decimal comma
+        first = next((index for index, line in enumerate(head) if line.strip()), 0)
+        if _may_be_spaced(head) and len(self._cells(head[first:], self.delimiter)) == 1:
+            self.delimiter = _SPACES
         is_spaced = all(f"{self.delimiter} " in line for line in head if line.strip())
         return 1, [(self.delimiter + " " * is_spaced).join(names)], names
 
@@ -247,7 +257,7 @@ class Records:
         numbers = {indexes[name] for name, field in fields.items() if field.is_number}
         number_at = min(numbers, default=None)
         splits = SplitValues(self.delimiter, numbers, {*indexes.values()} - numbers)
-        if self._layout.header is None and any(_NUMBER.fullmatch(header[i]) for i in numbers):
+        if self._layout.header is None and any(NUMBER.fullmatch(header[i]) for i in numbers):
             cause = "the header has a number as the name of the scores; if it is a row"
             self.warnings["header"] = str(self._error(line, f"{cause}, pass --header"))
         is_export = self.is_export and self.delimiter == ","
@@ -283,7 +293,7 @@ class Records:
         line, texts, cells = row
         if self._layout.uneven_rows:
             return
-        if splits_text(cells):
+        if splits_text(cells) or self.delimiter == _SPACES:  # any cell may be the missing one
             cause = f"{self._mismatch(named, len(cells))}; remove the line if it is not a row"
             raise self._error(line, f"{cause}, or pass --uneven-rows")
         if not texts[-1].endswith(("\n", "\r")):
@@ -325,11 +335,13 @@ class Records:
             bounded_lines(),
             delimiter=self.delimiter,
             quotechar=self._quote,
-            skipinitialspace=f"{self.delimiter} " in header,
+            skipinitialspace=self.delimiter == _SPACES or f"{self.delimiter} " in header,
             strict=True,
         )
         try:
             for cells in reader:
+                if self.delimiter == _SPACES and texts[-1].rstrip("\r\n").endswith(_SPACES):
+                    cells.pop()
                 yield line, texts, cells
                 line, texts, row_chars = line + len(texts), [], 0
         except csv.Error as error:
@@ -346,32 +358,17 @@ class Records:
     def _find_header(self, head: list[str]) -> tuple[int, str]:
         """Return the index and delimiter of the first line that has all required columns."""
         candidates = []
-        for index in range(len(head)):
-            for delimiter in _DELIMITERS:
+        for delimiters in _DELIMITERS, _SPACES:
+            for index, delimiter in product(range(len(head)), delimiters):
+                if delimiter == _SPACES and not _may_be_spaced(head[index:]):
+                    continue
                 cells = [cell for cell in self._cells(head[index:], delimiter) if cell]
                 if not (missing := self._missing(cells)):
                     return index, delimiter
-                shown = cells[:NAMES_SHOWN_MAX]
-                candidates.append((len(missing), -len(cells), index, missing, shown))
-        _, _, index, missing, cells = min(candidates)
-        raise self._error(index + 1, self._no_header(missing, cells))
-
-    def _no_header(self, missing: list[Field], cells: list[str]) -> str:
-        """The error for the likeliest header line, which may be the first row instead."""
-        field, required = missing[0], self._missing([])
-        cause = f"no column {field.not_among(cells)}"
-        is_number = [_NUMBER.fullmatch(cell) is not None for cell in cells]
-        if not any(is_number) and (missing != required or len(cells) < len(required)):
-            return cause
-        remedy = "name all columns in order with --header"
-        if len(cells) == len(required) == 2:
-            is_reversed = required[1].is_number and is_number == [True, False]
-            names = ",".join(each.headers[0] for each in required[:: -1 if is_reversed else 1])
-            remedy = f"name the columns in order, as in --header {shlex.quote(names)}"
-        if not any(is_number):
-            return f"{cause}; if this line is a row, {remedy}"
-        option = f" (if it is the header, pass {field.option})" if field.option else ""
-        return f"no column {field.headers[0]!r}, and this line looks like a row; {remedy}{option}"
+                candidates.append((len(missing), -len(cells), index, delimiter))
+        *_, index, delimiter = min(candidates)
+        cells = [cell for cell in self._cells(head[index:], delimiter) if cell]
+        raise self._error(index + 1, no_header(self._missing([]), cells))
 
     def _cells(self, lines: list[str], delimiter: str) -> list[str]:
         """The cells of the first row, if it is valid."""
@@ -409,6 +406,12 @@ def _head(lines: Iterator[str]) -> list[str]:
         if len(head) == HEADER_LINES_MAX or size >= ROW_CHARS_MAX:
             break
     return head
+
+
+def _may_be_spaced(lines: list[str]) -> bool:
+    """Whether the first line, and most of all lines, have no delimiter other than spaces."""
+    is_plain = [not _SEPARATOR.search(line) for line in lines if line.strip()]
+    return any(is_plain[:1]) and 2 * sum(is_plain) > len(is_plain)
 
 
 def _record(line: int, cells: Sequence[Any], indexes: Mapping[str, int]) -> Record:

@@ -36,6 +36,7 @@ class Conventions:
     uneven_rows: bool = False
     json_key: str | None = None
     header: str | None = None
+    keys: str | None = None
 
 
 class Table:

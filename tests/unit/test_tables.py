@@ -523,3 +523,64 @@ def test_suggested_key_has_no_control_characters(tmp_path, document):
 def test_key_may_be_spelled_like_a_field(tmp_path, member):
     text = json.dumps({member: {"score": 1}, "ann": {"score": 2}})
     assert read_members(tmp_path, text)[0] == [(member, 1), ("ann", 2)]
+
+
+@pytest.mark.parametrize("key", [None, ".", "words"])
+def test_word_counts_that_read_as_one_row_name_the_option(tmp_path, key):
+    words = {"home": 110, "member": 40, "score": 7, "about": 3}
+    text = json.dumps({key: words} if key == "words" else words)
+    rows, (warning,) = read_members(tmp_path, text, json_key=key)
+    assert "--keys members" in warning
+    assert read_members(tmp_path, text, json_key=key, keys="members") == ([*words.items()], [])
+    assert read_members(tmp_path, text, json_key=key, keys="fields") == (rows, [])
+    assert rows == [("40", 7)]
+    with pytest.raises(InputError, match="--keys members"):
+        read_members(tmp_path, text.replace("score", "help"), json_key=key)
+
+
+@pytest.mark.parametrize(
+    "document",
+    [{"error": 429, "retry_after": 30}, {"statusCode": 503}, {"ann": 5, "total_pages": 2}],
+)
+def test_warning_if_keys_are_those_of_an_api_response(tmp_path, document):
+    rows, (warning,) = read_members(tmp_path, json.dumps(document))
+    assert "--keys members" in warning
+    assert read_members(tmp_path, json.dumps(document), keys="members") == (rows, [])
+
+
+def test_array_is_preferred_to_a_summary_with_a_warning(tmp_path):
+    summary = {"best": {"score": 5}, "mean": {"score": 5}}
+    text = json.dumps({"summary": summary, "rows": [{"member": "ann", "score": 5}]})
+    rows, (warning,) = read_members(tmp_path, text)
+    assert rows == [("ann", 5)]
+    assert "'summary'" in warning
+
+
+@pytest.mark.parametrize(
+    ("text", "header"),
+    [
+        ('{"rows": [["/a", "68"], ["/b", "7"]]}', "member,score"),
+        ('{"data": {"rows": [[68, "/a"]]}}\n{"data": {"rows": [[7, "/b"]]}}', "score,member"),
+        ('{"columns": [{"name": "path"}], "rows": [["/a", 68], ["/b", 7]]}', "member,score"),
+        ("     68 /a\n      7 /b\n", "score,member"),
+    ],
+)
+def test_rows_without_names_need_a_header(tmp_path, text, header):
+    with pytest.raises(InputError, match="--header"):
+        read_members(tmp_path, text)
+    assert read_members(tmp_path, text, header=header) == ([("/a", 68), ("/b", 7)], [])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "member score\nPlayer 1 50\n",
+        "member score level\nann          3\n",
+        '[["member", "score"],\n["ann", 1, 50]]',
+        '[\n["member", "score", "score"], ["ann", 1, 50]]',
+        "Top member score\nplayer,points\nann,5\n",
+    ],
+)
+def test_cells_that_may_be_in_the_wrong_column_are_rejected(tmp_path, text):
+    with pytest.raises(InputError, match="in:2: "):
+        read_members(tmp_path, text)

@@ -11,6 +11,7 @@ from typing import Any
 
 from agent.boards.definition import Definition
 from agent.crdt.total import NEVER_MS
+from agent.errors import Refused
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
@@ -18,10 +19,12 @@ from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress
 from cluster.commands.transfer.sending import IN_FLIGHT, pipelined, wait_for_ranks
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row, Spool
+from cluster.commands.transfer.validation import Validator
 from cluster.tables.records import InputError
 
 BATCH_ROWS = 1_000
 ERRORS_SHOWN_MAX = 20
+SUM_ROWS = "pass --sum-rows to add up each member's rows"
 NOTHING_WRITTEN = "nothing was imported"
 PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
 NOTHING_COUNTS = (
@@ -68,11 +71,13 @@ class Import:
     source: Source
     progress: Progress
     replace: bool = False
+    sum_rows: bool = False
 
     def __post_init__(self) -> None:
         """Start without errors."""
         self._path = f"/v1/boards/{segment(self.board)}"
         self._format = self.definition.entry_format
+        self._totals = Validator(self.definition, results=False, rounding=True)
         self._errors: list[str] = []
         self._error_count = self._outscored = 0
         self._repeats_live: Row | None = None
@@ -97,6 +102,9 @@ class Import:
         summary.superseded += total - summary.rows  # by a later row with the same time
         summary.superseded += self._outscored
         summary.duplicates = spool.added - total - self._outscored
+        may_sum = self.definition.rule == "sum" and self.window is not None and newest.line > 0
+        if summary.duplicates and may_sum and not self.sum_rows:
+            summary.warnings.append(f"rows with the same member and score count once; {SUM_ROWS}")
         summary.skipped = self.source.skipped
         summary.rows = spool.added + summary.skipped
         return summary
@@ -109,7 +117,7 @@ class Import:
             for number, row in enumerate(self.source.rows()):
                 if isinstance(row, InputError):
                     self._reject(str(row))
-                elif (earlier := spool.add(row)) is not None:
+                elif (earlier := spool.add(row, may_repeat=not self.sum_rows)) is not None:
                     self._resolve(spool, earlier, row)
                 if number % BATCH_ROWS == 0:
                     self.progress("Reading", *self.source.progress())
@@ -121,7 +129,7 @@ class Import:
             self._reject(f"{self.source.name}: {cause}")
 
     def _resolve(self, spool: Spool, earlier: Row, row: Row) -> None:
-        """Keep the better of a member's rows on a `best` board; reject any other conflict."""
+        """Add up a member's rows, or keep the better on a `best` board; reject other conflicts."""
         rule, is_dated = self.definition.rule, self.source.is_dated(row)
         is_in_window = self.window == "all" or not is_dated
         conflict = f"member {row.member!r:.60} has different values in line {earlier.line}"
@@ -136,12 +144,33 @@ class Import:
             if self._order(row) < self._order(earlier):
                 spool.replace(row)
             return
+        elif rule == "sum" and row.groups == earlier.groups:
+            if self.sum_rows:
+                self._add_up(spool, earlier, row)
+                return
+            cause = f"{conflict}; keep one row per member, or {SUM_ROWS}"
         elif is_dated and rule in ("best", "latest"):
             others = " without --window" * (self.window != "all")
             cause = f"{conflict}; keep one row per member, or pass --results{others}"
         else:
             cause = f"{conflict}; keep one row per member, with its current score"
         self._reject(f"{self._place(row)}: {cause}")
+
+    def _add_up(self, spool: Spool, earlier: Row, row: Row) -> None:
+        """Columns are added separately, because one that overflowed would carry into the next."""
+        pair: list[Any] = [self._format.show(each.score) for each in (earlier, row)]
+        total = (
+            {name: pair[0][name] + pair[1][name] for name in pair[0]}
+            if self._format.columns
+            else sum(pair)
+        )
+        try:
+            score = self._totals.stored_score(row.member, total)
+        except Refused as error:
+            self._reject(f"{self._place(row)}: the sum for {row.member!r:.60}: {error.detail}")
+            return
+        times_ms = (each.at_ms for each in (earlier, row) if each.at_ms is not None)
+        spool.replace(row._replace(score=score, at_ms=max(times_ms, default=None)))
 
     def _order(self, row: Row) -> tuple[int, int]:
         """The best score comes first, then the earliest time."""

@@ -30,7 +30,7 @@ from cluster.tables.table import Conventions, Table
 
 BATCH_ROWS = 2_000
 ERRORS_SHOWN_MAX = 10
-_CONVENTIONS = ("spaces", "quotes", "apostrophes", "uneven_rows", "json_key", "header")
+_CONVENTIONS = ("spaces", "quotes", "apostrophes", "uneven_rows", "json_key", "header", "keys")
 _NO_NAME = ("", "null", *NULLS)
 
 
@@ -49,6 +49,7 @@ class SourceOptions(NamedTuple):
     uneven_rows: bool
     json_key: str | None
     header: str | None
+    keys: str | None
 
 
 @dataclass(slots=True)

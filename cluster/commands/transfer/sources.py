@@ -107,6 +107,11 @@ class FileSource:
                 field, _, cause = _describe(error).partition(": ")
                 yield self._table.error(record, field.removeprefix("score."), cause)
         self.warnings += [*self._table.warnings.values(), *self._places.warnings()]
+        if self._total_row != "keep" and (total := self._sums.included_total()):
+            self.warnings.append(
+                f"{self.name}:{total.line}: {total.member!r:.60} has the sum of the other rows, but"
+                " is read as a member; remove it if it is a total, or else pass --total-row keep"
+            )
         if not self._no_groups:
             self.warnings += unread_groups(self._table.records, self._validator.definition)
         if self._data_ignored:
@@ -145,7 +150,7 @@ class FileSource:
         numbers = {name: table.number(record, name, n) for name, n in validator.decimals.items()}
         score = numbers if validator.format.columns else numbers["score"]
         stored = validator.stored_score(member, score)
-        self._sums.add([*numbers.values()])
+        self._sums.add([*numbers.values()], member, record.line)
         at_ms = calendar_ms = read_ms = None
         if validator.results or "at" in record.values:
             at_ms, calendar_ms, read_ms = self._times(record)

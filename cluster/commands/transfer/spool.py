@@ -62,8 +62,8 @@ class Spool:
         self.added = 0
         self.has_data = False
 
-    def add(self, row: Row) -> Row | None:
-        """Store a row, or return an earlier row that contradicts it."""
+    def add(self, row: Row, *, may_repeat: bool = True) -> Row | None:
+        """Store a row, or return an earlier row that contradicts it or that it may not repeat."""
         part = ""  # separates results that differ only in data that is not part of their key
         if self._content_keys:
             content = f"{row.member}\0{row.score}\0{row.named_data or ''}".encode()
@@ -76,8 +76,8 @@ class Spool:
             " ON CONFLICT (member, key, part) DO UPDATE"
             " SET copies = copies + 1, position = iif(part = '', position, excluded.position)"
             " WHERE (score, at_ms, data) IS (excluded.score, excluded.at_ms, excluded.data)"
-            " AND groups IS excluded.groups",
-            (*row, self.added, part),
+            " AND groups IS excluded.groups AND ?",
+            (*row, self.added, part, may_repeat),
         )
         if stored.rowcount:
             return None

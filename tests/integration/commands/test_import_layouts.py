@@ -25,7 +25,7 @@ PLACES = "place,member,score\n1,ann,300\n2,bob,300\n3,cy,300\n"
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def agent():
-    async with LocalRing(["eu"]) as ring:
+    async with LocalRing(["eu"], settings={"api": {"cache_top_pages": False}}) as ring:
         yield ring["eu"]
 
 
@@ -65,7 +65,7 @@ async def importer(request, game, cli, file):
     async def run(text, *options):
         file.write_text(text.replace("VALUE", column))
         result = await cli.call(*command, file, *(o.replace("VALUE", column) for o in options))
-        run.warnings = result.stderr
+        run.warnings = " ".join(result.stderr.split())
         if result.exit_code:
             return " ".join(result.stderr.split())
         if column == "score":
@@ -89,6 +89,8 @@ async def importer(request, game, cli, file):
         json.dumps({"prizes": [{"coins": 1}], "standings": STANDINGS}),
         "\n".join(json.dumps(row, indent=2) for row in STANDINGS),
         json.dumps(BOTH),
+        json.dumps({"range": "A1:B3", "values": [["Member", "VALUE"], [], *BOTH.items()]}),
+        "  member   VALUE \n  ann          5\n\n  bob          3  \n",
         json.dumps(KEYED, indent=2),
         json.dumps({"version": 2, "guild": {"users": KEYED}}),
         json.dumps({f"-N{n}": row for n, row in enumerate(STANDINGS)}),
@@ -192,20 +194,36 @@ def suggested(option, message):
     ("text", "option"),
     [
         (json.dumps(CLUB), "--json-key"),
-        (json.dumps([CLUB | {"members": []}, CLUB]), "--json-key"),
-        (json.dumps({"top clubs": [CLUB]}), "--json-key"),
         (json.dumps(CLUB | {"members": {"1": STANDINGS[0], "2": STANDINGS[1]}}), "--json-key"),
-        ("\n".join(json.dumps(CLUB | {"members": [row]}) for row in STANDINGS), "--json-key"),
         (json.dumps([{"items": [row]} for row in STANDINGS]), "--json-key"),
         (json.dumps({"version": 2, "config": {"a": 1}, "scores": BOTH}), "--json-key"),
         (json.dumps({"scores": BOTH}), "--json-key"),
         (json.dumps(BOTH | {"id": None}), "--json-key"),
         ("ann,5\nbob,3\n", "--header"),
         ("ann;5\nbob;3\n", "--header"),
+        ("ann 5\nbob 3\n", "--header"),
+        (json.dumps([*BOTH.items()]), "--header"),
+        (json.dumps({"rows": [*BOTH.items()]}), "--header"),
+        (json.dumps([{"member": "club", "members": STANDINGS}]), "--json-key"),
     ],
 )
 async def test_following_the_hint_imports_every_member(importer, text, option):
     assert await importer(text, *suggested(option, await importer(text))) == BOTH
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        json.dumps([CLUB | {"members": []}, CLUB]),
+        json.dumps({"top clubs": [CLUB]}),
+        "\n".join(json.dumps(CLUB | {"members": [row]}) for row in STANDINGS),
+    ],
+)
+async def test_listed_rows_that_contain_rows_are_imported_with_a_warning(importer, game, text):
+    assert await importer(text) == {"club": "0"}
+    assert await importer(text, *suggested("--json-key", importer.warnings)) == BOTH | {"club": "0"}
+    assert not importer.warnings
+    await game.delete_profile("club")
 
 
 async def test_error_lists_nested_fields_that_can_be_selected(importer):
@@ -232,10 +250,6 @@ async def test_weekly_board_names_the_option_for_its_window(game, cli, file):
     assert "imported 1 of 1" in await cli.says(
         "board", "import", "weekly", file, "--window", "week"
     )
-
-
-async def test_array_of_arrays_is_not_mistaken_for_csv(importer):
-    assert "not a JSON object" in await importer('[["ann", "5"]]')
 
 
 async def test_keys_do_not_replace_a_misspelled_member_column(importer):
@@ -345,3 +359,46 @@ async def test_results_are_suggested_only_if_they_work(game, cli, file, rule, co
     if score is not None:
         await cli.says("board", "import", board, file, "--results")
         assert await scores(game, board, "year") == {"ann": score}
+
+
+@pytest.mark.parametrize(
+    ("text", "total"),
+    [
+        ("member,score\nTotal,150\nann,110\nbob,40\n", "Total"),
+        ("member,score\nWorld,70\nann,110\nbob,-40\n", "World"),
+        ('{"all": 150, "ann": 110, "bob": 40}', "all"),
+        ('{"ann": 110, "total": 150, "zoe": 40}', "total"),
+        ('{"a": 1, "b": 2, "c": 3, "world": 15, "x": 4, "y": 5}', "world"),
+        ('{"ann": 110, "bob": 110}', None),
+        ('{"Total War": 200, "ann": 110, "bob": 40}', None),
+    ],
+)
+async def test_warning_names_a_total_before_the_last_row(game, cli, file, text, total):
+    file.write_text(text)
+    command = ("board", "import", await new_board(game), file, "--dry-run")
+    summary = await cli.answers(*command)
+    assert [repr(total) in warning for warning in summary["warnings"]] == [True] * bool(total)
+    assert await cli.answers(*command, "--total-row", "keep") == summary | {"warnings": []}
+
+
+@pytest.mark.parametrize(("column", "second"), [("date", 1), ("date", 2), ("at", 1)])
+async def test_repeated_member_of_a_sum_board_names_the_option(game, cli, file, column, second):
+    board = await new_board(game)
+    file.write_text(f"member,score,{column}\n/a,1,2026-01-02\n/a,{second},2026-01-01\n")
+    assert "--sum-rows" in (await cli.call("board", "import", board, file)).stderr
+    for _ in range(2):
+        assert (await cli.answers("board", "import", board, file, "--sum-rows"))["warnings"] == []
+        assert await scores(game, board) == {"/a": 1 + second}
+
+
+async def test_summed_rows_are_exact_and_within_the_range(game, cli, file):
+    columns = [{"name": "wins", "min": 0, "max": 9}]
+    columns.append({"name": "km", "min": 0, "max": 9, "decimals": 1})
+    board = await new_board(game, columns=columns)
+    file.write_text("member,wins,km\nann,1,9\nann,1,9\n")
+    assert "in.txt:3: " in await cli.fails("board", "import", board, file, "--sum-rows")
+    file.write_text("member,wins,km\nann,1,0.1\nann,0,0.2\nann,1,0.3\n")
+    await cli.says("board", "import", board, file, "--sum-rows")
+    assert await scores(game, board) == {"ann": {"wins": 2, "km": 0.6}}
+    await game.define("records", rule="best")
+    assert "--sum-rows" in (await cli.call("board", "import", "records", file, "--sum-rows")).stderr

@@ -1,0 +1,81 @@
+"""A file that any release imported gives the same result today, with the same options."""
+
+import json
+
+import pytest
+
+from tests.compatibility.agent_process import ROOT, Agent, released_with, run_in, wait_for
+from tests.compatibility.finals_history import MONDAY, noon
+
+EXPECTED = {"red": 9, "blue": 4}
+ROWS = [{"member": member, "VALUE": str(value)} for member, value in EXPECTED.items()]
+TEAMS = [row | {"members": [{"member": "ann", "VALUE": "9"}]} for row in ROWS]
+SUMMARY = {"best": {"VALUE": "9"}, "worst": {"VALUE": "4"}}
+# Each file with its options. VALUE is the column of scores or names.
+FILES = [
+    ["member,VALUE\nred,9\nblue,4\n"],
+    ["\ufeffEach member and VALUE\r\n\r\nMember;VALUE;Note\r\nred;9;a b\r\nblue;4;\r\n"],
+    ["id\tVALUE\nred\t9\nblue\t4\nred\t9\n", "--member-column", "id"],
+    ["red, 9\nblue, 4\n", "--header", "member,VALUE"],
+    ["\n".join(map(json.dumps, ROWS))],
+    ["\n".join(map(json.dumps, TEAMS))],
+    [json.dumps(TEAMS)],
+    [json.dumps({"data": TEAMS})],
+    [json.dumps({"rows": ROWS, "summary": SUMMARY})],
+    [json.dumps({"rows": ROWS, "chart": [["member", "VALUE"], ["ann", "1"]]})],
+    [json.dumps({"old": ROWS[:1], "new": ROWS}), "--json-key", "new"],
+    [json.dumps({"member": "club", "VALUE": "1", "teams": ROWS}), "--json-key", "teams"],
+    ['{"red": "9", "blue": "4"}'],
+    ['{"users": {"red": {"VALUE": "9"}, "blue": {"VALUE": "4"}}}'],
+    ["".join(json.dumps({"items": [row]}) for row in ROWS)],
+]
+SCRIPT = """
+import json, sys
+from click.testing import CliRunner
+from cluster.cli import main
+
+for command in json.loads(sys.argv[1]):
+    print(CliRunner().invoke(main, command).exit_code)
+"""
+
+
+@pytest.fixture(scope="module", params=[1, 2])
+def agent(request, tmp_path_factory):
+    with Agent(tmp_path_factory.mktemp("eu"), "eu", noon(MONDAY), shards=request.param) as agent:
+        agent.start()
+        yield agent
+
+
+def import_all(tree, agent, column, folder):
+    """Import each file with members of its own. Returns the indexes of the accepted files."""
+    board, commands = "today" if tree == ROOT else tree.name, []
+    agent.api.send("PUT", f"/v1/boards/{board}", {"rule": "sum"})
+    command = ["board", "import", board] if column == "score" else ["profile", "import"]
+    for index, case in enumerate(FILES):
+        text, *options = (each.replace("VALUE", column) for each in case)
+        for member in EXPECTED:
+            text = text.replace(member, f"{board}-{index}-{member}")
+        file = folder / str(index)
+        file.write_bytes(text.encode())
+        commands.append([*command, str(file), *options, "--url", agent.api.url])
+    codes = run_in(tree, SCRIPT, json.dumps(commands))
+    accepted = {index for index, code in enumerate(codes) if code == 0}
+    expected = {f"{board}-{i}-{member}": n for i in accepted for member, n in EXPECTED.items()}
+
+    def stored():
+        if column == "name":
+            return {each: int(agent.api.get(f"/v1/profiles/{each}")["name"]) for each in expected}
+        page = agent.api.get(f"/v1/boards/{board}/entries", limit=100)
+        return {row["member"]: row["score"] for row in page["entries"]}
+
+    wait_for(stored, expected)
+    return accepted
+
+
+@pytest.mark.parametrize(("column", "module"), [("score", "board_import"), ("name", "profiles")])
+def test_importable_files_stay_importable(agent, releases, column, module, tmp_path):
+    trees = released_with(releases, f"cluster/commands/{module}.py")
+    accepted = [import_all(tree, agent, column, tmp_path) for tree in trees]
+    assert all(0 in each for each in accepted)
+    assert set().union(*accepted) == {*range(len(FILES))}
+    assert import_all(ROOT, agent, column, tmp_path) == {*range(len(FILES))}
