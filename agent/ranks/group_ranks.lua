@@ -2,10 +2,10 @@
 --
 -- sets     the shards' sets, each with its `meta` key and the `index` and `states` keys
 -- Returns  the step's parts, or {false} if an index cannot be used
-local function group_step(step, sets, home, low, shared)
+local function group_step(step, sets, low, shared)
   local call = redis.call
-  local kind, member, above, below = step[1], step[3], step[4], step[5]
-  local layout, position, name = unpack(step[8])
+  local kind, home, member, above, below = step.kind, step.home, step.subject, step.above, step.below
+  local layout, position, name = unpack(step.group)
   local NO_ID, NO_SCORE = '\0\0\0\0', '\0\0\0\0\0\0\0\0'
   for _, set in ipairs(sets) do
     if set.layout == nil then
@@ -49,7 +49,7 @@ local function group_step(step, sets, home, low, shared)
   end
 
   -- Without a sort key, the anchor is the member's own row. With one, `home` has been read.
-  local key, home_id, skipped = step[6] and struct.pack('>I4I4', step[6] + 2 ^ 31, step[7])
+  local key, home_id, skipped = step.score and struct.pack('>I4I4', step.score + 2 ^ 31, step.tie)
   if kind ~= 'range' and not key then
     local state = home and call('HMGET', home.states, member)[1] or ''
     key, home_id = string.sub(state, 1, 8), string.sub(state, 5 + 4 * position, 8 + 4 * position)

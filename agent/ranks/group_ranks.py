@@ -11,8 +11,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.groupings import Grouping, parse_group
 from agent.ranks.group_index import group_name, layout_of
 from agent.ranks.reads import ROWS_MAX, Ranks, when_indexed
-from agent.ranks.steps import Reading, Selection, Step
-from agent.ranks.views import NoIndex
+from agent.ranks.steps import NoIndex, Reading, Selection, Step
 from agent.shards import NO_SHARD
 
 

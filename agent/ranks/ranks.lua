@@ -1,34 +1,50 @@
--- Reads one window from one or more shards atomically. Follows lookups.lua and group_ranks.lua.
+-- Reads one window from one or more shards atomically. See RANKS in scripts.py for what precedes it.
 --
 -- KEYS     of each shard: its watermark, sorted set and meta; then, if the options say so, its hash
 --          of details, its hash of profiles, and the two keys of its group index
--- ARGV[1]  msgpack: the options, and the steps; see Source in sorted_sets.py, and steps.py
+-- ARGV[1]  msgpack: the options, the shards with their stamps, and the steps; see Source in
+--          sorted_sets.py, and steps.py
 -- ARGV[2]  present if the read has other calls for other shards
--- Returns  msgpack: {packed watermark, packed meta and size of each shard}, {parts} per step, and
---          the details and the profiles of the returned rows, by member
+-- Returns  msgpack: the size of each set, {shard, packed watermark, packed meta} of the shards whose
+--          stamps are outdated, the result of each step, and the details and the profiles of the
+--          returned rows, by member
 local call = redis.call
-local options, steps = cmsgpack.unpack(ARGV[1])
+local options, stamps, steps = cmsgpack.unpack(ARGV[1])
 local is_split = ARGV[2]
-local shards, declared_b, has_details, has_profiles, is_grouped = unpack(options)
-local heads, sets, by_shard = {}, {}, {}
-local low, ties
-local stride = #KEYS / #shards
-for i, shard in ipairs(shards) do
-  local at = (i - 1) * stride
-  local watermark = call('HMGET', KEYS[at + 1], 'ring', 'region', 'agent', 'log', 'lsn', 'as_of',
-    'lease_until_ms')
-  local meta = call('HMGET', KEYS[at + 3], 'b', 'ties', 'epoch_ms', 'tick_ms', 'order', 'generation',
-    'shape', 'window', 'start_ms', 'end_ms', 'as_of', 'populated')
-  local set = {shard = shard, at = at, key = KEYS[at + 2], b = tonumber(meta[1]), size = 0, shown = {}}
-  if watermark[1] and set.b then
-    set.size = call('ZCARD', set.key)
+local declared_b, low, ties, has_details, has_profiles, is_grouped = unpack(options)
+local WATERMARK, SET, META, DETAILS, PROFILES = 1, 2, 3, 4, has_details and 5 or 4 -- a shard's keys
+local shard_count = #stamps / 4
+local stride = #KEYS / shard_count
+
+-- Every change by an agent moves the watermark's batch. An eviction does not, so count the metas.
+local metas = {}
+for i = 1, shard_count do
+  if stamps[4 * i] then
+    metas[#metas + 1] = KEYS[(i - 1) * stride + META]
+  end
+end
+local has_metas = metas[1] and call('EXISTS', unpack(metas)) == #metas
+
+local sizes, heads, sets, by_shard = {}, {}, {}, {}
+for i = 1, shard_count do
+  local at, shard, batch, lease, b = (i - 1) * stride, unpack(stamps, 4 * i - 3, 4 * i)
+  local stamp = b and has_metas and call('HMGET', KEYS[at + WATERMARK], 'batch', 'lease_until_ms')
+  if not stamp or stamp[1] ~= batch or stamp[2] ~= lease then
+    local watermark = call('HMGET', KEYS[at + WATERMARK], 'ring', 'region', 'agent', 'log', 'lsn',
+      'as_of', 'lease_until_ms', 'batch')
+    local meta = call('HMGET', KEYS[at + META], 'b', 'ties', 'epoch_ms', 'tick_ms', 'order',
+      'generation', 'shape', 'window', 'start_ms', 'end_ms', 'as_of', 'populated')
+    heads[#heads + 1] = {shard, cmsgpack.pack(watermark), cmsgpack.pack(meta)}
+    b = watermark[1] and tonumber(meta[1])
+  end
+  sizes[i] = b and call('ZCARD', KEYS[at + SET]) or 0
+  if b then
+    local set = {shard = shard, at = at, key = KEYS[at + SET], b = b, size = sizes[i]}
     if is_grouped then
-      set.meta, set.index, set.states = KEYS[at + 3], KEYS[at + stride - 1], KEYS[at + stride]
+      set.meta, set.index, set.states = KEYS[at + META], KEYS[at + stride - 1], KEYS[at + stride]
     end
     sets[#sets + 1], by_shard[shard] = set, set
-    low, ties = meta[5] == 'low', meta[2]
   end
-  heads[3 * i - 2], heads[3 * i - 1], heads[3 * i] = cmsgpack.pack(watermark), cmsgpack.pack(meta), set.size
 end
 local shared = ties == 'shared'
 local RANGE, RANK = low and 'ZRANGE' or 'ZREVRANGE', low and 'ZRANK' or 'ZREVRANK'
@@ -41,11 +57,14 @@ local function count_better(set, composite)
 end
 
 -- Compares the names of tied members by bytes; Lua's own operator depends on the locale.
+local PADDING = string.rep('\0', 15)
 local function precedes(a, b)
-  for i = 1, math.min(#a, #b) do
-    local x, y = string.byte(a, i), string.byte(b, i)
-    if x ~= y then
-      return (x < y) == low
+  for i = 1, #a < #b and #a or #b, 16 do
+    local a1, a2, a3, a4 = struct.unpack('>I4I4I4I4', a .. PADDING, i)
+    local b1, b2, b3, b4 = struct.unpack('>I4I4I4I4', b .. PADDING, i)
+    local difference = a1 ~= b1 and a1 - b1 or a2 ~= b2 and a2 - b2 or a3 ~= b3 and a3 - b3 or a4 - b4
+    if difference ~= 0 then
+      return (difference < 0) == low
     end
   end
   return #a ~= #b and (#a < #b) == low
@@ -91,21 +110,104 @@ end
 local function slice_beside(set, composite, member, above, below)
   local count = count_better(set, composite)
   local part = slice_around(set, count, above, below)
-  if tonumber(part[4][2 * (count - part[2] + 1)] or '') == tonumber(composite) then
+  if tonumber(part[ROWS][2 * (count - part[POSITION] + 1)] or '') == tonumber(composite) then
     count = count_before(set, composite, member)
     part = slice_around(set, count, above, below)
   end
   return count, part
 end
 
+local NEAREST_MAX, BETWEEN_MAX = 10, 64 -- neighbors on each side, and rows read from one set
+
+-- The neighbors of a member, for a fraction of the cost of one slice per set. Its neighbors in its
+-- own shard bound the scores to read from the next one, and each closer row narrows the bounds.
+-- Returns nil if a set has too many rows between the bounds, or another encoding.
+local function nearest(home, member, stored, limit)
+  local own = {name = member, key = stored, value = tonumber(stored), set = home}
+  local before, after = {}, {} -- the closest row first
+  local function is_before(name, value, row)
+    if value == row.value then
+      return precedes(name, row.name)
+    end
+    return (value < row.value) == low
+  end
+  -- Adds rows to one side, moving away from the member until a row is too far. `tied` is the
+  -- composite of rows that were read without one.
+  local function extend(side, set, rows, from, stride, tied)
+    for i = from, stride < 0 and 1 or #rows, stride do
+      local name, key, at = rows[i], tied or rows[i + 1], #side + 1
+      local value = key == stored and own.value or tonumber(key)
+      while at > 1 and set ~= home and is_before(name, value, side[at - 1]) == (side == after) do
+        at = at - 1
+      end
+      if at > limit then
+        return
+      end
+      table.insert(side, at, {name = name, key = key, value = value, set = set})
+      side[limit + 1] = nil
+    end
+  end
+
+  local ahead = call(RANK, home.key, member)
+  local above = math.min(ahead, limit)
+  local rows = call(RANGE, home.key, ahead - above, ahead + limit, 'WITHSCORES')
+  extend(before, home, rows, 2 * above - 1, -2)
+  extend(after, home, rows, 2 * above + 3, 2)
+  local options = {'BYSCORE', 'LIMIT', '0', tostring(BETWEEN_MAX), not low and 'REV' or nil}
+  options[#options + 1] = 'WITHSCORES'
+  for _, set in ipairs(sets) do
+    if set ~= home then
+      local best = before[limit] and before[limit].key or low and '-inf' or '+inf'
+      local worst = after[limit] and after[limit].key or low and '+inf' or '-inf'
+      local tied = best == worst and best
+      local width = tied and 1 or 2
+      rows = call('ZRANGE', set.key, best, worst, unpack(options, 1, #options - (tied and 1 or 0)))
+      local from, to = 0, #rows / width
+      if to == BETWEEN_MAX or set.b ~= home.b then
+        return nil
+      end
+      while from < to do
+        local middle = (from + to - (from + to) % 2) / 2
+        if is_before(rows[width * middle + 1], tied and own.value or tonumber(rows[2 * middle + 2]), own) then
+          from = middle + 1
+        else
+          to = middle
+        end
+      end
+      ahead = ahead + count_better(set, best) + from
+      extend(before, set, rows, width * (from - 1) + 1, -width, tied)
+      extend(after, set, rows, width * from + 1, width, tied)
+    end
+  end
+
+  local slices = {}
+  for i = -#before, #after do
+    local row = before[-i] or after[i] or own
+    slices[#slices + 1] = {row.set.shard, 0, 0, {row.name, row.key}}
+  end
+  local first = slices[1] -- has the counts of all sets
+  first[POSITION] = ahead - #before
+  for _, set in ipairs(shared and sets or {}) do
+    first[BETTER] = first[BETTER] + count_better(set, (before[#before] or own).key)
+  end
+  return {stored, ahead, slices}
+end
+
 -- Counts or reads around an anchor row. If the step has no score, the row is the member's own;
 -- otherwise its home shard has already been read and is skipped.
-local function anchored(kind, home, member, above, below, score, tie)
+local function anchored(step)
+  local kind, home, member, above, below = step.kind, step.home, step.subject, step.above, step.below
+  local score, tie = step.score, step.tie
   local b, stored = declared_b, false
   if not score then
     stored = home and call('ZSCORE', home.key, member)
     if not stored then
       return nil
+    end
+    local part = kind == 'around' and sets[2] and above <= NEAREST_MAX and nearest(home, member, stored, above)
+    if part then
+      step.is_narrowed = true
+      return part
     end
     b = home.b
     score, tie = math.floor(stored / 2 ^ b), stored % 2 ^ b
@@ -154,9 +256,9 @@ local width = is_grouped and 1 or 2 -- of a row in a slice, whose last element h
 
 -- Drops the rows that cannot be in the response, so that only the others are looked up.
 local function narrow(part, step)
-  local slices, merits, sorted = part[3], {}, {}
+  local slices, merits, sorted = part[SLICES], {}, {}
   for _, each in ipairs(slices) do
-    local set, rows = by_shard[each[1]], each[4]
+    local set, rows = by_shard[each[SHARD]], each[ROWS]
     for i = width, #rows, width do
       local n, value = #merits + 1, merit(set, rows[i])
       merits[n], sorted[n] = value, value
@@ -164,14 +266,14 @@ local function narrow(part, step)
   end
   table.sort(sorted)
   local best, worst = #sorted, 1 -- indexes in `sorted`
-  if step[1] == 'range' then
-    best, worst = #sorted - step[3], #sorted + 1 - step[5]
+  if step.kind == 'range' then
+    best, worst = #sorted - step.subject, #sorted + 1 - step.below
   else
     local anchor
-    if part[1] then
-      anchor = merit(by_shard[step[2]], part[1])
+    if part[OWN_KEY] then
+      anchor = merit(step.home, part[OWN_KEY])
     else
-      anchor = (step[6] * 2 ^ (is_grouped and 32 or declared_b) + step[7]) * (low and -1 or 1)
+      anchor = (step.score * 2 ^ (is_grouped and 32 or declared_b) + step.tie) * (low and -1 or 1)
     end
     while best > 0 and sorted[best] > anchor do
       best = best - 1
@@ -179,39 +281,44 @@ local function narrow(part, step)
     while worst <= #sorted and sorted[worst] < anchor do
       worst = worst + 1
     end
-    best, worst = best + step[4], worst - step[5]
+    best, worst = best + step.above, worst - step.below
   end
   best, worst = sorted[math.min(best, #sorted)] or -math.huge, sorted[math.max(worst, 1)] or math.huge
   local n = 0
   for _, each in ipairs(slices) do
-    local rows, kept = each[4], {}
+    local rows, kept = each[ROWS], {}
     for i = width, #rows, width do
       n = n + 1
       if merits[n] > best then
-        each[2], each[3] = each[2] + 1, each[2] + 1
+        each[POSITION], each[BETTER] = each[POSITION] + 1, each[POSITION] + 1
       elseif merits[n] >= worst then
         for k = i - width + 1, i do
           kept[#kept + 1] = rows[k]
         end
       end
     end
-    each[4] = kept
+    each[ROWS] = kept
   end
+end
+
+local function shown_in(set)
+  set.shown = set.shown or {}
+  return set.shown
 end
 
 -- Notes the members of a part for the lookup of details and profiles. A split read does not know
 -- yet which rows of its slices it will show.
 local function note_shown(part, step)
-  if step[1] ~= 'range' and step[1] ~= 'around' then
-    if part[1] then
-      table.insert(by_shard[step[2]].shown, step[3])
+  if step.kind ~= 'range' and step.kind ~= 'around' then
+    if part[OWN_KEY] then
+      table.insert(shown_in(step.home), step.subject)
     end
   elseif not is_split then
-    if #part[3] > 1 then
+    if #part[SLICES] > 1 and not step.is_narrowed then
       narrow(part, step)
     end
-    for _, each in ipairs(part[3]) do
-      local shown, rows = by_shard[each[1]].shown, each[4]
+    for _, each in ipairs(part[SLICES]) do
+      local shown, rows = shown_in(by_shard[each[SHARD]]), each[ROWS]
       for i = 1, #rows, width do
         shown[#shown + 1] = is_grouped and string.sub(rows[i], 13) or rows[i]
       end
@@ -220,11 +327,12 @@ local function note_shown(part, step)
 end
 
 local results = {}
-for i, step in ipairs(steps) do
-  local kind, home, subject, parts, part = step[1], by_shard[step[2]], step[3], {}, nil
+for i, fields in ipairs(steps) do
+  local step = step_of(fields, by_shard)
+  local kind, home, subject, parts, part = step.kind, step.home, step.subject, {}, nil
   if kind == 'scores' or kind == 'lookup' then
     for _, member in ipairs(home and subject or {}) do
-      home.shown[#home.shown + 1] = member
+      table.insert(shown_in(home), member)
     end
     parts = home and kind == 'scores' and call('ZMSCORE', home.key, unpack(subject)) or {}
   elseif kind == 'sample' then
@@ -235,16 +343,16 @@ for i, step in ipairs(steps) do
       parts[k] = call(RANGE, home.key, position, position, 'WITHSCORES')[2]
     end
   elseif is_grouped then
-    parts = group_step(step, sets, home, low, shared)
+    parts = group_step(step, sets, low, shared)
     part = kind ~= 'groups' and parts[1]
   elseif kind == 'range' then
     part = sets[1] and {false, 0, {}}
     for k, set in ipairs(sets) do
-      part[3][k] = slice(set, step[4], step[4] + step[5] - 1)
+      part[SLICES][k] = slice(set, step.above, step.above + step.below - 1)
     end
     parts[1] = part
   else
-    part = anchored(kind, home, subject, step[4], step[5], step[6], step[7])
+    part = anchored(step)
     parts[1] = part
   end
   if part and (has_details or has_profiles) then
@@ -255,16 +363,16 @@ end
 
 local details, profiles = {}, {}
 for _, set in ipairs(sets) do
-  local shown, profiles_key = set.shown, KEYS[set.at + (has_details and 5 or 4)]
-  if shown[1] and has_details then
-    for i, value in ipairs(fields_of(KEYS[set.at + 4], shown) or {}) do
+  local shown, profiles_key = set.shown and set.shown[1] and set.shown, KEYS[set.at + PROFILES]
+  if shown and has_details then
+    for i, value in ipairs(fields_of(KEYS[set.at + DETAILS], shown) or {}) do
       details[shown[i]] = value or nil
     end
   end
-  if shown[1] and has_profiles and profiles_status(KEYS[set.at + 1], profiles_key) == 'C' then
+  if shown and has_profiles and profiles_status(KEYS[set.at + WATERMARK], profiles_key) == 'C' then
     for i, value in ipairs(fields_of(profiles_key, shown)) do
       profiles[shown[i]] = value or 'null'
     end
   end
 end
-return cmsgpack.pack({heads, results, details, profiles})
+return cmsgpack.pack({sizes, heads, results, details, profiles})

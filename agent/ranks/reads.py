@@ -22,8 +22,8 @@ from agent.ranks.coalesce import Coalescer
 from agent.ranks.keys import least_as_of
 from agent.ranks.shard_set import rebuilding
 from agent.ranks.sorted_sets import OwnShard, SortedSets, Source, Watermarks
-from agent.ranks.steps import Reading, Selection, Step
-from agent.ranks.views import NoIndex, View, shared_ranks, view_of
+from agent.ranks.steps import NoIndex, Reading, Selection, Step
+from agent.ranks.views import View, shared_ranks, view_of
 from agent.shards import NO_SHARD, shard_of
 
 READS_MAX = 64  # per script call
@@ -166,12 +166,12 @@ class Ranks:
             Step("better", score=max(-bound, min(each, bound)), tie=best_tie) for each in scores
         ]
         reading = await self.sets.read(self.sets.source(placed), steps)
-        counts = (sum(part[1] for part in parts) for parts in reading.results)
+        counts = (sum(part.ahead for part in reading.parts(at)) for at in range(len(steps)))
         return [View(reading, reading.total, count) for count in counts]
 
     def local_size(self, placed: BoardWindow) -> Awaitable[Reading]:
         """Read only the size of this shard's set, and what it includes."""
-        return self.sets.read(self.sets.source(placed, shards=(self.sets.own,)), ())
+        return self.sets.read(self.sets.source(placed), (), shards=(self.sets.own,))
 
     def _run(self, placed: BoardWindow, step: Step, profiles: bool) -> Awaitable[View]:
         """Run a step together with the concurrent ones of its window."""
@@ -185,28 +185,30 @@ class Ranks:
         """Run the distinct steps in batches that do not block Redis for long."""
         views: dict[Step, View] = {}
         for batch, rows in _batches(steps, len(source.shards)):
-            reading = await self.sets.read(source, batch, split=rows > ROWS_MAX)
-            if reading.is_split:
-                await self._read_other_shards(source, batch, reading)
+            reading = await self._read(source, batch, split=rows > ROWS_MAX)
             for at, step in enumerate(batch):
-                views[step] = view_of(reading, step, reading.results[at])
+                views[step] = view_of(reading, step, reading.parts(at))
             if reading.is_split and (source.has_details or source.has_profiles):
                 sliced = (views[step] for step in batch if step.kind in ("range", "around"))
                 await self._look_up(source, reading, sliced)
         return [*map(views.__getitem__, steps)]
 
-    async def _read_other_shards(
-        self, source: Source, steps: Sequence[Step], first: Reading
-    ) -> None:
-        """Second round of a split read: locate in all shards the members found in their own."""
+    async def _read(self, source: Source, steps: Sequence[Step], *, split: bool) -> Reading:
+        """Run steps. A split read finds members in their own shards, then locates them in all."""
+        homes = {step.home for step in steps} if split or self.sets.must_split else set()
+        shards = () if NO_SHARD in homes else sorted(homes)
+        first = await self.sets.read(source, steps, shards=shards, split=split or bool(shards))
+        if not first.is_split:
+            return first
         anchored = {}
-        for index, (step, parts) in enumerate(zip(steps, first.results, strict=True)):
-            if parts and parts[0] and step.home != NO_SHARD and step.kind != "local_rank":
-                group = step.group and step.group._replace(name=parts[0][3])
-                composite = first.composite(step.home, parts[0][0])
-                anchored[index] = replace(step, group=group).at(composite, first.declared)
-        if not anchored:
-            return
+        for index, step in enumerate(steps):
+            for part in first.parts(index):
+                if part.own_key and step.kind != "local_rank":
+                    group = step.group and step.group._replace(name=part.group)
+                    composite = first.composite(step.home, part.own_key)
+                    anchored[index] = replace(step, group=group).at(composite, first.declared)
+        if not anchored and len(first.sets) == len(source.shards):
+            return first
         second = await self.sets.read(source, [*anchored.values()], split=True)
         if any(
             each.encoding.b != second.sets[shard].encoding.b for shard, each in first.sets.items()
@@ -215,8 +217,12 @@ class Ranks:
             raise Unavailable("rebuilding", f"window {window!r} was rebuilt during the read")
         for index, parts in zip(anchored, second.results, strict=True):
             first.results[index] += parts
+        if self.sets.own not in first.sets:
+            first.lsn = second.lsn
+        first.sets = {**second.sets, **first.sets}
         first.total = sum(max(each.size, second.sets[n].size) for n, each in first.sets.items())
         first.as_of = least_as_of(first.as_of, second.as_of)
+        return first
 
     async def _look_up(self, source: Source, reading: Reading, views: Iterable[View]) -> None:
         """Last round of a split read: add the details and profiles of the rows that it shows."""
@@ -235,8 +241,8 @@ class Ranks:
         for member in members:
             by_shard.setdefault(shard_of(member, len(self.sets.shards)), []).append(member)
         steps = [Step(kind, shard, names) for shard, names in by_shard.items()]
-        shards = tuple(sorted({self.sets.own, *by_shard} - {NO_SHARD}))
-        return steps, await self.sets.read(self.sets.source(placed, profiles, shards=shards), steps)
+        shards = sorted({self.sets.own, *by_shard} - {NO_SHARD})
+        return steps, await self.sets.read(self.sets.source(placed, profiles), steps, shards=shards)
 
 
 async def when_indexed(placed: BoardWindow, read: Callable[[], Awaitable[Result]]) -> Result:

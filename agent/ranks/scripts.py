@@ -52,7 +52,7 @@ class Script:
 
 
 APPLY = Script("group_index.lua", "apply.lua")
-RANKS = Script("lookups.lua", "group_ranks.lua", "ranks.lua")
+RANKS = Script("steps.lua", "lookups.lua", "group_ranks.lua", "ranks.lua")
 
 
 class Change:

@@ -20,6 +20,8 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.errors import Unavailable
 from agent.ranks.keys import META_FIELDS, Watermark, as_of_in, encoding_in, fits
 
+NO_STAMP = (False, False, False)
+
 
 class Progress(NamedTuple):
     """How far a shard was projected. `log` is (agent, log ID), or None if unknown."""
@@ -42,6 +44,9 @@ class ShardSet(msgspec.Struct):
 
     populated: whether the meta says that the set has members; None if it does not say.
     is_outdated: the meta describes another definition of the window.
+    stamp: the watermark's `batch` and lease, and the set's `b`. While Redis has the same ones,
+        ranks.lua does not report the watermark and meta again. The lease distinguishes equal
+        batches from before and after a failover.
     """
 
     size: int
@@ -52,6 +57,7 @@ class ShardSet(msgspec.Struct):
     has_meta: bool = False
     populated: bool | None = None
     is_outdated: bool = False
+    stamp: tuple[object, ...] = NO_STAMP
 
 
 def shard_set_in(
@@ -62,7 +68,7 @@ def shard_set_in(
     Raises:
         Unavailable: (`rebuilding`) the watermark is missing, corrupt or another owner's.
     """
-    claimed, progress, lease_until_ms, as_of = _parse_watermark(watermark)
+    claimed, progress, lease_until_ms, as_of, batch = _parse_watermark(watermark)
     if claimed != owner:
         raise rebuilding(f"Redis belongs to ring {claimed[0]!r}, region {claimed[1]!r}")
     meta = _parse_meta(packed_meta)
@@ -78,6 +84,7 @@ def shard_set_in(
         has_meta=True,
         populated=meta.populated,
         is_outdated=encoding is None,
+        stamp=(batch, str(lease_until_ms), encoding.b) if encoding else NO_STAMP,
     )
 
 
@@ -93,14 +100,14 @@ def rebuilding(detail: str) -> Unavailable:
 @lru_cache(256)
 def _parse_watermark(
     packed: bytes,
-) -> tuple[tuple[str, str], Progress, int, Mapping[str, int | None]]:
+) -> tuple[tuple[str, str], Progress, int, Mapping[str, int | None], str]:
     fields = msgpack.unpackb(packed, raw=True)
     if not all(fields):
         raise rebuilding("ranks are being rebuilt")
     try:
-        ring, region, agent, log, lsn, as_of, lease_until_ms = map(bytes.decode, fields)
+        ring, region, agent, log, lsn, as_of, lease_until_ms, batch = map(bytes.decode, fields)
         progress = Progress((agent, int(log)), int(lsn))
-        return (ring, region), progress, int(lease_until_ms), dict(json.loads(as_of).items())
+        return (ring, region), progress, int(lease_until_ms), dict(json.loads(as_of).items()), batch
     except (ValueError, AttributeError):
         raise rebuilding("the watermark in Redis is corrupt") from None
 

@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 import msgpack
-from msgspec.structs import astuple
+import msgspec
+from msgspec.structs import astuple, replace
 from redis.exceptions import RedisError, ResponseError
 
 from agent.boards.catalog import BoardWindow
@@ -26,7 +27,7 @@ from agent.ranks.keys import DETAILS_SUFFIX, Keys, Watermark, least_as_of, water
 from agent.ranks.profiles import profile_keys
 from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
-from agent.ranks.shard_set import Progress, ShardSet, rebuilding, shard_set_in
+from agent.ranks.shard_set import NO_STAMP, Progress, ShardSet, rebuilding, shard_set_in
 from agent.ranks.steps import Reading, Step
 from agent.shards import NO_SHARD, name_of_shard
 from agent.store.async_store import AsyncStore
@@ -37,10 +38,10 @@ SOURCES_MAX = 1_024
 
 
 class Source:
-    """What the reads of a window in some shards have in common. `SortedSets.source` caches it.
+    """What the reads of a window have in common. `SortedSets.source` caches it.
 
-    heads, decoded: the watermarks, metas and sizes of the last reply, which seldom differ from the
-        next, and the last four fields of its `Reading`.
+    sets: each shard as it was last read. It is replaced, never modified, because calls in flight
+        rely on the stamps that they sent.
     """
 
     def __init__(
@@ -53,27 +54,41 @@ class Source:
     ) -> None:
         self.placed, self.shards = placed, shards
         self.has_details, self.has_profiles, self.is_grouped = has_details, has_profiles, is_grouped
-        self.heads: list[Any] = []
-        self.decoded: tuple[Mapping[int, ShardSet], int, int, Mapping[str, int | None]]
-        self._keys: list[bytes] = []
+        self.sets: Mapping[int, ShardSet] = {}
+        self._keys: list[list[bytes]] = []
         for keys in map(Keys, shards):
             set_key = keys.board(placed.board.name, placed.set_id)
             names = [keys.watermark, set_key, keys.meta(placed.board.name, placed.set_id)]
             names += [set_key + DETAILS_SUFFIX] if has_details else []
             names += [profile_keys(keys.shard).served] if has_profiles else []
-            self._keys += map(str.encode, [*names, *(index_keys(set_key) if is_grouped else ())])
-        self._options = placed.encoding.b, has_details, has_profiles, is_grouped
-        self._packed = pack((shards, *self._options))
+            names += index_keys(set_key) if is_grouped else ()
+            self._keys.append([*map(str.encode, names)])
+        order = placed.encoding.b, placed.encoding.low, placed.encoding.ties
+        self._options = pack((*order, has_details, has_profiles, is_grouped))
 
-    def call(self, steps: Iterable[Step]) -> ScriptCall:
+    def call(
+        self,
+        shards: Iterable[int],
+        known: Mapping[int, ShardSet],
+        steps: Iterable[Step],
+        *flags: str,
+    ) -> ScriptCall:
         """The keys and arguments of ranks.lua."""
-        return self._keys, (self._packed + pack([*map(astuple, steps)]),)
+        keys, stamps = list[bytes](), list[object]()
+        for shard in shards:
+            keys += self._keys[shard]
+            stamps += shard, *(known[shard].stamp if shard in known else NO_STAMP)
+        return keys, (self._options + pack(stamps) + pack([*map(astuple, steps)]), *flags)
 
-    def split_call(self, shard: int, steps: Iterable[Step]) -> ScriptCall:
-        """The same for one shard's part of a split read."""
-        count, at = len(self._keys) // len(self.shards), self.shards.index(shard)
-        packed = pack(((shard,), *self._options)) + pack([*map(astuple, steps)])
-        return self._keys[at * count : (at + 1) * count], (packed, "split")
+
+class _Reply(msgspec.Struct):
+    """What ranks.lua returns. Lua packs an empty `details` or `profiles` as a list."""
+
+    sizes: list[int]
+    heads: list[tuple[int, bytes, bytes]]
+    results: list[list[Any]]
+    details: dict[bytes, bytes]
+    profiles: dict[bytes, bytes]
 
 
 class Watermarks(Protocol):
@@ -124,6 +139,7 @@ class SortedSets:
         replica: tried first, if given.
 
     ask_owner: gets a set's (size, lsn) from another shard's process where Redis is inconclusive.
+    must_split: the server rejects a call with the keys of several shards.
     """
 
     def __init__(
@@ -137,7 +153,7 @@ class SortedSets:
         ring, count = config.ring.name, config.ring.shards
         self.own, self.shards = NO_SHARD if own is None else config.served[0], (*range(count),)
         self.health = ReadHealth(lambda: watermarks.watermark is not None)
-        self._must_split, self._has_details = client.is_cluster, config.redis.details
+        self.must_split, self._has_details = client.is_cluster, config.redis.details
         self._sources: dict[object, Source] = {}  # the oldest first
         region = config.agent.region
         self.owners = [(name_of_shard(ring, each, count), region) for each in self.shards]
@@ -148,26 +164,29 @@ class SortedSets:
         self._known: Watermark | None = None  # kept while the primary is down
 
     def source(
-        self,
-        placed: BoardWindow,
-        has_profiles: bool = False,
-        is_grouped: bool = False,
-        shards: tuple[int, ...] = (),
+        self, placed: BoardWindow, has_profiles: bool = False, is_grouped: bool = False
     ) -> Source:
-        """A window in all shards, or in some that include this one."""
+        """The source of a window's reads."""
         # The source keeps the board alive, so its ID identifies the definition.
-        key = id(placed.board), placed.window, placed.day, has_profiles, is_grouped, shards
+        key = id(placed.board), placed.window, placed.day, has_profiles, is_grouped
         source = self._sources.get(key)
         if source is None:
             if len(self._sources) >= SOURCES_MAX:
                 del self._sources[next(iter(self._sources))]
             has_details = self._has_details and needs_details(placed) and placed.day is None
-            source = Source(placed, shards or self.shards, has_details, has_profiles, is_grouped)
+            source = Source(placed, self.shards, has_details, has_profiles, is_grouped)
             self._sources[key] = source
         return source
 
-    async def read(self, source: Source, steps: Sequence[Step], *, split: bool = False) -> Reading:
-        """Run steps; with `split`, in one call per shard.
+    async def read(
+        self,
+        source: Source,
+        steps: Sequence[Step],
+        *,
+        shards: Sequence[int] = (),
+        split: bool = False,
+    ) -> Reading:
+        """Run steps in `shards`, by default all; with `split`, in one call per shard.
 
         The read is also split if the server requires it; see `Reading.is_split`.
 
@@ -175,11 +194,12 @@ class SortedSets:
             Unavailable: `rank_store_down`, `rebuilding`, or `busy` if a shard's process is needed
                 and unreachable.
         """
+        shards = shards or self.shards
         for _ in range(TRIES_MAX):
             try:
-                reading = await self._fetch_current(source, steps, split)
+                reading = await self._fetch_current(source, shards, steps, split)
             except (RedisError, OSError, Unavailable) as error:
-                self._fail(error, partial(self._fetch_current, source, steps, split))
+                self._fail(error, partial(self._fetch_current, source, shards, steps, split))
             for each in reading.sets.values():
                 if each.is_outdated or not each.size:
                     break
@@ -252,11 +272,13 @@ class SortedSets:
         if not progress.is_behind(self._floors.get(shard)):
             self._floors[shard] = progress
 
-    async def _fetch_current(self, source: Source, steps: Sequence[Step], split: bool) -> Reading:
+    async def _fetch_current(
+        self, source: Source, shards: Sequence[int], steps: Sequence[Step], split: bool
+    ) -> Reading:
         """Fetch from a recent replica or the primary, reconnecting if the primary is stale."""
         if self._replica is not None:
             with suppress(RedisError, OSError, Unavailable):
-                reading = await self._fetch(self._replica, source, steps, split)
+                reading = await self._fetch(self._replica, source, shards, steps, split)
                 if self._is_recent(reading.sets):
                     return reading
         for _ in range(TRIES_MAX):
@@ -264,7 +286,7 @@ class SortedSets:
             if self._own is not None:
                 known = self.watermarks.watermark
                 floors[self.own] = Progress.of(known) if known else None
-            reading = await self._fetch(self._client, source, steps, split)
+            reading = await self._fetch(self._client, source, shards, steps, split)
             sets = reading.sets
             moved = [each for each in sets if sets[each].progress is not floors.get(each)]
             stale = moved and [n for n in moved if sets[n].progress.is_behind(floors.get(n))]
@@ -289,73 +311,93 @@ class SortedSets:
         if known is None:
             return True
         lag_ms = known.lease_until_ms - min(each.lease_until_ms for each in sets.values())
-        is_same_log = self._own is None or sets[self.own].progress.log == Progress.of(known).log
+        is_same_log = self.own not in sets or sets[self.own].progress.log == Progress.of(known).log
         return is_same_log and lag_ms <= REPLICA_LAG_MS
 
     async def _fetch(
-        self, client: RankClient, source: Source, steps: Sequence[Step], split: bool
+        self,
+        client: RankClient,
+        source: Source,
+        shards: Sequence[int],
+        steps: Sequence[Step],
+        split: bool,
     ) -> Reading:
         """Fetch in one call where possible, and otherwise in one call per shard."""
-        if len(source.shards) == 1 or not (split or self._must_split):
+        if len(source.shards) == 1 or not (split or self.must_split):
             try:
-                reply = await RANKS.call(client, *source.call(steps))
-                return self._reading(source, msgpack.unpackb(reply, raw=True), False)
+                known = source.sets
+                packed = await RANKS.call(client, *source.call(shards, known, steps))
+                reply = _Reply(*msgpack.unpackb(packed, raw=True))
+                return self._reading(source, shards, known, reply, False)
             except ResponseError as error:
                 if not is_cross_slot(error):
                     raise
-                self._must_split = True
-        return await self._fetch_split(client, source, steps)
+                self.must_split = True
+        return await self._fetch_split(client, source, shards, steps)
 
     async def _fetch_split(
-        self, client: RankClient, source: Source, steps: Sequence[Step]
+        self, client: RankClient, source: Source, shards: Sequence[int], steps: Sequence[Step]
     ) -> Reading:
         """Make one call per shard. A step that looks up a member is sent only to its shard."""
-        indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *source.shards)}
+        indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *shards)}
         for index, step in enumerate(steps):
             indexes[step.home if step.score is None else NO_SHARD].append(index)
-        heads: dict[int, list[Any]] = {}
-        results: list[list[Any]] = [[] for _ in steps]
-        details: dict[bytes, bytes] = {}
-        profiles: dict[bytes, bytes] = {}
+        known, responded = source.sets, list[int]()
+        merged = _Reply([], [], [[] for _ in steps], {}, {})
 
         async def fetch(node: RankClient, local: Sequence[int]) -> None:
             chosen = {shard: indexes[NO_SHARD] + indexes[shard] for shard in local}
-            calls = [source.split_call(n, map(steps.__getitem__, chosen[n])) for n in local]
-            replies = await RANKS.call_many(node, calls)
-            for shard, reply in zip(local, replies, strict=True):
-                heads[shard], parts, its_details, its_profiles = msgpack.unpackb(reply, raw=True)
-                details.update(its_details)
-                profiles.update(its_profiles)
-                for index, part in zip(chosen[shard], parts, strict=True):
-                    results[index] += part
+            calls = [
+                source.call((n,), known, map(steps.__getitem__, chosen[n]), "split") for n in local
+            ]
+            for shard, packed in zip(local, await RANKS.call_many(node, calls), strict=True):
+                reply = _Reply(*msgpack.unpackb(packed, raw=True))
+                responded.append(shard)
+                merged.sizes += reply.sizes
+                merged.heads += reply.heads
+                merged.details.update(reply.details)
+                merged.profiles.update(reply.profiles)
+                for index, parts in zip(chosen[shard], reply.results, strict=True):
+                    merged.results[index] += parts
 
-        if self._must_split:
-            await client.fan_out(source.shards, fetch)
+        if self.must_split:
+            await client.fan_out(shards, fetch)
         else:
-            for shard in source.shards:  # not pipelined, so that Redis serves others in between
+            for shard in shards:  # not pipelined, so that Redis serves others in between
                 await fetch(client, [shard])
-        in_order = [field for shard in source.shards for field in heads[shard]]
-        return self._reading(source, (in_order, results, details, profiles), True)
+        return self._reading(source, responded, known, merged, True)
 
-    def _reading(self, source: Source, reply: Sequence[Any], is_split: bool) -> Reading:
-        heads, results, details, profiles = reply
-        if heads != source.heads:
-            sets = {
-                shard: shard_set_in(source.placed, self.owners[shard], *heads[3 * at : 3 * at + 3])
-                for at, shard in enumerate(source.shards)
-            }
-            times = [each.as_of for each in sets.values()]
-            as_of = times[0] if len(times) == 1 else least_as_of(*times)
-            lsn = 0 if self._own is None else sets[self.own].progress.lsn
-            source.heads, source.decoded = heads, (sets, sum(heads[2::3]), lsn, as_of)
+    def _reading(
+        self,
+        source: Source,
+        shards: Sequence[int],
+        known: Mapping[int, ShardSet],
+        reply: _Reply,
+        is_split: bool,
+    ) -> Reading:
+        """Decode a reply to a call that had the stamps of `known`."""
+        sizes = dict(zip(shards, reply.sizes, strict=True))
+        sets = {
+            shard: shard_set_in(source.placed, self.owners[shard], watermark, meta, sizes[shard])
+            for shard, watermark, meta in reply.heads
+        }
+        if sets:
+            source.sets = {**source.sets, **sets}
+        for shard, size in sizes.items():
+            each = sets.get(shard) or known[shard]
+            sets[shard] = each if each.size == size else replace(each, size=size)
+        times = [each.as_of for each in sets.values()]
         return Reading(
-            results,
-            details or {},  # Lua packs an empty table as a list
-            profiles or {},
+            reply.results,
+            reply.details or {},
+            reply.profiles or {},
             is_split,
             source.is_grouped,
             source.placed.encoding,
-            *source.decoded,
+            sets,
+            sum(reply.sizes),
+            sets[self.own].progress.lsn if self.own in sets else 0,
+            times[0] if len(times) == 1 else least_as_of(*times),
         )
 
     async def _is_complete(self, placed: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:

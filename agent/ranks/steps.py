@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import repeat
-from typing import Any, NamedTuple, TypeAlias
+from itertools import repeat, starmap
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -45,10 +45,7 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 
     The anchor is the row of the member `subject`, or else the one given by `score` and `tie`.
 
-    The first five kinds return one part per script call, or none for an unranked member. A part
-    has the member's sort key, the count and the slices; within a group also its name, size and
-    vacant seats. A slice has its shard, the position of its first row, the number of rows with a
-    better composite than that row, and its rows.
+    The first five kinds return one `Part` per script call, or none for an unranked member.
     """
 
     kind: str
@@ -74,9 +71,42 @@ class Step(msgspec.Struct, frozen=True, gc=False):
         return encoding.b if self.group is None else 32
 
 
-class Reading(msgspec.Struct):
-    """The parts that each step returned, and the sets they came from. `lsn` is this shard's.
+class NoIndex(Exception):
+    """A shard's group index is missing or has another layout."""
 
+
+class Slice(msgspec.Struct, gc=False):
+    """Consecutive rows of one shard; see `Reading.rows`.
+
+    position, better: how many rows precede the first one, and how many of those have a better
+        composite. If the script has merged the shards, its first slice has the sums for all.
+    """
+
+    shard: int
+    position: int
+    better: int
+    rows: Sequence[bytes]
+
+
+class Part(msgspec.Struct, gc=False):
+    """One script call's result for a step. The last three fields are set within a group.
+
+    own_key: the sort key of the member, if this call looked it up.
+    ahead: how many rows outrank the anchor.
+    """
+
+    own_key: bytes | Literal[False]
+    ahead: int
+    slices: Sequence[Slice]
+    group: bytes = b""
+    group_size: int = 0
+    vacant_seats: int = 0
+
+
+class Reading(msgspec.Struct):
+    """What each step returned, and the sets it came from.
+
+    lsn: of this process's shard; 0 if that was not read.
     details, profiles: by member, as Redis stores them. A member that is missing is unknown.
     is_split: each shard was read separately, so a member was located only in its own shard, and
         the rows of slices were not looked up.
@@ -92,6 +122,15 @@ class Reading(msgspec.Struct):
     total: int
     lsn: int
     as_of: Mapping[str, int | None]
+
+    def parts(self, index: int) -> list[Part]:
+        """Decode the result of the step at an index. Raises NoIndex."""
+        if not all(self.results[index]):
+            raise NoIndex
+        return [
+            Part(own_key, ahead, [*starmap(Slice, slices)], *group)
+            for own_key, ahead, slices, *group in self.results[index]
+        ]
 
     def composite(self, shard: int, key: bytes) -> int:
         """Convert a group's sort key, or a Redis score, which may have an exponent."""

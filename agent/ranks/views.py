@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from agent.ranks.shard_set import rebuilding
-from agent.ranks.steps import Reading, Row, Step
-
-
-class NoIndex(Exception):
-    """A shard's group index is missing or has another layout."""
+from agent.ranks.steps import Part, Reading, Row, Slice, Step
 
 
 class Ranked(NamedTuple):
@@ -71,41 +67,39 @@ class View(msgspec.Struct):
         return None if self.member_at is None else self.entries[self.member_at]
 
 
-def view_of(reading: Reading, step: Step, parts: Sequence[Any]) -> View:
+def view_of(reading: Reading, step: Step, parts: Sequence[Part]) -> View:
     """The view that a step of the kinds `range`, `around`, `rank` or `local_rank` requested."""
     view = View(reading, reading.total)
     if step.group is not None:
-        if not all(parts):
-            raise NoIndex
-        if not parts or step.group.name not in (b"", parts[0][3]):
+        if not parts or step.group.name not in (b"", parts[0].group):
             return View(reading, 0)
-        view.group = parts[0][3].decode(errors="replace")
-        view.total, view.vacant_seats = (sum(part[at] for part in parts) for at in (4, 5))
+        view.group = parts[0].group.decode(errors="replace")
+        view.total = sum(part.group_size for part in parts)
+        view.vacant_seats = sum(part.vacant_seats for part in parts)
     if not parts:
         return view
-    key, ahead, slices = parts[0][:3]
-    for part in parts[1:]:
-        ahead, slices = ahead + part[1], slices + part[2]
-    own = key and (reading.composite(step.home, key), step.subject, step.home)
+    key = parts[0].own_key
+    own = (reading.composite(step.home, key), step.subject, step.home) if key else None
     if step.kind in ("range", "around"):
-        _select(view, step, slices, own)
-    else:
+        _select(view, step, [each for part in parts for each in part.slices], own)
+    elif own:
+        ahead = sum(part.ahead for part in parts)
         view.first, view.rows, view.ranks, view.member_at = ahead, (own,), (ahead + 1,), 0
     return view
 
 
-def _select(view: View, step: Step, slices: Sequence[Any], own: Row | None) -> None:
+def _select(view: View, step: Step, slices: Sequence[Slice], own: Row | None) -> None:
     """Merge slices that were all read from the top or around one anchor, and keep a step's rows."""
     reading, encoding = view.reading, view.reading.declared
     rows: list[Row] = []
     first, is_shared = 0, encoding.ties == "shared"
     tied: dict[int, int] = {}  # by composite, the rows that have it but precede the slices
-    for shard, position, better, elements in slices:
-        count, first = len(rows), first + position
-        if elements:
-            rows += reading.rows(shard, elements)
+    for each in slices:
+        count, first = len(rows), first + each.position
+        if each.rows:
+            rows += reading.rows(each.shard, each.rows)
             if is_shared:
-                tied[rows[count][0]] = tied.get(rows[count][0], 0) + position - better
+                tied[rows[count][0]] = tied.get(rows[count][0], 0) + each.position - each.better
     if len(slices) > 1:
         rows.sort(reverse=not encoding.low)
     if step.kind == "range":

@@ -12,7 +12,7 @@ from agent.boards.yesterday import copy_of, today
 from agent.entry import rfc3339
 from agent.errors import Malformed, Unavailable
 from agent.ranks.keys import TAKEN
-from agent.ranks.views import NoIndex
+from agent.ranks.steps import NoIndex
 from agent.service.answers import ComparedWindow
 from agent.service.groups import selected
 from agent.service.services import RankServices
