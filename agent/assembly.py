@@ -292,7 +292,7 @@ def assemble(
         "overload": services.overload.run,
         "regions": partial(share_regions, services),
         "silent_shards": shards.silent.run,
-        "rank_health": ranks.sets.health.run,
+        "rank_reads": ranks.run,
         "disk_room": partial(
             services.disk.watch, async_store, committer, free_min_bytes, disk_users
         ),

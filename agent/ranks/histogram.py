@@ -3,16 +3,16 @@
 The two samples around a score bound its position in that shard, whatever the distribution. Their
 sums bound the rank, and the midpoint is used only if it is close enough to both bounds.
 
-Samples age. The member's live position in its own shard and the live size of the window reveal
+Samples age. The member's live position in its own shard and the recent size of the window reveal
 most changes since they were taken; the read then falls back to an exact rank.
 """
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import cache
-from itertools import accumulate
 from typing import NamedTuple
 
 EXACT_RANKS = 10_000  # ranks up to here are never estimated
@@ -37,40 +37,25 @@ class Sample(NamedTuple):
     size: int
 
 
-class _Bounds(NamedTuple):
-    """Between `least[i]` and `most[i]` rows precede a row that follows exactly `i` of `keys`."""
-
-    keys: Sequence[int]
-    least: Sequence[int]
-    most: Sequence[int]
-
-    def ahead_of(self, key: int, *, shared: bool) -> tuple[int, int]:
-        index = bisect_left(self.keys, key)
-        return self.least[index], self.most[index if shared else bisect_right(self.keys, key)]
-
-
 class Histogram:
-    """The samples of all shards, merged so that an estimate costs the same for any shard count."""
+    """The samples of all shards. They are not merged, which would block the event loop."""
 
     def __init__(self, samples: Sequence[Sample], *, shared: bool) -> None:
-        self._shared = shared
+        self._samples, self._shared = samples, shared
+        self._positions = sample_positions(len(samples))
         self._total = sum(sample.size for sample in samples)
-        self._shards = []
-        for keys, size in samples:
-            positions = sample_positions(len(samples))[: len(keys)]
-            least = [0, *(position + 1 for position in positions)]
-            self._shards.append(_Bounds(keys, least, [*positions, size]))
-        steps = sorted(
-            (key, each.least[i + 1] - each.least[i], each.most[i + 1] - each.most[i])
-            for each in self._shards
-            for i, key in enumerate(each.keys)
-        )
-        unsampled = sum(each.most[0] for each in self._shards)
-        self._merged = _Bounds(
-            [step[0] for step in steps],
-            list(accumulate((step[1] for step in steps), initial=0)),
-            list(accumulate((step[2] for step in steps), initial=unsampled)),
-        )
+        self._bounds: dict[tuple[int, float], tuple[int, int]] = {}
+
+    def _ahead_of(self, best: int, worst: float) -> tuple[int, int]:
+        """The least and the most rows that outrank a row whose key is in this range."""
+        if (best, worst) not in self._bounds:
+            search, least, most = bisect_left if self._shared else bisect_right, 0, 0
+            for keys, size in self._samples:
+                start, end = bisect_left(keys, best), search(keys, worst)
+                least += self._positions[start - 1] + 1 if start else 0
+                most += self._positions[end] if end < len(keys) else size
+            self._bounds[best, worst] = least, most
+        return self._bounds[best, worst]
 
     def estimate(self, key: int, shard: int, local_rank: int, total: int) -> int | None:
         """Estimate a member's rank; None if it must be read exactly.
@@ -79,18 +64,18 @@ class Histogram:
             local_rank: the member's current rank within its own shard.
             total: the current size of the window.
         """
-        home, shared = self._shards[shard], self._shared
-        start, end = bisect_left(home.keys, key), bisect_right(home.keys, key)
-        if not start or not home.least[start] <= local_rank - 1 <= home.most[start]:
-            return None
-        if shared and end - start > 1:
-            least, most = self._merged.ahead_of(key, shared=True)
+        keys = self._samples[shard].keys
+        at = bisect_left(self._positions, local_rank - 1, hi=len(keys))
+        if not at or bisect_right(keys, key) < at - 2 or bisect_left(keys, key) > at + 2:
+            return None  # near the top, or too far from where its key was sampled
+        if self._shared and keys[at - 1] < key and [*keys[at : at + 2]] == [key, key]:
+            least, most = self._ahead_of(key, key)
         else:
-            # Movement between two samples of the home shard goes unnoticed, so allow for it.
-            least, most = self._merged.ahead_of(home.keys[start - 1], shared=shared)[0], self._total
-            if start < len(home.keys):
-                most = self._merged.ahead_of(home.keys[start], shared=shared)[1]
+            # The bounds cover both the member's key and the keys that were sampled around its
+            # position, so they widen with any movement in its shard since then.
+            worst = max(key, keys[at]) if at < len(keys) else math.inf
+            least, most = self._ahead_of(min(key, keys[at - 1]), worst)
         error = (most - least + 1) // 2 + abs(total - self._total)
-        if least < EXACT_RANKS or error > ERROR_MAX * least:
+        if least * (1 - ERROR_MAX) < EXACT_RANKS or error > ERROR_MAX * least:
             return None
         return min(total, (least + most) // 2 + 1)

@@ -85,6 +85,7 @@ class Keys:
         self._prefix = f"lb:{tag}:"
         self._agents = f"tr:{tag}:agent:"
         self._indexes = f"tr:{tag}:board:"
+        self._samples = f"tr:{tag}:samples:"
         self.watermark = f"{self._prefix}wm"
         self.progress = f"{self._prefix}wm:new"
         self.boards = f"[lt][br]:{tag}:*"  # one SCAN for windows (lb) and their indexes (tr)
@@ -110,6 +111,10 @@ class Keys:
     def window_index(self, board: str) -> bytes:
         """The string that lists a board's windows for direct readers."""
         return f"{self._indexes}{board}".encode()
+
+    def samples(self, board: str, window: str, digest: str) -> str:
+        """The string with the samples of all shards of a window."""
+        return f"{self._samples}{board}:{window}:{digest}"
 
     def identity_marker(self, agent: str) -> str:
         """The string with an agent's identity marker."""

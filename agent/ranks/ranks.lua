@@ -5,41 +5,41 @@
 -- ARGV[1]  msgpack: the options, the shards with their stamps, and the steps; see Source in
 --          sorted_sets.py, and steps.py
 -- ARGV[2]  present if the read has other calls for other shards
--- Returns  msgpack: the size of each set, {shard, packed watermark, packed meta} of the shards whose
---          stamps are outdated, the result of each step, and the details and the profiles of the
---          returned rows, by member
-local call = redis.call
+-- Returns  msgpack: {shard, packed watermark, packed meta, size} of the shards whose stamps are
+--          outdated, the result of each step, and the details and the profiles of the returned rows,
+--          by member
+local call, tonumber, unpack, unpack_struct = redis.call, tonumber, unpack, struct.unpack
 local options, stamps, steps = cmsgpack.unpack(ARGV[1])
 local is_split = ARGV[2]
 local declared_b, low, ties, has_details, has_profiles, is_grouped = unpack(options)
 local WATERMARK, SET, META, DETAILS, PROFILES = 1, 2, 3, 4, has_details and 5 or 4 -- a shard's keys
-local shard_count = #stamps / 4
+local shard_count = #stamps / 5 -- shard, batch, lease, b, size
 local stride = #KEYS / shard_count
 
--- Every change by an agent moves the watermark's batch. An eviction does not, so count the metas.
-local metas = {}
-for i = 1, shard_count do
-  if stamps[4 * i] then
-    metas[#metas + 1] = KEYS[(i - 1) * stride + META]
+-- Every change by an agent moves the watermark's batch. An eviction does not, so count the keys.
+local stamped = {}
+for i = 0, shard_count - 1 do
+  if stamps[5 * i + 5] then
+    stamped[#stamped + 1], stamped[#stamped + 2] = KEYS[i * stride + SET], KEYS[i * stride + META]
   end
 end
-local has_metas = metas[1] and call('EXISTS', unpack(metas)) == #metas
+local is_intact = stamped[1] and call('EXISTS', unpack(stamped)) == #stamped
 
-local sizes, heads, sets, by_shard = {}, {}, {}, {}
-for i = 1, shard_count do
-  local at, shard, batch, lease, b = (i - 1) * stride, unpack(stamps, 4 * i - 3, 4 * i)
-  local stamp = b and has_metas and call('HMGET', KEYS[at + WATERMARK], 'batch', 'lease_until_ms')
+local heads, sets, by_shard = {}, {}, {}
+for i = 0, shard_count - 1 do
+  local at, shard, batch, lease, b, size = i * stride, unpack(stamps, 5 * i + 1, 5 * i + 5)
+  local stamp = size and is_intact and call('HMGET', KEYS[at + WATERMARK], 'batch', 'lease_until_ms')
   if not stamp or stamp[1] ~= batch or stamp[2] ~= lease then
     local watermark = call('HMGET', KEYS[at + WATERMARK], 'ring', 'region', 'agent', 'log', 'lsn',
       'as_of', 'lease_until_ms', 'batch')
     local meta = call('HMGET', KEYS[at + META], 'b', 'ties', 'epoch_ms', 'tick_ms', 'order',
       'generation', 'shape', 'window', 'start_ms', 'end_ms', 'as_of', 'populated')
-    heads[#heads + 1] = {shard, cmsgpack.pack(watermark), cmsgpack.pack(meta)}
     b = watermark[1] and tonumber(meta[1])
+    size = b and call('ZCARD', KEYS[at + SET]) or 0
+    heads[#heads + 1] = {shard, cmsgpack.pack(watermark), cmsgpack.pack(meta), size}
   end
-  sizes[i] = b and call('ZCARD', KEYS[at + SET]) or 0
   if b then
-    local set = {shard = shard, at = at, key = KEYS[at + SET], b = b, size = sizes[i]}
+    local set = {shard = shard, at = at, key = KEYS[at + SET], b = b, size = size}
     if is_grouped then
       set.meta, set.index, set.states = KEYS[at + META], KEYS[at + stride - 1], KEYS[at + stride]
     end
@@ -57,11 +57,11 @@ local function count_better(set, composite)
 end
 
 -- Compares the names of tied members by bytes; Lua's own operator depends on the locale.
-local PADDING = string.rep('\0', 15)
+local PADDING = '\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0'
 local function precedes(a, b)
   for i = 1, #a < #b and #a or #b, 16 do
-    local a1, a2, a3, a4 = struct.unpack('>I4I4I4I4', a .. PADDING, i)
-    local b1, b2, b3, b4 = struct.unpack('>I4I4I4I4', b .. PADDING, i)
+    local a1, a2, a3, a4 = unpack_struct('>I4I4I4I4', a .. PADDING, i)
+    local b1, b2, b3, b4 = unpack_struct('>I4I4I4I4', b .. PADDING, i)
     local difference = a1 ~= b1 and a1 - b1 or a2 ~= b2 and a2 - b2 or a3 ~= b3 and a3 - b3 or a4 - b4
     if difference ~= 0 then
       return (difference < 0) == low
@@ -70,20 +70,23 @@ local function precedes(a, b)
   return #a ~= #b and (#a < #b) == low
 end
 
--- The number of rows before one that need not be in this set.
+-- The number of rows before one that need not be in this set. A small tie is read at once.
 local function count_before(set, composite, member)
-  local from = count_better(set, composite)
-  local to = from + call('ZCOUNT', set.key, composite, composite)
+  local better = count_better(set, composite)
+  local tied = call('ZRANGE', set.key, composite, composite, 'BYSCORE', 'LIMIT', '0', '16')
+  local is_whole = #tied < 16
+  local from, to = 0, is_whole and #tied or call('ZCOUNT', set.key, composite, composite)
   while from < to do
-    local middle = math.floor((from + to) / 2)
-    local index = string.format('%d', middle)
-    if precedes(call(RANGE, set.key, index, index)[1], member) then
+    local middle = (from + to - (from + to) % 2) / 2
+    local index = not is_whole and string.format('%d', better + middle)
+    local name = index and call(RANGE, set.key, index, index)[1] or tied[low and middle + 1 or #tied - middle]
+    if precedes(name, member) then
       from = middle + 1
     else
       to = middle
     end
   end
-  return from
+  return better + from
 end
 
 -- Mirrors ScoreEncoding.recode: shards widen their sets independently.
@@ -106,24 +109,18 @@ local function slice_around(set, count, above, below)
   return slice(set, math.max(0, count - above - (shared and 1 or 0)), count + below)
 end
 
--- As slice_around, for a row that need not be in this set. Only a tie with it needs a search.
-local function slice_beside(set, composite, member, above, below)
-  local count = count_better(set, composite)
-  local part = slice_around(set, count, above, below)
-  if tonumber(part[ROWS][2 * (count - part[POSITION] + 1)] or '') == tonumber(composite) then
-    count = count_before(set, composite, member)
-    part = slice_around(set, count, above, below)
-  end
-  return count, part
-end
-
 local NEAREST_MAX, BETWEEN_MAX = 10, 64 -- neighbors on each side, and rows read from one set
 
 -- The neighbors of a member, for a fraction of the cost of one slice per set. Its neighbors in its
 -- own shard bound the scores to read from the next one, and each closer row narrows the bounds.
 -- Returns nil if a set has too many rows between the bounds, or another encoding.
 local function nearest(home, member, stored, limit)
-  local own = {name = member, key = stored, value = tonumber(stored), set = home}
+  local values = {} -- by composite, which is slow to parse
+  local function value_of(key)
+    values[key] = tonumber(key)
+    return values[key]
+  end
+  local own = {name = member, key = stored, value = value_of(stored), set = home}
   local before, after = {}, {} -- the closest row first
   local function is_before(name, value, row)
     if value == row.value then
@@ -136,7 +133,7 @@ local function nearest(home, member, stored, limit)
   local function extend(side, set, rows, from, stride, tied)
     for i = from, stride < 0 and 1 or #rows, stride do
       local name, key, at = rows[i], tied or rows[i + 1], #side + 1
-      local value = key == stored and own.value or tonumber(key)
+      local value = values[key] or value_of(key)
       while at > 1 and set ~= home and is_before(name, value, side[at - 1]) == (side == after) do
         at = at - 1
       end
@@ -168,15 +165,18 @@ local function nearest(home, member, stored, limit)
       end
       while from < to do
         local middle = (from + to - (from + to) % 2) / 2
-        if is_before(rows[width * middle + 1], tied and own.value or tonumber(rows[2 * middle + 2]), own) then
+        local key = tied or rows[2 * middle + 2]
+        if is_before(rows[width * middle + 1], values[key] or value_of(key), own) then
           from = middle + 1
         else
           to = middle
         end
       end
       ahead = ahead + count_better(set, best) + from
-      extend(before, set, rows, width * (from - 1) + 1, -width, tied)
-      extend(after, set, rows, width * from + 1, width, tied)
+      if rows[1] then
+        extend(before, set, rows, width * (from - 1) + 1, -width, tied)
+        extend(after, set, rows, width * from + 1, width, tied)
+      end
     end
   end
 
@@ -220,17 +220,15 @@ local function anchored(step)
         composite, composite_b = string.format('%.17g', recode(score, tie, b, set.b)), set.b
       end
       local count
-      if kind == 'around' and set ~= home then
-        count, slices[#slices + 1] = slice_beside(set, composite, member, above, below)
-      elseif kind == 'around' then
-        count = call(RANK, set.key, member)
-        slices[#slices + 1] = slice_around(set, count, above, below)
-      elseif kind == 'better' or shared then
+      if kind == 'better' or (shared and kind ~= 'around') then
         count = count_better(set, composite)
       elseif set == home then
         count = call(RANK, set.key, member)
       else
         count = count_before(set, composite, member)
+      end
+      if kind == 'around' then
+        slices[#slices + 1] = slice_around(set, count, above, below)
       end
       ahead = ahead + count
     end
@@ -242,7 +240,7 @@ end
 local function merit(set, key)
   local number
   if is_grouped then
-    local high, rest = struct.unpack('>I4I4', key, #key > 8 and 5 or 1)
+    local high, rest = unpack_struct('>I4I4', key, #key > 8 and 5 or 1)
     number = (high - 2 ^ 31) * 2 ^ 32 + rest
   elseif set.b == declared_b then
     number = tonumber(key)
@@ -340,7 +338,8 @@ for i, fields in ipairs(steps) do
       if position >= home.size then
         break
       end
-      parts[k] = call(RANGE, home.key, position, position, 'WITHSCORES')[2]
+      local index = string.format('%d', position)
+      parts[k] = call(RANGE, home.key, index, index, 'WITHSCORES')[2]
     end
   elseif is_grouped then
     parts = group_step(step, sets, low, shared)
@@ -375,4 +374,4 @@ for _, set in ipairs(sets) do
     end
   end
 end
-return cmsgpack.pack({sizes, heads, results, details, profiles})
+return cmsgpack.pack({heads, results, details, profiles})

@@ -67,6 +67,10 @@ class Ranks:
             lambda queue, steps: self._views(queue[0], steps), READS_MAX, at_once=True
         )
 
+    async def run(self) -> None:
+        """Do the background work of reads until cancelled."""
+        await self.sets.health.run()
+
     def page(
         self,
         placed: BoardWindow,
@@ -203,7 +207,7 @@ class Ranks:
         anchored = {}
         for index, step in enumerate(steps):
             for part in first.parts(index):
-                if part.own_key and step.kind != "local_rank":
+                if part.own_key:
                     group = step.group and step.group._replace(name=part.group)
                     composite = first.composite(step.home, part.own_key)
                     anchored[index] = replace(step, group=group).at(composite, first.declared)

@@ -20,7 +20,7 @@ from agent.boards.score_encoding import ScoreEncoding
 from agent.errors import Unavailable
 from agent.ranks.keys import META_FIELDS, Watermark, as_of_in, encoding_in, fits
 
-NO_STAMP = (False, False, False)
+NO_STAMP = (False,) * 4
 
 
 class Progress(NamedTuple):
@@ -44,9 +44,9 @@ class ShardSet(msgspec.Struct):
 
     populated: whether the meta says that the set has members; None if it does not say.
     is_outdated: the meta describes another definition of the window.
-    stamp: the watermark's `batch` and lease, and the set's `b`. While Redis has the same ones,
-        ranks.lua does not report the watermark and meta again. The lease distinguishes equal
-        batches from before and after a failover.
+    stamp: the watermark's `batch` and lease, and the set's `b` and size. While the first two are
+        unchanged and the keys exist, ranks.lua does not report the shard again. The lease
+        distinguishes equal batches from before and after a failover.
     """
 
     size: int
@@ -84,7 +84,7 @@ def shard_set_in(
         has_meta=True,
         populated=meta.populated,
         is_outdated=encoding is None,
-        stamp=(batch, str(lease_until_ms), encoding.b) if encoding else NO_STAMP,
+        stamp=(batch, str(lease_until_ms), encoding.b, size) if encoding and size else NO_STAMP,
     )
 
 

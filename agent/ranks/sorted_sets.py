@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol
 
 import msgpack
 import msgspec
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 from redis.exceptions import RedisError, ResponseError
 
 from agent.boards.catalog import BoardWindow
@@ -84,8 +84,7 @@ class Source:
 class _Reply(msgspec.Struct):
     """What ranks.lua returns. Lua packs an empty `details` or `profiles` as a list."""
 
-    sizes: list[int]
-    heads: list[tuple[int, bytes, bytes]]
+    heads: list[tuple[int, bytes, bytes, int]]
     results: list[list[Any]]
     details: dict[bytes, bytes]
     profiles: dict[bytes, bytes]
@@ -342,8 +341,7 @@ class SortedSets:
         indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *shards)}
         for index, step in enumerate(steps):
             indexes[step.home if step.score is None else NO_SHARD].append(index)
-        known, responded = source.sets, list[int]()
-        merged = _Reply([], [], [[] for _ in steps], {}, {})
+        known, merged = source.sets, _Reply([], [[] for _ in steps], {}, {})
 
         async def fetch(node: RankClient, local: Sequence[int]) -> None:
             chosen = {shard: indexes[NO_SHARD] + indexes[shard] for shard in local}
@@ -352,8 +350,6 @@ class SortedSets:
             ]
             for shard, packed in zip(local, await RANKS.call_many(node, calls), strict=True):
                 reply = _Reply(*msgpack.unpackb(packed, raw=True))
-                responded.append(shard)
-                merged.sizes += reply.sizes
                 merged.heads += reply.heads
                 merged.details.update(reply.details)
                 merged.profiles.update(reply.profiles)
@@ -365,7 +361,7 @@ class SortedSets:
         else:
             for shard in shards:  # not pipelined, so that Redis serves others in between
                 await fetch(client, [shard])
-        return self._reading(source, responded, known, merged, True)
+        return self._reading(source, shards, known, merged, True)
 
     def _reading(
         self,
@@ -376,16 +372,13 @@ class SortedSets:
         is_split: bool,
     ) -> Reading:
         """Decode a reply to a call that had the stamps of `known`."""
-        sizes = dict(zip(shards, reply.sizes, strict=True))
-        sets = {
-            shard: shard_set_in(source.placed, self.owners[shard], watermark, meta, sizes[shard])
-            for shard, watermark, meta in reply.heads
+        changed = {
+            shard: shard_set_in(source.placed, self.owners[shard], watermark, meta, size)
+            for shard, watermark, meta, size in reply.heads
         }
-        if sets:
-            source.sets = {**source.sets, **sets}
-        for shard, size in sizes.items():
-            each = sets.get(shard) or known[shard]
-            sets[shard] = each if each.size == size else replace(each, size=size)
+        if changed:
+            source.sets = {**source.sets, **changed}
+        sets = {shard: changed.get(shard) or known[shard] for shard in shards}
         times = [each.as_of for each in sets.values()]
         return Reading(
             reply.results,
@@ -395,7 +388,7 @@ class SortedSets:
             source.is_grouped,
             source.placed.encoding,
             sets,
-            sum(reply.sizes),
+            sum(each.size for each in sets.values()),
             sets[self.own].progress.lsn if self.own in sets else 0,
             times[0] if len(times) == 1 else least_as_of(*times),
         )

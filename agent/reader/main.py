@@ -111,7 +111,7 @@ async def _serve(
                 services.poller.loop.run,
                 services.overload.run,
                 services.shards.silent.run,
-                services.ranks.sets.health.run,
+                services.ranks.run,
                 frontend.live.run,
                 site.publish_metrics,
             ):

@@ -48,7 +48,7 @@ async def note_waiting(
 ) -> None:
     """If `group` is a league, say whether a member without a rank in it is waiting for a seat."""
     if any(each.name == group and each.tiers for each in placed.definition.groups or ()):
-        error.waiting = (await services.ranks.about(placed, member)).member_at is not None
+        error.waiting = bool((await services.ranks.among(placed, [member.encode()])).rows)
         if error.waiting:
             error.hint = "the member has a score, and is seated once earlier windows are certified"
 

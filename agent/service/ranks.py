@@ -14,6 +14,7 @@ from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
 from agent.errors import Malformed, NotRanked, Refused
 from agent.limits import PAGE_DEFAULT
+from agent.ranks.samples import AGE_MAX_MS
 from agent.ranks.views import View
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
@@ -210,7 +211,9 @@ async def show_member(context: RankContext, request: ShowMember) -> MemberAnswer
     """Get a member's rank, score and neighbors."""
     services, exact = context.services, request.exact
     name_bytes(request.member)
-    if exact is None:
+    if request.after or (request.max_lag_ms is not None and request.max_lag_ms <= AGE_MAX_MS):
+        exact = True  # the samples may be too old
+    elif exact is None:
         exact = not services.overload.gives_way(Reads.FAR_RANKS)
     return await member_answer(
         services,

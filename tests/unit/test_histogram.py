@@ -85,3 +85,17 @@ def test_every_rank_of_a_staircase_is_within_1_percent(count, gain):
             assert rank > EXACT_RANKS
             assert abs(estimate - rank) < rank / 100
     assert gain or estimated > 45_000
+
+
+@pytest.mark.parametrize(("joined", "estimated_min"), [(0, 75_000), (20, 65_000)])
+def test_ties_of_100_members_are_estimated(joined, estimated_min):
+    """`joined` members have entered at the top since the samples were taken."""
+    rows = [(n // 100, shard_of(b"m%d" % n, 16)) for n in range(100_000)]
+    shards = [[row for row in rows[joined:] if row[1] == shard] for shard in range(16)]
+    histogram, local_ranks, estimated = histogram_of(shards, shared=False), [0] * 16, 0
+    for rank, (key, shard) in enumerate(rows, 1):
+        local_ranks[shard] += 1
+        if rank % 7 == 0 and (guess := histogram.estimate(key, shard, local_ranks[shard], 100_000)):
+            estimated += 7
+            assert abs(guess - rank) < rank / 100
+    assert estimated > estimated_min

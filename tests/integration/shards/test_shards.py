@@ -327,12 +327,21 @@ async def test_a_rank_far_down_may_be_an_estimate(
         numbers = range(first, first + 7_000)
         entries = [{"member": f"m{number}", "add": number**2 + 1} for number in numbers]
         _, said = await ask(session, "POST", url, {"entries": entries})
-    for rank in (1, 9_000, 11_000, 13_999):
-        where = f"{url}/m{total - rank}?after={said['position']}"
-        _, exact = await ask(session, "GET", where)
-        _, about = await ask(session, "GET", f"{where}&exact=false")
+    for rank in (11_000, 13_999, 1, 9_000):
+        where = f"{url}/m{total - rank}?exact=false"
+        _, exact = await ask(session, "GET", f"{where}&after={said['position']}")
         assert (exact["rank"], exact["exact"]) == (rank, True)
-        assert about["exact"] == (rank <= 10_000)
+        about = dict[str, Any]()
+
+        async def is_exact(where: str = where, about: dict[str, Any] = about) -> object:
+            about.update((await ask(session, "GET", where))[1])
+            return about["exact"]
+
+        if rank > 10_000:
+            await eventually(is_exact, equals=False)
+            assert (await ask(session, "GET", f"{where}&max_lag_ms=5000"))[1].get("exact", True)
+        else:
+            assert await is_exact()
         assert abs(about["rank"] - rank) < 0.01 * rank
         assert about["total"] == total
         assert about["top_percent"] == pytest.approx(100 * about["rank"] / total, rel=1e-3)
