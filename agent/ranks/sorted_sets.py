@@ -7,6 +7,7 @@ pipeline per node. So does a cluster node behind a plain URL, which a CROSSSLOT 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -35,6 +36,7 @@ from agent.store.async_store import AsyncStore
 TRIES_MAX = 2  # per read; the second uses a new connection
 REPLICA_LAG_MS = 5_000  # beyond this, the primary is read instead
 SOURCES_MAX = 1_024
+STAMP_S = 0.5  # until shards are reported in full again, which reveals changes by other clients
 
 
 class Source:
@@ -55,6 +57,7 @@ class Source:
         self.placed, self.shards = placed, shards
         self.has_details, self.has_profiles, self.is_grouped = has_details, has_profiles, is_grouped
         self.sets: Mapping[int, ShardSet] = {}
+        self._cleared_s = time.monotonic()
         self._keys: list[list[bytes]] = []
         for keys in map(Keys, shards):
             set_key = keys.board(placed.board.name, placed.set_id)
@@ -65,6 +68,12 @@ class Source:
             self._keys.append([*map(str.encode, names)])
         order = placed.encoding.b, placed.encoding.low, placed.encoding.ties
         self._options = pack((*order, has_details, has_profiles, is_grouped))
+
+    def known(self) -> Mapping[int, ShardSet]:
+        """The sets whose stamps a call may send."""
+        if (now_s := time.monotonic()) - self._cleared_s >= STAMP_S:
+            self.sets, self._cleared_s = {}, now_s
+        return self.sets
 
     def call(
         self,
@@ -324,7 +333,7 @@ class SortedSets:
         """Fetch in one call where possible, and otherwise in one call per shard."""
         if len(source.shards) == 1 or not (split or self.must_split):
             try:
-                known = source.sets
+                known = source.known()
                 packed = await RANKS.call(client, *source.call(shards, known, steps))
                 reply = _Reply(*msgpack.unpackb(packed, raw=True))
                 return self._reading(source, shards, known, reply, False)
@@ -341,7 +350,7 @@ class SortedSets:
         indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *shards)}
         for index, step in enumerate(steps):
             indexes[step.home if step.score is None else NO_SHARD].append(index)
-        known, merged = source.sets, _Reply([], [[] for _ in steps], {}, {})
+        known, merged = source.known(), _Reply([], [[] for _ in steps], {}, {})
 
         async def fetch(node: RankClient, local: Sequence[int]) -> None:
             chosen = {shard: indexes[NO_SHARD] + indexes[shard] for shard in local}

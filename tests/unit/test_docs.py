@@ -141,6 +141,7 @@ def redis_names(text: str) -> Problems:
                 names.progress,
                 names.window_index("BOARD").decode(),
                 names.identity_marker("NAME"),
+                names.samples("BOARD", "WINDOW", "DIGEST"),
             },
         ),
         ("Decoding", {*keys.META_FIELDS, keys.AS_OF}),

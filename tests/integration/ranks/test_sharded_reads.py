@@ -113,7 +113,8 @@ class Region:
 
 
 @pytest.fixture
-async def region(agent, server):
+async def region(agent, server, monkeypatch):
+    monkeypatch.setattr("agent.ranks.sorted_sets.STAMP_S", 3_600)
     async with AsyncExitStack() as stack:
         yield Region(stack, agent, server.url)
 
