@@ -1,4 +1,4 @@
-"""Measures the storage and read costs that `tallyring size` needs besides `match` and `peer`."""
+"""Measures the storage costs that `tallyring size` needs besides `match` and `peer`."""
 
 from __future__ import annotations
 
@@ -20,15 +20,13 @@ from agent.store.lists.list_file import write_list
 from bench import profiles, requests, workload
 from bench.commands import measure
 from bench.figures import Figure
-from bench.load import Clients, Load
+from bench.load import Clients
 from bench.scale import Scale
-from bench.usage import listener_of, usage_of
 from cluster.local_ring.ring import LocalRing
 
 PLAYERS_MAX = 100_000
 WINDOWS = 3  # in workload.DEFINITION
 BATCH = 1_000
-SHARDS = 8
 DIVISIONS = {"name": "league", "size": 30}  # needs more memory and disk than a few large groups
 FINAL_ROWS = 30_000
 
@@ -42,11 +40,11 @@ class _Scores(NamedTuple):
 
 
 async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Measure bytes per score, key, profile and final row, and CPU time per update and read."""
+    """Measure bytes per score, key, profile and final row, and CPU time per update."""
     players = min(scale.population, PLAYERS_MAX)
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients())
-        ring, redis = await _populated(stack, folder / "one", players, 1)
+        ring, redis = await _populated(stack, folder / "one", players)
         plain, key_bytes = await _score_costs(ring, redis, clients, players, scale)
         yield Figure("Redis memory per score", "bytes", (plain.redis_bytes,))
         yield Figure("disk per score and writing region", "bytes", (plain.disk_bytes,))
@@ -58,7 +56,7 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         yield Figure("size of a backup, relative to the database", "%", (percent,))
 
         async with AsyncExitStack() as inner:
-            other = await _populated(inner, folder / "grouped", players, 1, is_grouped=True)
+            other = await _populated(inner, folder / "grouped", players, is_grouped=True)
             grouped, _ = await _score_costs(*other, clients, players, scale)
             memory, disk, update_us = (a - b for a, b in zip(grouped, plain, strict=True))
             yield Figure("Redis memory per score and grouping", "bytes", (memory,))
@@ -69,18 +67,10 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             yield Figure("disk per profile, besides its JSON", "bytes", (disk,))
 
         async with AsyncExitStack() as inner:
-            _, other_redis = await _populated(inner, folder / "details", players, 1, details=True)
+            _, other_redis = await _populated(inner, folder / "details", players, details=True)
             (key,) = await other_redis.keys(f"*:{workload.SEASON['name']}:details")
             memory = (await other_redis.memory_usage(key, samples=0) or 0) / players
             yield Figure("Redis memory per score for details, besides data", "bytes", (memory,))
-
-        single = await _read_us(ring, redis, clients, players, scale)
-        ring, redis = await _populated(stack, folder / "many", players, SHARDS)
-        sharded = await _read_us(ring, redis, clients, players, scale)
-    for name, one, many in zip(("agent", "Redis"), single, sharded, strict=True):
-        yield Figure(f"{name} CPU per rank read", "µs", (one,))
-        extra_us = max(0.0, many - one) / (SHARDS - 1)
-        yield Figure(f"{name} CPU per rank read and additional shard", "µs", (extra_us,))
     (row, index), with_groups = _final_bytes(is_grouped=False), _final_bytes(is_grouped=True)
     yield Figure("disk per row of final standings", "bytes", (row,))
     yield Figure("index per row of final standings", "bytes", (index,))
@@ -117,7 +107,6 @@ async def _populated(
     stack: AsyncExitStack,
     folder: Path,
     players: int,
-    shards: int,
     *,
     is_grouped: bool = False,
     details: bool = False,
@@ -129,7 +118,7 @@ async def _populated(
         folder,
         ("bench",),
         definition,
-        settings={"ring": {"shards": shards}, "redis": {"details": details}},
+        settings={"ring": {"shards": 1}, "redis": {"details": details}},
     )
     url = f"{ring['bench'].url}/v1/boards/{workload.BOARD}/entries"
     numbers = Random(0).sample(range(players), players)
@@ -159,20 +148,6 @@ async def _memory_bytes(redis: Redis) -> int:
 async def _cpu_s(redis: Redis) -> float:
     info = await redis.info("cpu")
     return float(info["used_cpu_sys"] + info["used_cpu_user"])
-
-
-async def _read_us(
-    ring: LocalRing, redis: Redis, clients: Clients, players: int, scale: Scale
-) -> tuple[float, float]:
-    """Return the CPU time of an exact rank read in the process that serves it and in Redis."""
-    agent = ring["bench"]
-    pid = listener_of(workload.pid_of(agent), agent.port)
-    load = Load(requests.ranks_at, (workload.BOARD, players, (0, players), "", 20_000))
-    await clients.drive(load.at(agent.port, scale.seconds))  # warm up
-    before, redis_before_s = usage_of(pid), await _cpu_s(redis)
-    reads = (await clients.drive(load.at(agent.port, 2 * scale.seconds))).requests
-    redis_s = await _cpu_s(redis) - redis_before_s
-    return usage_of(pid).per(reads, before).main_s * 1e6, redis_s * 1e6 / reads
 
 
 def _final_bytes(*, is_grouped: bool) -> tuple[float, float]:

@@ -1,6 +1,7 @@
 """Measures what shards add to the capacity for small writes, in turns with one shard.
 
-That shard runs the version of `--compare-with`, or else this one.
+That shard runs the version of `--compare-with`, or else this one. A resumed agent flushes as if it
+had been idle, so each turn first waits for that; a busy agent flushes only every few minutes.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ async def shards(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             rates: list[list[float]] = [[] for _ in systems]
             for system, own in [*zip(systems, rates, strict=True)] * SERIAL_ROUNDS:
                 system.switch_to(systems, suspensions)
+                await system.flush()
                 turn = load.at(system.targets[0].write_port, SERIAL_TURN * scale.seconds)
                 own.append((await clients.drive(turn)).per_s)
             for figure in compared(f"{count} sequential clients", "writes/s", rates):
@@ -49,6 +51,7 @@ async def shards(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         searches = [(system, RateSearch(scale.rate or FIRST_RATE)) for system in systems]
         for system, search in searches * scale.search_rounds:
             system.switch_to(systems, suspensions)
+            await system.flush()
             mix = Mix(system.targets, players, search.rate, TURN * scale.seconds, has_reads=False)
             search.record((await system.play(clients, mix, mix.seconds / 8)).played.holds)
         if not all(search.highest for _, search in searches):
@@ -63,6 +66,11 @@ async def shards(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             *compared("CPU per result of the busiest shard near that rate", "µs", busiest),
         ):
             yield figure
+        for system, search in searches:
+            used = (r.rate * max(r.cost.each_us(SHARD)) / 1e4 for r in system.near(search.highest))
+            yield Figure(
+                f"{system.name}: CPU use of the busiest shard near that rate", "%", (*used,)
+            )
 
 
 async def _start(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[System]:

@@ -1,6 +1,7 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match small-writes footprint | python -m bench.unit_costs
+python -m bench --json game match small-writes shards shard-costs footprint |
+    python -m bench.unit_costs
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import sys
 
 from bench.game import GAME_RATE, GAME_READER_RATE, READ_COST, RESULT_COST
 from bench.small_writes import COPY_COST
-from cluster.sizing import COSTS_FILE
+from cluster.unit_costs import COSTS_FILE
 
 FIGURES = {
     "game_per_s": GAME_RATE,
@@ -35,9 +36,20 @@ FIGURES = {
     "profile_disk_bytes": "disk per profile, besides its JSON",
     "redis_update_us": "Redis CPU per rank update",
     "read_us": READ_COST,
-    "read_shard_us": "agent CPU per rank read and additional shard",
-    "redis_read_us": "Redis CPU per rank read",
-    "redis_read_shard_us": "Redis CPU per rank read and additional shard",
+    "writing_percent": "1 shard: CPU use of the busiest shard near that rate",
+    "idle_us": "CPU per second of an idle shard",
+    "shard_result_us": "shard CPU per result",
+    "shard_call_us": "shard CPU per merged write",
+    "receiver_result_us": "receiver CPU per result",
+    "receiver_call_us": "receiver CPU per merged write",
+    "reader_read_us": "reader CPU per read, exact ranks on 1 shard",
+    "reader_shard_us": "reader CPU per read and additional shard",
+    "reader_primary_us": "reader CPU per read and additional primary",
+    "reader_estimate_us": "reader CPU per read, estimates on 16 shards and Cluster",
+    "redis_read_us": "Valkey CPU per read, exact ranks on 1 shard",
+    "redis_shard_us": "Valkey CPU per read and additional shard",
+    "redis_primary_us": "Valkey CPU per read and additional primary",
+    "redis_estimate_us": "Valkey CPU per read, estimates on 16 shards and Cluster",
 }
 
 

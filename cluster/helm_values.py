@@ -5,15 +5,9 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 
-from cluster.sizing import (
-    BUSY_MAX,
-    MEMORY_USED_MAX,
-    SHARD_COUNTS,
-    SHARDS_RESOURCE,
-    UnitCosts,
-    Workload,
-    size_of,
-)
+from cluster.process_plan import BUSY_MAX, SHARD_COUNTS
+from cluster.sizing import MEMORY_USED_MAX, SHARDS_RESOURCE, Workload, ring_size_of
+from cluster.unit_costs import UnitCosts
 
 MIB, GIB = 2**20, 2**30
 SHARD_MILLI_CPU_MIN, SHARD_MEMORY_MIB_MIN = 250, 1_024  # the estimate omits background work
@@ -29,9 +23,9 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
     Redis has room for details, which a new installation keeps there.
 
     Raises:
-        ValueError: the load exceeds the maximum number of shards.
+        ValueError: as `ring_size_of`.
     """
-    size = size_of(replace(load, redundant=False, details=True), costs)
+    size = ring_size_of(replace(load, redundant=False, details=True), costs)
     machines = min(size.machines - size.reader_machines, size.shards)
     groups = next(count for count in SHARD_COUNTS if count >= machines)
     shard_cores = size.busy[SHARDS_RESOURCE] + size.busy["flush processes"]
@@ -47,6 +41,10 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
         f"  storage: {_volume(volume_bytes)}",
         f"  shard0Storage: {_volume(volume_bytes + size.finals_bytes)}",
     ]
+    if size.rings > 1:
+        lines.insert(0, f"# For each of {size.rings} rings, with an equal share of the players.")
+    if size.receiver_processes:
+        lines.append(f"receivers: {max(READERS_MIN, size.receiver_processes)}")
     if size.reader_processes:
         lines += [
             "readers:",
@@ -56,8 +54,11 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
         ]
     redis_mib = max(REDIS_MEMORY_MIB_MIN, math.ceil(size.redis_bytes / MEMORY_USED_MAX / MIB))
     if size.redis_servers > 1 or load.redundant:
-        replicas = ", with a replica each" if load.redundant else ""
-        needed = f"primaries: {size.redis_servers}{replicas}; total maxmemory: {redis_mib}mb"
+        replicas = size.redis_read_replicas // size.redis_primaries + load.redundant
+        needed = f"primaries: {size.redis_primaries}; replicas of each: {replicas}"
+        needed += f"; maxmemory of all primaries: {redis_mib}mb"
+        if size.redis_read_replicas:
+            lines.append("settings: {TALLYRING_REDIS_READ: replica}")
         lines += ["redis:", f"  external: true # {needed}"]
     else:
         milli_cpu = max(REDIS_MILLI_CPU_MIN, _milli_cpu(size.busy["Redis"]))

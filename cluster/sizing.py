@@ -5,78 +5,34 @@ Unit costs are benchmark output (bench/unit_costs.py); docs/operations/sizing.md
 
 from __future__ import annotations
 
-import json
 import math
+from bisect import bisect_left
 from collections.abc import Iterator
-from dataclasses import dataclass
-from itertools import cycle, islice
-from pathlib import Path
+from dataclasses import asdict, dataclass, replace
+from itertools import chain, cycle, islice
 
 from agent.backups.kept_times import kept_times
-
-COSTS_FILE = Path(__file__).with_name("unit_costs.json")
+from cluster.process_plan import BUSY_MAX, Ranking, Traffic, Writers, one_shard, rankings, writers
+from cluster.unit_costs import UnitCosts
 
 PEAK = 10.0  # peak rate divided by the daily mean
-BUSY_MAX, MEMORY_USED_MAX = 0.6, 0.8  # utilization at the peak
+MEMORY_USED_MAX = 0.8
 CORES, MEMORY_BYTES, DISK_BYTES_PER_S = 8, 64_000_000_000, 500_000_000  # per machine
-SHARD_COUNTS = (1, 2, 4, 8, 16, 32, 64)
 SEASON_DAYS = 90
 DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
 ARCHIVE_REQUESTS = 3  # per upload, besides one per board
-GAME_READS = 1.75  # rank reads per result in the `game` benchmark, each with a top-100 page
-GAME_WRITE_MS = 100  # its limit for the p99 of writes
+GAME_WRITE_MS = 100  # the `game` benchmark's limit for the p99 of writes
+RINGS_MAX = 2**32
 SHARDS_RESOURCE = "the processes of the shards"
-
-
-@dataclass(frozen=True, slots=True)
-class UnitCosts:
-    """Measured costs. bench/unit_costs.py names the figure behind each field.
-
-    game_per_s, game_reader_per_s: the most results per second at which one shard held the latency
-        limits under a game's mix of small requests, alone and with a reader.
-    result_us, read_us: under that mix. A read includes one top-100 page.
-    group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
-    """
-
-    game_per_s: float
-    game_reader_per_s: float
-    result_us: float
-    flush_us: float
-    merge_us: float
-    written_bytes: float
-    agent_mib: float
-    rank_bytes: float
-    details_bytes: float
-    score_bytes: float
-    key_bytes: float
-    backup_percent: float
-    final_bytes: float
-    final_index_bytes: float
-    group_rank_bytes: float
-    group_score_bytes: float
-    group_final_bytes: float
-    group_update_us: float
-    profile_redis_bytes: float
-    profile_disk_bytes: float
-    redis_update_us: float
-    read_us: float
-    read_shard_us: float
-    redis_read_us: float
-    redis_read_shard_us: float
-
-
-def measured_costs() -> UnitCosts:
-    """Load the costs from the published benchmark run."""
-    return UnitCosts(**json.loads(COSTS_FILE.read_text()))
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
     """A game's traffic and retention. `tallyring size --help` describes the fields."""
 
-    players: int
+    players: float
     matches: float = 10.0
     boards: int = 3
     regions: int = 3
@@ -89,13 +45,14 @@ class Workload:
     history_days: int = 365
     key_hours: float = 1.0
     facts_max: int = 50_000_000
-    profiles: int = 0
+    profiles: float = 0
     profile_bytes: int = 100
     readers: bool = False
     redundant: bool = False
     backup_minutes: int = 15
     backup_days: int = 14
     archive_minutes: int = 1
+    estimates: bool = False
     details: bool = False
     keep_yesterday: bool = False
 
@@ -112,7 +69,9 @@ class Size:
     machines: all of them, including `reader_machines`. Memory and disk are those of one copy.
     direct_reads: always false; kept for programs that read the JSON.
     busy: utilization at the peak, by resource.
-    shard_load: a shard's load at the peak, as a share of the measured game's.
+    cores: in use at the peak, by all processes of one copy.
+    rings: among which the players are divided. Only the fields in `_PER_RING` are not totals.
+    shard_load: the busiest shard's load at the peak, as a share of the measured game's.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
         deletion of keys, with `outage_disk_bytes` of spare disk.
     outage_disk_bytes_per_day: the spare disk that each day of an outage needs, for keys and for
@@ -145,6 +104,11 @@ class Size:
     reader_machines: int
     busy: dict[str, float]
     shard_load: float
+    receiver_processes: int
+    redis_primaries: int
+    redis_read_replicas: int
+    cores: float
+    rings: int = 1
 
     @property
     def full_first(self) -> tuple[str, float]:
@@ -158,51 +122,79 @@ class Size:
         return GAME_WRITE_MS if times_peak <= self.full_first[1] else None
 
 
+_PER_RING = {
+    *("rings", "shards", "shard_load", "busy", "direct_reads"),
+    *("shard_0_disk_bytes", "other_disk_bytes", "outage_at_peak_s", "outage_at_mean_s"),
+}
+
+
 def size_of(load: Workload, costs: UnitCosts) -> Size:
-    """Size one region, with readers if they were requested or save machines.
+    """Size one region, with the totals of all its rings; raises as `ring_size_of`."""
+    ring = ring_size_of(load, costs)
+    totals = {
+        name: value * ring.rings for name, value in asdict(ring).items() if name not in _PER_RING
+    }
+    return replace(ring, **totals)
+
+
+def ring_size_of(load: Workload, costs: UnitCosts) -> Size:
+    """Size one of the fewest rings that suffice for a region, with equal shares of the players.
 
     Raises:
-        ValueError: the load exceeds the maximum number of shards.
+        ValueError: the load is not finite, or exceeds RINGS_MAX rings.
     """
-    layouts = (_size(load, costs, has_readers=each) for each in (load.readers, True))
-    if sizes := [size for size in layouts if size is not None]:
-        return min(sizes, key=lambda size: size.machines)
-    if without_headroom := _size(load, costs, has_readers=True, shard_load_max=1.0):
-        return without_headroom
-    raise ValueError(f"this load needs more shards; the maximum is {SHARD_COUNTS[-1]}")
+
+    def planned(rings: int) -> Size | None:
+        share = replace(load, players=load.players / rings, profiles=load.profiles / rings)
+        return _fewest_shards(share, costs)
+
+    if (size := planned(1)) is not None:
+        return size
+    rings = bisect_left(range(RINGS_MAX), True, 1, key=lambda each: planned(each) is not None)
+    if (size := planned(rings)) is None:
+        raise ValueError(f"this load needs more than {RINGS_MAX:,} rings")
+    return replace(size, rings=rings)
 
 
-def _size(
-    load: Workload, costs: UnitCosts, *, has_readers: bool, shard_load_max: float = BUSY_MAX
-) -> Size | None:
-    """The size of one layout; None if it needs too many shards."""
+def traffic_of(load: Workload) -> Traffic:
+    """The peak of one region."""
+    share_per_s = PEAK * load.players / DAY_S / load.regions
+    local = share_per_s * load.matches
+    # The benchmark counts each result in three windows. Fewer are not assumed to be cheaper.
+    # A grouping adds a cell per score, which costs at most as much as the score.
+    work = max(1.0, load.boards / 3) * (1 + load.groupings)
+    return Traffic(
+        local, local * (load.regions - 1), work, share_per_s * load.reads, load.estimates
+    )
+
+
+def _fewest_shards(load: Workload, costs: UnitCosts) -> Size | None:
+    """The size of a ring, with the Redis layout that needs the fewest machines and then cores."""
+    traffic = traffic_of(load)
+    update_us = load.boards * (costs.redis_update_us + load.groupings * costs.group_update_us)
+    update_cores = (traffic.local + traffic.remote) * update_us / 1e6
+    alone = one_shard(traffic, costs, serves_reads=True)
+    is_alone = alone.shard_load <= BUSY_MAX and not load.readers
+    for writing in chain([alone] * is_alone, writers(traffic, costs)):
+        sizes = (
+            _size(load, costs, writing, each._replace(reader_cores=0) if writing is alone else each)
+            for each in rankings(traffic, costs, writing.shards, update_cores)
+        )
+        if fitting := [*filter(None, sizes)]:
+            return min(fitting, key=lambda size: (size.machines, size.cores))
+    return None
+
+
+def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) -> Size | None:
+    """The size of one layout; None if its keys, flushes or ranks do not fit."""
+    traffic, shards = traffic_of(load), writing.shards
     results_per_s = PEAK * load.players * load.matches / DAY_S
-    reads_per_s = PEAK * load.players * load.reads / DAY_S / load.regions
     key_lifetime_s = load.key_hours * 3_600 + KEY_BUCKET_S
     whole_days, rest_s = divmod(key_lifetime_s, DAY_S)
     live_keys = load.players * load.matches * (whole_days + min(1.0, PEAK * rest_s / DAY_S))
-    # The benchmark counts each result in three windows. Fewer are not assumed to be cheaper.
-    # A grouping adds a cell per score, which costs at most as much as the score.
-    work_per_s = results_per_s * max(1.0, load.boards / 3) * (1 + load.groupings)
-    write_us = (costs.result_us + (load.regions - 1) * costs.merge_us) / load.regions
-    # Latency limits a shard before its CPU is full, so its limits are those of the measured game:
-    # the rate of the same layout, and the CPU time of a shard that was itself the bottleneck.
-    game_per_s = costs.game_reader_per_s if has_readers else costs.game_per_s
-    game_cores = costs.game_per_s * (costs.result_us + GAME_READS * costs.read_us) / 1e6
-    for shards in SHARD_COUNTS:
-        read_us = 0.0 if has_readers else costs.read_us + (shards - 1) * costs.read_shard_us
-        shard_cores = (work_per_s * write_us + reads_per_s * read_us) / 1e6
-        flush_cores = work_per_s * costs.flush_us / 1e6
-        games = max(results_per_s / game_per_s, shard_cores / game_cores)
-        others = max(flush_cores, live_keys / load.facts_max)
-        if max(games / shard_load_max, others / BUSY_MAX) <= shards:
-            break
-    else:
+    flush_cores = results_per_s * traffic.work * costs.flush_us / 1e6
+    if max(flush_cores, live_keys / load.facts_max) > BUSY_MAX * shards:
         return None
-
-    redis_read_us = costs.redis_read_us + (shards - 1) * costs.redis_read_shard_us
-    update_us = load.boards * (costs.redis_update_us + load.groupings * costs.group_update_us)
-    redis_cores = (results_per_s * update_us + reads_per_s * redis_read_us) / 1e6
     scores, scores_per_day, largest_window, final_rows = _stored_rows(load)
     rank_bytes = costs.rank_bytes + load.groupings * costs.group_rank_bytes
     copied_bytes = rank_bytes * _copied_scores(load)  # copies have no details
@@ -213,14 +205,16 @@ def _size(
     rebuilt_bytes = max(rank_bytes * largest_window, profiles_in_redis)  # room for one rebuild
     redis_bytes = rank_bytes * scores + copied_bytes + profiles_in_redis + rebuilt_bytes
     usable_bytes = MEMORY_BYTES * MEMORY_USED_MAX
-    redis_servers = math.ceil(max(redis_cores / BUSY_MAX, redis_bytes / usable_bytes))
+    if redis_bytes > ranking.primaries * usable_bytes:
+        return None
     agents_bytes = shards * costs.agent_mib * 2**20 + live_keys * KEY_INDEX_BYTES
-    cores, written = shard_cores + flush_cores + redis_cores, work_per_s * costs.written_bytes
+    cores = writing.shard_cores + flush_cores + ranking.redis_cores
+    written = results_per_s * traffic.work * costs.written_bytes
     machines = math.ceil(
         max(
             cores / CORES / BUSY_MAX,
             written / DISK_BYTES_PER_S / BUSY_MAX,
-            (redis_bytes + agents_bytes) / usable_bytes,
+            (redis_bytes * ranking.servers / ranking.primaries + agents_bytes) / usable_bytes,
         )
     )
     finals_bytes = final_rows * (
@@ -228,11 +222,16 @@ def _size(
     )
     live_bytes = scores * score_bytes + live_keys * costs.key_bytes + profiles_on_disk
     machine_bytes = live_bytes * math.ceil(shards / machines) / shards
-    full_readers = reads_per_s / (GAME_READS * game_per_s) if has_readers else 0.0
-    reader_processes = math.ceil(full_readers / BUSY_MAX)
-    reader_machines = math.ceil(reader_processes / CORES) + (
-        load.redundant and reader_processes > 0
-    )
+    readers = math.ceil(ranking.reader_cores / costs.full_reader_cores / BUSY_MAX)
+    stateless = {
+        "readers": (readers, ranking.reader_cores / costs.full_reader_cores),
+        "receivers": (writing.receivers, writing.receiver_cores / costs.full_writer_cores),
+    }
+    stateless_cores = ranking.reader_cores + writing.receiver_cores
+    processes = readers + writing.receivers
+    # Each of those processes gets a core, on the agents' machines if all of them fit there.
+    is_apart = processes > machines * CORES - cores / BUSY_MAX
+    reader_machines = math.ceil(processes / CORES) + load.redundant if is_apart else 0
     copies = 2 if load.redundant else 1
     spare_keys = shards * load.facts_max - live_keys
     backups_bytes = copies * live_bytes * costs.backup_percent / 100  # each copy uploads it
@@ -240,9 +239,9 @@ def _size(
     lists_bytes_per_day = final_rows * list_bytes / max(1, load.history_days)
     return Size(
         results_a_s=results_per_s,
-        reads_per_s=reads_per_s,
+        reads_per_s=traffic.reads,
         shards=shards,
-        redis_servers=copies * redis_servers,
+        redis_servers=ranking.servers + load.redundant * ranking.primaries,
         machines=copies * machines + reader_machines,
         agents_bytes=round(agents_bytes),
         redis_bytes=round(redis_bytes),
@@ -265,17 +264,21 @@ def _size(
             copies * shards * (ARCHIVE_REQUESTS + load.modes) * DAY_S / 60 / load.archive_minutes
         ),
         direct_reads=False,
-        reader_processes=reader_processes,
+        reader_processes=readers,
         reader_machines=reader_machines,
         busy={
-            SHARDS_RESOURCE: shard_cores / shards,
+            SHARDS_RESOURCE: writing.shard_cores / shards,
             "flush processes": flush_cores / shards,
-            "all processors": cores / CORES / machines,
+            "all processors": (cores + (0 if is_apart else stateless_cores)) / CORES / machines,
             "the disks": written / DISK_BYTES_PER_S / machines,
-            "Redis": redis_cores / redis_servers,
-            **({"readers": full_readers / reader_processes} if reader_processes else {}),
+            "Redis": ranking.redis_busy,
+            **{name: used / count for name, (count, used) in stateless.items() if count},
         },
-        shard_load=games / shards,
+        shard_load=writing.shard_load,
+        receiver_processes=writing.receivers,
+        redis_primaries=ranking.primaries,
+        redis_read_replicas=ranking.servers - ranking.primaries,
+        cores=cores + stateless_cores,
     )
 
 
@@ -288,7 +291,7 @@ def _windows(load: Workload) -> Iterator[tuple[int, int, int]]:
     """Each ranking's length in days, its members, and how many of its windows are retained."""
     kinds = ((1, 1, load.days), (7, 2, load.weeks), (SEASON_DAYS, 4, load.seasons))
     for length_days, members_per_daily_player, retained in islice(cycle(kinds), load.boards):
-        yield length_days, load.players * members_per_daily_player, retained
+        yield length_days, math.ceil(load.players) * members_per_daily_player, retained
 
 
 def _copied_scores(load: Workload) -> int:

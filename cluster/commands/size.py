@@ -11,7 +11,8 @@ import click
 
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
 from cluster.helm_values import helm_values
-from cluster.sizing import SHARDS_RESOURCE, Size, Workload, measured_costs, size_of
+from cluster.sizing import SHARDS_RESOURCE, Size, Workload, size_of
+from cluster.unit_costs import measured_costs
 
 F = TypeVar("F", bound=Callable[..., Any])
 UNITS = {"k": 1_000, "M": 1_000_000}
@@ -65,7 +66,10 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
     "--profiles", type=Number(), help="Stored profiles, including those of inactive players."
 )
 @_option("profile_bytes", click.IntRange(1, 10_000), "Mean size of a profile as JSON.")
-@_option("reads", click.FloatRange(0), "Exact rank reads per player per day.")
+@_option("reads", click.FloatRange(0), "Rank reads per player per day.")
+@click.option(
+    "--estimates", is_flag=True, help="Plan for rank reads with exact=false and no neighbors."
+)
 @_option("days", click.IntRange(1), "Daily windows retained, including the current one.")
 @_option("weeks", click.IntRange(1), "Weekly windows retained, including the current one.")
 @_option("seasons", click.IntRange(1), "Seasons retained, including the current one.")
@@ -103,8 +107,8 @@ def size(
     costs = replace(costs, rank_bytes=rank_bytes or costs.rank_bytes)
     try:
         found = size_of(game, costs)
-    except ValueError as error:
-        raise CommandError(str(error), "split the game into several rings") from None
+    except (ValueError, OverflowError) as error:
+        raise CommandError(str(error), "check --players, --matches and --reads") from None
     if helm:
         click.echo(helm_values(game, costs))
         return
@@ -118,13 +122,19 @@ def size(
     for row in rows_of(found):
         made.add_row(*row)
     show_table(made)
+    if found.rings > 1:
+        say(f"Divide the players among {found.rings} rings. No ranking can span two of them.")
+    if found.receiver_processes:
+        say("Send writes to the receivers; see docs/operations/shards.md.")
+    if found.redis_read_replicas:
+        say('Set redis.read = "replica". Each replica needs the memory of its primary.')
     if found.shards > 1:
         say("All final standings are stored on the machines that run shard 0.")
     if found.reader_processes and not game.details:
         say("Rank reads must send details=false, so that readers do not call the shards.")
         say("Alternatively, set redis.details, and plan its memory with --details.")
     say(
-        f"At the peak a shard has {found.shard_load:.0%} of the highest load at which the"
+        f"At the peak the busiest shard has {found.shard_load:.0%} of the highest load at which the"
         " benchmark game held its latency limits."
     )
     what, times = found.full_first
@@ -142,17 +152,24 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("disk of the machine with shard 0", gigabytes(found.shard_0_disk_bytes)),
         ("disk of each other machine", gigabytes(found.other_disk_bytes)),
     ]
-    readers = [
-        ("of which run readers", str(found.reader_machines)),
-        ("reader processes", str(found.reader_processes)),
-    ]
+    readers = {
+        "of which run readers": found.reader_machines,
+        "reader processes": found.reader_processes,
+        "receiver processes": found.receiver_processes,
+    }
+    primaries = [("of which primaries", str(found.redis_primaries))]
     return [
         ("peak results per second, all regions", f"{found.results_a_s:,.0f}"),
         ("peak rank reads per second, this region", f"{found.reads_per_s:,.0f}"),
-        ("shards", str(found.shards)),
+        (
+            "shards" if found.rings == 1 else f"shards in each of {found.rings} rings",
+            str(found.shards),
+        ),
         ("machines with 8 cores and 64 GB", str(found.machines)),
-        *(readers if found.reader_processes else ()),
+        *((name, str(count)) for name, count in readers.items() if count),
+        ("cores in use at the peak", f"{found.cores:,.1f}"),
         ("Redis", plural(found.redis_servers, "server")),
+        *(primaries if found.redis_servers > 1 else ()),
         ("Redis memory", gigabytes(found.redis_bytes)),
         ("agent memory", gigabytes(found.agents_bytes)),
         ("disk", gigabytes(found.disk_bytes)),

@@ -5,7 +5,8 @@ import yaml
 from click.testing import CliRunner
 
 from cluster.commands.size import size
-from cluster.sizing import Workload, measured_costs, size_of
+from cluster.sizing import Workload, size_of
+from cluster.unit_costs import measured_costs
 
 
 def values(options):

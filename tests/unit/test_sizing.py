@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 from dataclasses import fields, replace
+from random import Random
 
 import pytest
 from click.testing import CliRunner
 
 from agent.config import AgentSection
+from agent.region.gathering import wait_s_of
 from bench import mix
 from bench.unit_costs import FIGURES
 from cluster import sizing
 from cluster.commands.size import gigabytes, size
-from cluster.sizing import UnitCosts, Workload, measured_costs, size_of
+from cluster.process_plan import GAME_RESULTS, calls_per_s
+from cluster.sizing import Workload, size_of
+from cluster.unit_costs import GAME_READS, UnitCosts, measured_costs
 from tests.unit.documents import page
 
 COSTS = replace(
@@ -23,6 +27,10 @@ COSTS = replace(
     result_us=300,
     merge_us=150,
     read_us=100,
+    writing_percent=95,
+    reader_read_us=100,
+    shard_result_us=200,
+    receiver_result_us=100,
     written_bytes=5_000,
     rank_bytes=120,
     backup_percent=20,
@@ -33,7 +41,8 @@ PLAYERS = {"100,000": 10**5, "1 million": 10**6, "5 million": 5 * 10**6, "25 mil
 @pytest.mark.parametrize("text", PLAYERS)
 def test_the_page_has_the_table(text: str) -> None:
     found = size_of(Workload(PLAYERS[text]), measured_costs())
-    numbers = found.shards, found.machines, found.redis_servers
+    numbers = found.shards, found.receiver_processes, found.reader_processes, found.redis_servers
+    numbers += f"{found.cores:.1f}", found.machines
     row = (text, f"{found.results_a_s:,.0f}", *numbers, gigabytes(found.redis_bytes))
     assert f"| {' | '.join(map(str, row))} | {gigabytes(found.disk_bytes)} |" in page(
         "docs/operations/sizing.md"
@@ -54,9 +63,8 @@ def test_cpu_covers_writes_and_reads():
     assert writes.results_a_s == 1_000
     assert writes.busy["the processes of the shards"] == pytest.approx(0.3)
     assert (writes.shards, writes.machines, writes.written_bytes_per_s) == (1, 1, 5_000_000)
-    with_reads = size_of(replace(load, reads=5), COSTS)
-    assert with_reads.shards == 2
-    assert with_reads.busy["the processes of the shards"] == pytest.approx((0.3 + 0.505) / 2)
+    with_reads = size_of(replace(load, reads=2), COSTS)
+    assert with_reads.busy["the processes of the shards"] == pytest.approx(0.5)
 
 
 def test_storage_covers_retention_boards_and_final_standings():
@@ -71,10 +79,11 @@ def test_final_standings_are_on_the_machine_of_shard_0():
     one = size_of(Workload(1_000_000), measured_costs())
     assert (one.machines, one.shard_0_disk_bytes, one.other_disk_bytes) == (1, one.disk_bytes, 0)
     large = size_of(Workload(25_000_000), measured_costs())
-    assert (large.shards, large.machines - large.reader_machines) == (64, 5)
-    thirteen_shards = (large.disk_bytes - large.finals_bytes) * 13 / 64
-    assert large.other_disk_bytes == pytest.approx(thirteen_shards)
-    assert large.shard_0_disk_bytes == pytest.approx(thirteen_shards + large.finals_bytes)
+    machines = large.machines - large.reader_machines
+    assert machines > 1
+    share = (large.disk_bytes - large.finals_bytes) * -(-large.shards // machines) / large.shards
+    assert large.other_disk_bytes == pytest.approx(share)
+    assert large.shard_0_disk_bytes == pytest.approx(share + large.finals_bytes)
     output = CliRunner().invoke(size, ["--players", "25M"]).output
     assert "machines that run shard 0" in output
     assert gigabytes(large.shard_0_disk_bytes) in output
@@ -140,13 +149,45 @@ def test_reads_that_exceed_the_agents_go_to_readers():
     assert found.busy["the processes of the shards"] == pytest.approx(0.3)
 
 
-def test_readers_are_planned_where_they_save_machines():
-    load = Workload(8_640_000, matches=1, regions=1, reads=50)  # 50,000 reads/s at the peak
-    on_agents = size_of(load, replace(COSTS, read_us=300, game_reader_per_s=60))
-    on_readers = size_of(load, replace(COSTS, read_us=300, game_reader_per_s=10_000))
-    assert on_agents.reader_processes == 0
-    assert (on_readers.shards, on_readers.reader_machines) == (1, 1)
-    assert on_readers.machines < on_agents.machines
+def at_rate(results_per_s, reads_per_s=0, **options):
+    return Workload(8_640, matches=results_per_s, regions=1, reads=reads_per_s, **options)
+
+
+@pytest.mark.parametrize(
+    ("rate", "shards", "receivers"), [(1_800, 1, 0), (2_800, 2, 0), (2_900, 2, 1), (11_000, 4, 2)]
+)
+def test_the_fewest_shards_get_receivers_once_the_base_port_is_full(rate, shards, receivers):
+    found = size_of(at_rate(rate), COSTS)  # each process may use 0.57 cores
+    assert (found.shards, found.receiver_processes) == (shards, receivers)
+    assert found.cores == pytest.approx(rate * 304e-6, rel=0.01)
+
+
+def test_idle_shards_and_calls_between_processes_cost_cpu():
+    costs = replace(COSTS, idle_us=10_001, shard_call_us=301, receiver_call_us=201)
+    free, priced = (size_of(at_rate(9_000), each) for each in (COSTS, costs))
+    calls = calls_per_s(9_000, 4, 2)
+    assert priced.cores - free.cores == pytest.approx(4 * 0.01 + calls * 500e-6)
+
+
+@pytest.mark.parametrize(("rate", "shards"), [(20, 4), (800, 16), (2_400, 4)])
+def test_calls_match_simulated_arrivals(rate, shards):
+    random, now_s, sent_s, calls = Random(0), 0, 0, set()
+    for _ in range(10_000):
+        if (now_s := now_s + random.expovariate(rate / 4)) > sent_s:
+            sent_s = now_s + wait_s_of(shards)
+        calls |= {(sent_s, random.randrange(shards)) for _ in range(4)}
+    assert calls_per_s(rate, shards) == pytest.approx(len(calls) / now_s, rel=0.06)
+
+
+def test_exact_ranks_cost_more_per_shard_and_primary_but_estimates_do_not():
+    costs = replace(COSTS, reader_shard_us=20, reader_estimate_us=100, redis_estimate_us=40)
+    costs = replace(costs, redis_read_us=40, redis_shard_us=20, redis_primary_us=60)
+    exact, estimated = (size_of(at_rate(9_000, 10_000, estimates=on), costs) for on in (0, 1))
+    assert (exact.shards, exact.reader_processes, estimated.reader_processes) == (4, 7, 4)
+    assert (exact.redis_primaries, exact.redis_read_replicas, estimated.redis_servers) == (1, 2, 1)
+    clustered = size_of(at_rate(9_000, 10_000), replace(costs, rank_bytes=300_000))  # 75 GB
+    assert (clustered.redis_primaries, clustered.redis_read_replicas) == (2, 4)
+    assert clustered.cores > exact.cores + 0.6
 
 
 def test_the_design_load_needs_no_direct_reads():
@@ -169,9 +210,11 @@ def test_readers_and_redundancy_can_be_requested():
         return found["machines"], found["redis_servers"], found["reader_machines"]
 
     assert planned() == (1, 1, 0)
-    assert planned("--readers") == (2, 1, 1)
+    assert planned("--readers") == (1, 1, 0), "the reader fits next to the agent"
     assert planned("--redundant") == (2, 2, 0)
-    assert planned("--readers", "--redundant") == (4, 2, 2)
+    assert planned("--readers", "--redundant") == (2, 2, 0)
+    plain, redundant = planned("--reads=10000"), planned("--reads=10000", "--redundant")
+    assert redundant[2] == plain[2] + 1 > 1
 
 
 def test_the_key_limit_adds_shards():
@@ -198,11 +241,11 @@ def test_no_shard_is_planned_above_60_percent_of_the_measured_game(regions, read
     game_cores = costs.game_per_s * (costs.result_us + 1.75 * costs.read_us) / 1e6
     for players in range(100_000, 10_000_000, 100_000):
         found = size_of(Workload(players, regions=regions, reads=reads, readers=readers), costs)
-        measured = (
-            costs.game_reader_per_s if readers or found.reader_processes else costs.game_per_s
-        )
-        assert found.results_a_s / found.shards <= 0.6 * measured
-        assert found.busy["the processes of the shards"] <= 0.6 * game_cores
+        assert max(found.shard_load, *found.busy.values()) <= 0.6
+        assert found.busy["the processes of the shards"] <= 0.6 * costs.writing_percent / 100
+        if reads and not found.reader_processes:
+            assert found.results_a_s <= 0.6 * costs.game_per_s
+            assert found.busy["the processes of the shards"] <= 0.6 * game_cores
 
 
 def test_the_games_own_mix_is_planned_at_60_percent_of_its_rate():
@@ -210,25 +253,36 @@ def test_the_games_own_mix_is_planned_at_60_percent_of_its_rate():
         load = Workload(8_640 * results_per_s, matches=1, regions=1, reads=1.75, readers=readers)
         return size_of(load, COSTS)
 
-    assert (planned(1_199).shards, planned(1_201).shards) == (1, 2)
+    assert (planned(1_199).reader_processes, planned(1_201).reader_processes) == (0, 1)
     for rate, processes in ((1_499, 1), (1_501, 2)):
         with_reader = planned(rate, readers=True)
-        assert with_reader.shards == with_reader.reader_processes == processes
+        assert (with_reader.shards, with_reader.reader_processes) == (1, processes)
     half = planned(1_000)
     assert half.full_first == ("the processes of the shards", pytest.approx(2))
     assert (half.wait_ms(1.99), half.wait_ms(2.01)) == (100, None)
 
 
-def test_the_design_load_with_groupings_uses_the_headroom_of_the_last_shard_count():
-    one, two = (size_of(Workload(25_000_000, groupings=n), measured_costs()) for n in (1, 2))
-    assert one.shards == two.shards == 64
-    assert one.shard_load < 0.6 < two.shard_load < 1
-    with pytest.raises(ValueError, match="maximum is 64"):
-        size_of(Workload(25_000_000, groupings=4), measured_costs())
+@pytest.mark.parametrize(
+    "load", ["60M", "25M --groupings 4", "900M --matches 100", "1 --facts-max 1"]
+)
+@pytest.mark.parametrize("form", ["", "--json", "--helm", "--estimates"])
+def test_any_load_gets_a_plan(load, form):
+    result = CliRunner().invoke(size, f"--players {load} {form}")
+    assert (result.exit_code, "shards" in result.output) == (0, True)
+
+
+def test_a_load_beyond_64_shards_is_divided_among_rings():
+    load = at_rate(150_000)
+    one, three = size_of(load, COSTS), size_of(replace(load, players=3 * load.players), COSTS)
+    assert (one.rings, three.rings, one.shards, three.shards) == (1, 3, 64, 64)
+    assert (three.results_a_s, three.machines) == (450_000, 3 * one.machines)
+    for form in ("", "--helm"):
+        assert " rings" in CliRunner().invoke(size, f"--players 900M {form}").output
 
 
 def test_the_plan_assumes_the_mix_and_limit_of_the_benchmark():
-    assert mix.PER_RESULT[mix.RANK] == mix.PER_RESULT[mix.TOP] == sizing.GAME_READS
+    assert mix.PER_RESULT[mix.RANK] == mix.PER_RESULT[mix.TOP] == GAME_READS
+    assert mix.RESULTS_PER_WRITE == GAME_RESULTS
     assert mix.P99_LIMITS_MS[mix.WRITE] == sizing.GAME_WRITE_MS
     assert set(FIGURES) == {field.name for field in fields(UnitCosts)}
 
@@ -237,8 +291,8 @@ def test_bad_numbers_are_refused_with_their_limit() -> None:
     for players in ("0", "-1", "many", "1e999"):
         result = CliRunner().invoke(size, ["--players", players])
         assert (result.exit_code, "positive" in result.output) == (2, True)
-    result = CliRunner().invoke(size, ["--players", "900M", "--matches", "100"])
-    assert "maximum is 64" in result.output
+    result = CliRunner().invoke(size, ["--players", "1M", "--matches", "inf"])
+    assert (result.exit_code, "--matches" in result.output) == (1, True)
 
 
 def test_yesterdays_ranks_are_one_more_copy_of_each_week_and_season() -> None:

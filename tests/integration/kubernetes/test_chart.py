@@ -5,7 +5,8 @@ import yaml
 from click.testing import CliRunner
 
 from cluster.commands.size import size
-from cluster.sizing import Workload, measured_costs, size_of
+from cluster.sizing import Workload, size_of
+from cluster.unit_costs import measured_costs
 from tests.integration.kubernetes.manifests import generated_files, needs, template
 from tests.unit.documents import ROOT
 
@@ -48,6 +49,7 @@ def test_sized_values_run_each_shard_once_with_enough_disk(players):
     assert sorted(shards) == [*range(estimate.shards)]
     assert volume_bytes(groups[0]) > estimate.shard_0_disk_bytes
     has_readers = ("HorizontalPodAutoscaler", "tallyring-readers") in objects
+    assert (("Service", "tallyring-receivers") in objects) == bool(estimate.receiver_processes)
     assert has_readers == bool(estimate.reader_processes)
     assert (("Deployment", "tallyring-valkey") in objects) == (estimate.redis_servers == 1)
 
