@@ -70,7 +70,9 @@ class Source:
         self._options = pack((*order, has_details, has_profiles, is_grouped))
 
     def known(self) -> Mapping[int, ShardSet]:
-        """The sets whose stamps a call may send."""
+        """The sets whose stamps a call may send. A single shard is always reported in full."""
+        if len(self.shards) == 1:
+            return {}
         if (now_s := time.monotonic()) - self._cleared_s >= STAMP_S:
             self.sets, self._cleared_s = {}, now_s
         return self.sets
