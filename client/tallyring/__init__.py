@@ -86,6 +86,7 @@ from tallyring.finals import (
     Revision,
     RevisionChanges,
 )
+from tallyring.ids import Id
 from tallyring.importing import Result
 from tallyring.leagues import MemberTier, TierWritten
 from tallyring.moderation import (
@@ -148,6 +149,7 @@ __all__ = [
     "GroupSize",
     "Grouping",
     "GrowOnly",
+    "Id",
     "Imported",
     "Internal",
     "Jump",

@@ -8,6 +8,7 @@ from typing import Any, Required, TypeAlias, TypedDict
 from tallyring.answers import Among, Page, Rank, answer
 from tallyring.errors import NotRanked, Refused, Unavailable, UnknownBoard, UnknownWindow, refusal
 from tallyring.finals import FinalRank
+from tallyring.ids import Id
 
 READS_PATH = "/v1/ranks"
 
@@ -20,13 +21,13 @@ class ReadRequest(TypedDict, total=False):
 
     board: Required[str]
     window: str | None
-    member: str
+    member: Id
     neighbors: int
     previous: bool
-    members: Sequence[str]
+    members: Sequence[Id]
     limit: int
     group: str | None
-    group_of: str
+    group_of: Id
     profiles: bool
     final: bool
     compare: str | None

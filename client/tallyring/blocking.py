@@ -14,6 +14,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 from tallyring.client import AsyncClient
 from tallyring.consumer import Store, StoreCall
 from tallyring.finals import FinalResult
+from tallyring.ids import Id
 from tallyring.tally import Tally
 
 P = ParamSpec("P")
@@ -155,7 +156,7 @@ class Client(Blocking[AsyncClient]):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(AsyncClient(*args, **kwargs))
 
-    def for_player(self, player: str | int) -> Self:
+    def for_player(self, player: Id) -> Self:
         """A view of this client whose reads count toward a player's limit; see AsyncClient."""
         view = copy(self)
         view._owner, view._thread, view._client = self, None, self._client.for_player(player)

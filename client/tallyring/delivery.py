@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 
 from tallyring.answers import Written
-from tallyring.entry import Clock, Entry, apply_clock
+from tallyring.entry import Clock, Entry, apply_clock, entry_error
 from tallyring.errors import (
     Refused,
     TallyringError,
@@ -167,14 +167,25 @@ class Delivery:
     async def _send_all(self) -> bool:
         """Send each entry once; False if some are to be sent again."""
         await self._remove_done()
-        number, again = 0, set[Name]()
+        number, again, all_reported = 0, set[Name](), True
         while rows := await self._in_thread(self._outbox.after, number, BATCH):
             number = rows[-1][0]
-            for part in _parts(row for row in rows if row[0] not in self._done):
+            valid = []
+            for place, entry in (row for row in rows if row[0] not in self._done):
+                if (error := entry_error(entry)) is None:
+                    valid.append((place, entry))
+                elif await self._hand_back(entry, error):  # an older client stored it
+                    self._done.add(place)
+                    self._waiting -= 1
+                else:
+                    all_reported = False
+            if len(valid) < len(rows):
+                await self._remove_done()
+            for part in _parts(valid):
                 await self._send_part(part, again)
             if len(rows) < BATCH:
                 break
-        return not again
+        return all_reported and not again
 
     async def _send_part(self, part: Sequence[Row], again: set[Name]) -> None:
         """Send entries in one request, and add the names of those that are to be sent again.

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from datetime import datetime
 from decimal import Decimal
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from tallyring.errors import Malformed, invalid
+from tallyring.ids import Id, to_id, with_ids
 
 COUNTERS = "counters"
 """The built-in board whose members are the counters."""
@@ -53,7 +58,7 @@ class Entry:
     """One write to one board.
 
     Resending the same Entry to any region counts it once, except on `trend` boards, which do not
-    store idempotency keys.
+    store idempotency keys. `member`, `actor`, `key` and group values accept any `Id`.
 
     Args:
         board, member: the score to change.
@@ -82,12 +87,34 @@ class Entry:
     key: str = field(default_factory=_new_key)
     skip_closed: bool | None = None
 
+    if TYPE_CHECKING:  # the arguments accept any Id, but the attributes are strings
+
+        def __init__(  # noqa: PLR0913 -- keyword-only options
+            self,
+            board: str,
+            member: Id,
+            *,
+            add: Score | None = ...,
+            score: Score | None = ...,
+            actor: Id | None = ...,
+            present: bool | None = ...,
+            data: Any = ...,
+            groups: Mapping[str, Id | None] | None = ...,
+            at: datetime | int = ...,
+            key: Id = ...,
+            skip_closed: bool | None = ...,
+        ) -> None: ...
+
     def __post_init__(self) -> None:
-        """Store the time and the score in the form in which they are sent."""
+        """Store the IDs, the time and the score in the form in which they are sent."""
         if not isinstance(self.at, _DefaultTime):
             object.__setattr__(self, "at", unix_ms(self.at))
         if self.groups is not None:
             object.__setattr__(self, "groups", dict(self.groups))
+        ids = {"member": self.member, "actor": self.actor, "key": self.key, "groups": self.groups}
+        with suppress(Malformed):  # `on_refused` also receives invalid rows as entries
+            for name, value in with_ids(ids).items():
+                object.__setattr__(self, name, value)
         if self.add is not None:
             object.__setattr__(self, "add", json_score(self.add))
         if self.score is not None:
@@ -98,6 +125,25 @@ class Entry:
         values = {its.name: getattr(self, its.name) for its in fields(self)}
         values["at"] = unix_ms(self.at)
         return {name: value for name, value in values.items() if value is not None}
+
+
+def entry_error(entry: Entry) -> Malformed | None:
+    """Why an entry cannot be sent, if so. The agent checks it against the board's rules."""
+    document = entry.document()
+    if not isinstance(document.get("board"), str):
+        return invalid("board", "a string", entry.board)
+    try:
+        to_id("member", entry.member)
+        with_ids(document)
+    except Malformed as error:
+        return error
+    for name, value in document.items():
+        try:
+            if not isinstance(value, str | int):
+                json.dumps(value, allow_nan=False)
+        except (TypeError, ValueError):
+            return invalid(name, "JSON types and finite numbers", value)
+    return None
 
 
 def apply_clock(entry: Entry, clock: Clock | None) -> None:

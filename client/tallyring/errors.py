@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import re
+import reprlib
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -65,7 +66,8 @@ class Refused(TallyringError):
 
     def __init_subclass__(cls) -> None:
         """Register the type under its code: NotRanked is `not_ranked`."""
-        cls._types[re.sub(r"(?<=.)([A-Z])", r"_\1", cls.__name__).lower()] = cls
+        if not cls.__name__.startswith("_"):
+            cls._types[re.sub(r"(?<=.)([A-Z])", r"_\1", cls.__name__).lower()] = cls
 
     def __init__(self, document: Mapping[str, Any], status: int, retry_after_s: float) -> None:
         self.code = str(document.get("code", ""))
@@ -115,6 +117,18 @@ def error_of(status: int, headers: Mapping[str, str], body: bytes) -> Refused | 
 
 class Malformed(Refused):
     """The request is invalid for this route or board."""
+
+
+class _InvalidArgument(Malformed, TypeError, ValueError):
+    """The client rejected an argument. Callers may catch any of the three types."""
+
+
+def invalid(field: str, expected: str, value: object) -> Malformed:
+    """The error for an argument that is rejected before anything is sent or queued."""
+    detail = f"{field}: expected {expected}, got {reprlib.repr(value)}"
+    error = _InvalidArgument({"code": "malformed", "detail": detail, "definite": True}, 400, 0)
+    error.args = (detail,)
+    return error
 
 
 class NoKeys(Refused):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import datetime
 from itertools import islice
 from typing import Any, NotRequired, TypedDict
@@ -10,6 +10,7 @@ from typing import Any, NotRequired, TypedDict
 from tallyring.answers import Imported
 from tallyring.entry import Score
 from tallyring.errors import Unavailable, refusal
+from tallyring.ids import Id, with_ids
 from tallyring.transport import Query
 
 BATCH_ROWS = 1_000
@@ -18,12 +19,12 @@ BATCH_ROWS = 1_000
 class Result(TypedDict):
     """A dated result to import. Boards that keep results require `key`."""
 
-    member: str
+    member: Id
     score: Score
     at: datetime | int
-    key: NotRequired[str]
+    key: NotRequired[Id]
     data: NotRequired[Any]
-    groups: NotRequired[dict[str, str | None]]
+    groups: NotRequired[Mapping[str, Id | None]]
 
 
 async def import_rows(
@@ -35,7 +36,7 @@ async def import_rows(
 ) -> Imported:
     """Send all rows and add up the responses."""
     summary, sent = Imported(window=window), 0
-    while batch := list(islice(rows, BATCH_ROWS)):
+    while batch := [*map(with_ids, islice(rows, BATCH_ROWS))]:
         response = await post({"entries": batch}, {"window": summary.window, "dry_run": dry_run})
         summary.window = response["window"]  # an ID, so that `day` does not move at midnight
         summary.imported += response["imported"]

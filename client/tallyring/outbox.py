@@ -76,7 +76,9 @@ class Outbox:
         query = "SELECT number, entry FROM entries WHERE number > ? ORDER BY number LIMIT ?"
         with self._lock:
             rows = self._file.execute(query, (number, limit)).fetchall()
-        return [(number, Entry(**json.loads(text))) for number, text in rows]
+        # Clients up to 0.5.0 stored entries without these fields.
+        missing = {"board": None, "member": None}
+        return [(number, Entry(**missing | json.loads(text))) for number, text in rows]
 
     def remove(self, numbers: Sequence[int]) -> None:
         """Remove entries that were counted, or handed back."""

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from decimal import Decimal
 from operator import index
 from threading import Lock
 
 from tallyring.entry import COUNTERS, Entry
-from tallyring.errors import OutboxFull
+from tallyring.errors import OutboxFull, invalid
+from tallyring.ids import Id, to_id
 
 NAMES_MAX = 10_000  # tallied at a time, as in typescript/src/delivery.ts
+TOTAL_MIN, TOTAL_MAX, DECIMALS_MAX = 1 - 2**53, 2**53 - 1, 6  # of any board
 
 
 class Tally:
     """Aggregates increments and sends them once per second, one entry per member.
 
     Methods are thread-safe and do no I/O. Unsent increments are lost if the process is killed.
-    Raises OutboxFull beyond 10,000 pending entries.
+    Raises OutboxFull beyond 10,000 pending entries, and Malformed for an invalid argument.
     """
 
     def __init__(self) -> None:
@@ -28,21 +31,25 @@ class Tally:
         """Return the number of pending entries."""
         return len(self._noted)
 
-    def add(self, board: str, member: str, amount: int | Decimal = 1) -> None:
+    def add(self, board: str, member: Id, amount: int | Decimal = 1) -> None:
         """Add to a member's score on a `sum` or `trend` board. Pass fractions as Decimal."""
-        self._note((board, member, None), amount)
+        if type(amount) is not int:
+            amount = _checked(amount, DECIMALS_MAX)
+        self._note((board, to_id("member", member), None), amount)
 
-    def count(self, counter: str, amount: int = 1) -> None:
+    def count(self, counter: Id, amount: int = 1) -> None:
         """Add to a counter."""
-        self._note((COUNTERS, counter, None), amount)
+        if type(amount) is not int:
+            amount = int(_checked(amount, 0))
+        self._note((COUNTERS, to_id("counter", counter), None), amount)
 
-    def like(self, board: str, member: str, actor: str) -> None:
+    def like(self, board: str, member: Id, actor: Id) -> None:
         """Record a like on a `distinct` board. Only the latest pending like or unlike is sent."""
-        self._note((board, member, actor), 1)
+        self._note((board, to_id("member", member), to_id("actor", actor)), 1)
 
-    def unlike(self, board: str, member: str, actor: str) -> None:
+    def unlike(self, board: str, member: Id, actor: Id) -> None:
         """Remove a like."""
-        self._note((board, member, actor), 0)
+        self._note((board, to_id("member", member), to_id("actor", actor)), 0)
 
     def take(self) -> list[Entry]:
         """Remove and return all pending entries."""
@@ -67,12 +74,25 @@ class Tally:
                     self._noted.setdefault(name, int(entry.present is True))
 
     def _note(self, name: tuple[str, str, str | None], amount: int | Decimal) -> None:
-        if not isinstance(amount, Decimal):
-            amount = index(amount)  # raises here what could not be sent
-        elif not amount.is_finite():
-            raise ValueError(f"amount: expected a finite number, got {amount}")
+        if not isinstance(name[0], str):
+            raise invalid("board", "a string", name[0])
         with self._lock:
-            if name not in self._noted and len(self._noted) >= NAMES_MAX:
+            pending = self._noted.get(name)
+            if pending is None and len(self._noted) >= NAMES_MAX:
                 raise OutboxFull(f"tally is full: limit {NAMES_MAX} pending entries")
-            before = self._noted.get(name, 0) if name[2] is None else 0
-            self._noted[name] = before + amount
+            if pending and name[2] is None:
+                amount += pending
+            if not TOTAL_MIN <= amount <= TOTAL_MAX:
+                raise invalid("amount", f"a pending total within +-{TOTAL_MAX}", amount)
+            self._noted[name] = amount
+
+
+def _checked(amount: int | Decimal, decimals: int) -> int | Decimal:
+    """Reject an amount that would invalidate the sum that it joins."""
+    if not isinstance(amount, Decimal):
+        with suppress(TypeError):
+            return index(amount)
+    elif amount.is_finite() and (units := amount.scaleb(decimals)) == units.to_integral_value():
+        return amount
+    fraction = f" or a Decimal with at most {decimals} decimal places" if decimals else ""
+    raise invalid("amount", f"an integer{fraction}", amount)

@@ -31,6 +31,7 @@ from tallyring.errors import (
     error_of,
     refusal,
 )
+from tallyring.ids import Id, to_id
 from tallyring.regions import ELSEWHERE_S, Call, Region
 from tallyring.tls import handshake_error
 
@@ -71,13 +72,11 @@ class Transport:
             verify=tls or True,
         )
 
-    def for_player(self, player: str | int) -> Transport:
+    def for_player(self, player: Id) -> Transport:
         """A transport with the same connections and regions, whose requests name a player."""
-        if isinstance(player, bool) or not isinstance(player, str | int):
-            raise TypeError(f"player: expected a string or an integer, got {player!r}")
         if player == "":
             raise ValueError("player: must not be empty")
-        name = f"{player:d}" if isinstance(player, int) else player
+        name = to_id("player", player)
         transport = copy(self)
         transport._player_header = {"Tallyring-Player": quote(name, errors="surrogatepass")}
         return transport

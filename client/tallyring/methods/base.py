@@ -17,6 +17,7 @@ from tallyring.answers import Written
 from tallyring.delivery import Delivery, OnRefused
 from tallyring.entry import Clock
 from tallyring.errors import TallyringError
+from tallyring.ids import Id, with_ids
 from tallyring.sender import Sender
 from tallyring.tally import Tally
 from tallyring.tls import trusting
@@ -59,11 +60,11 @@ class BaseClient:
         self._is_closed = False
         self._owner: Self | None = None  # of a view
 
-    def for_player(self, player: str | int) -> Self:
+    def for_player(self, player: Id) -> Self:
         """A view of this client whose reads count toward a player's limit.
 
         A read over the limit raises RateLimited at once. The view shares this client's connections
-        and outbox, and closing it has no effect. `player` is a non-empty string or an integer.
+        and outbox, and closing it has no effect. `player` must not be empty.
         """
         view = copy(self)
         view._owner, view._transport = self._owner or self, self._transport.for_player(player)
@@ -183,12 +184,12 @@ class BaseClient:
         after: Written | str | None = None,
         *,
         ranks: bool = False,
-        **filters: str | None,
+        **filters: Id | None,
     ) -> AsyncGenerator[Any]:
         """Yield the items in `field` of every page, all from the first page's window."""
         query: Query = {"window": window, "limit": PAGE}
         while True:
-            page = await self._read(after, "GET", path, {**filters, **query}, ranks=ranks)
+            page = await self._read(after, "GET", path, with_ids({**filters, **query}), ranks=ranks)
             for item in page[field]:
                 yield item
             if page["next"] is None:

@@ -10,6 +10,7 @@ from functools import partial
 
 from tallyring.answers import Corrected, Imported, Retracted, answer
 from tallyring.entry import Score, json_score, unix_ms
+from tallyring.ids import AnyId, Id, to_id
 from tallyring.importing import Result, import_rows
 from tallyring.methods.base import BaseClient, given
 from tallyring.transport import Query, path_of
@@ -23,12 +24,12 @@ class CorrectionMethods(BaseClient):
     async def remove_score(
         self,
         board: str,
-        member: str,
+        member: Id,
         *,
         window: str | None = None,
         reason: str | None = None,
         at: datetime | int | None = None,
-        key: str | None = None,
+        key: Id | None = None,
     ) -> Corrected:
         """Remove a member's score from one window, or by default from all open windows.
 
@@ -40,30 +41,30 @@ class CorrectionMethods(BaseClient):
     async def set_score(
         self,
         board: str,
-        member: str,
+        member: Id,
         score: Score,
         *,
         reason: str,
         window: str | None = None,
         at: datetime | int | None = None,
-        key: str | None = None,
+        key: Id | None = None,
     ) -> Corrected:
         """Set a score in one window, or in all that contain `at`. Requires the admin scope."""
         body = {"score": json_score(score), "reason": reason, **self._correction_id(at, key)}
         return await self._correct("PUT", board, member, body, {"window": window})
 
-    async def retract_result(self, board: str, member: str, key: str) -> Retracted:
+    async def retract_result(self, board: str, member: Id, key: Id) -> Retracted:
         """Permanently retract a result on a `results="keep"` board. Requires the admin scope."""
-        path = path_of("boards", board, "results", member, key)
+        path = path_of("boards", board, "results", to_id("member", member), to_id("key", key))
         return answer(Retracted, await self._request_with_region("DELETE", path, None, {}))
 
     async def import_scores(
         self,
         board: str,
-        scores: Mapping[str, Score] | Iterable[tuple[str, Score]],
+        scores: Mapping[AnyId, Score] | Iterable[tuple[Id, Score]],
         *,
         window: str = "all",
-        groups: Mapping[str, Mapping[str, str | None]] | None = None,
+        groups: Mapping[AnyId, Mapping[str, Id | None]] | None = None,
         dry_run: bool = False,
     ) -> Imported:
         """Import current scores, by member, into one window. Requires the admin scope.
@@ -71,12 +72,13 @@ class CorrectionMethods(BaseClient):
         Rejected rows are returned in `refused`. After an exception, earlier rows may be stored;
         repeating an import counts each row once. `groups` holds the members' groups, by member.
         """
+        groups_by_id = {to_id("groups", member): row for member, row in (groups or {}).items()}
         pairs = scores.items() if isinstance(scores, Mapping) else scores
         rows = (
             {
                 "member": member,
                 "score": json_score(score),
-                **given(groups=(groups or {}).get(member)),
+                **given(groups=groups_by_id.get(to_id("member", member))),
             }
             for member, score in pairs
         )
@@ -93,18 +95,20 @@ class CorrectionMethods(BaseClient):
         post = partial(self.request, "POST", path_of("boards", board, "import", "results"))
         return await import_rows(post, rows, None, dry_run=dry_run)
 
-    def _correction_id(self, at: datetime | int | None, key: str | None) -> dict[str, str | int]:
+    def _correction_id(self, at: datetime | int | None, key: Id | None) -> dict[str, str | int]:
         """Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`."""
         client = self._owner or self
         client._correction_us = max(client._correction_us + 1, time.time_ns() // 1000)
         now_ms = round(self._clock() * 1000) if self._clock else time.time_ns() // 1_000_000
         return {
             "at": now_ms if at is None else unix_ms(at),
-            "key": f"{client._correction_us}-{secrets.token_hex(8)}" if key is None else key,
+            "key": f"{client._correction_us}-{secrets.token_hex(8)}"
+            if key is None
+            else to_id("key", key),
         }
 
     async def _correct(
-        self, method: str, board: str, member: str, body: object, query: Query
+        self, method: str, board: str, member: Id, body: object, query: Query
     ) -> Corrected:
-        path = path_of("boards", board, "entries", member)
+        path = path_of("boards", board, "entries", to_id("member", member))
         return answer(Corrected, await self._request_with_region(method, path, body, query))

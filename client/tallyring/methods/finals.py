@@ -20,6 +20,7 @@ from tallyring.finals import (
     Revision,
     final_page,
 )
+from tallyring.ids import Id, to_id
 from tallyring.methods.base import PAGE, BaseClient, flag
 from tallyring.transport import path_of
 
@@ -31,7 +32,7 @@ class FinalMethods(BaseClient):
         self,
         board: str,
         window: str,
-        member: str,
+        member: Id,
         *,
         group: str | None = None,
         version: int | None = None,
@@ -41,7 +42,7 @@ class FinalMethods(BaseClient):
         """A member's certified rank, score and band; or NotCertified, or NotRanked."""
         query = {"group": group, "version": version, "generation": generation}
         query["profiles"] = flag(profiles)
-        path = "boards", board, "windows", window, "final", member
+        path = "boards", board, "windows", window, "final", to_id("member", member)
         return answer(FinalRank, await self._get(query, *path))
 
     async def final_top(

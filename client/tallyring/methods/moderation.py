@@ -8,6 +8,7 @@ from datetime import datetime
 from tallyring.answers import Written, answer
 from tallyring.entry import unix_ms
 from tallyring.errors import Refused
+from tallyring.ids import Id, to_id
 from tallyring.methods.base import BaseClient, flag, given
 from tallyring.moderation import (
     Ban,
@@ -28,13 +29,13 @@ class ModerationMethods(BaseClient):
     async def explain(
         self,
         board: str,
-        member: str,
+        member: Id,
         *,
         window: str | None = None,
         after: Written | str | None = None,
     ) -> Explanation:
         """What a member's score consists of, or why it is not ranked."""
-        path, query = path_of("explain", board, member), {"window": window}
+        path, query = path_of("explain", board, to_id("member", member)), {"window": window}
         return answer(Explanation, await self._read(after, "GET", path, query, ranks=False))
 
     async def outliers(
@@ -76,7 +77,7 @@ class ModerationMethods(BaseClient):
 
     async def ban(
         self,
-        member: str,
+        member: Id,
         *,
         board: str | None = None,
         reason: str | None = None,
@@ -88,36 +89,40 @@ class ModerationMethods(BaseClient):
         return answer(BanWritten, await self._request_with_region("PUT", path, body, {}))
 
     async def unban(
-        self, member: str, *, board: str | None = None, reason: str | None = None
+        self, member: Id, *, board: str | None = None, reason: str | None = None
     ) -> BanWritten:
         """Lift a member's ban on one board, or by default its global ban."""
         path, query = _ban_path(member, board), {"reason": reason}
         return answer(BanWritten, await self._request_with_region("DELETE", path, None, query))
 
-    async def ban_status(self, member: str, *, board: str | None = None) -> Ban:
+    async def ban_status(self, member: Id, *, board: str | None = None) -> Ban:
         """A member's ban on one board, or by default its global ban."""
         return answer(Ban, await self.request("GET", _ban_path(member, board)))
 
     async def disqualify(
-        self, board: str, window: str, member: str, *, reason: str | None = None
+        self, board: str, window: str, member: Id, *, reason: str | None = None
     ) -> Disqualified:
         """Remove a member from one window, open or closed. A certified one needs `revise`."""
-        path = path_of("boards", board, "windows", window, "disqualifications", member)
+        path = path_of(
+            "boards", board, "windows", window, "disqualifications", to_id("member", member)
+        )
         body = given(reason=reason)
         return answer(Disqualified, await self._request_with_region("PUT", path, body, {}))
 
     async def reinstate(
-        self, board: str, window: str, member: str, *, reason: str | None = None
+        self, board: str, window: str, member: Id, *, reason: str | None = None
     ) -> Disqualified:
         """Undo a disqualification, or admit a member whose ban has expired to the next revision."""
-        path = path_of("boards", board, "windows", window, "disqualifications", member)
+        path = path_of(
+            "boards", board, "windows", window, "disqualifications", to_id("member", member)
+        )
         query = {"reason": reason}
         return answer(Disqualified, await self._request_with_region("DELETE", path, None, query))
 
     async def disqualifications(
         self,
         *,
-        member: str | None = None,
+        member: Id | None = None,
         board: str | None = None,
         window: str | None = None,
         after: Written | str | None = None,
@@ -128,19 +133,22 @@ class ModerationMethods(BaseClient):
         ):
             yield answer(ListedDisqualification, row)
 
-    async def erase(self, member: str) -> Erasure:
+    async def erase(self, member: Id) -> Erasure:
         """Erase a member in every region, and permanently block its name."""
-        return answer(Erasure, await self.request("DELETE", path_of("members", member)))
+        return answer(
+            Erasure, await self.request("DELETE", path_of("members", to_id("member", member)))
+        )
 
-    async def erasure(self, member: str) -> Erasure | None:
+    async def erasure(self, member: Id) -> Erasure | None:
         """The progress of an erasure; None if the responding region knows of none."""
         try:
-            return answer(Erasure, await self._get({}, "members", member))
+            return answer(Erasure, await self._get({}, "members", to_id("member", member)))
         except Refused as error:
             if error.code != "not_erased":
                 raise
             return None
 
 
-def _ban_path(member: str, board: str | None) -> str:
+def _ban_path(member: Id, board: str | None) -> str:
+    member = to_id("member", member)
     return path_of("bans", member) if board is None else path_of("boards", board, "bans", member)

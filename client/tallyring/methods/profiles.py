@@ -10,13 +10,14 @@ from typing import Any
 from tallyring.answers import Imported, Profile, ProfileWritten, Written, answer
 from tallyring.entry import unix_ms
 from tallyring.errors import Refused
+from tallyring.ids import AnyId, Id, to_id, with_ids
 from tallyring.importing import add_refused
 from tallyring.methods.base import BaseClient
 from tallyring.transport import Query, path_of
 
 BATCH_PROFILES = 250  # stays below the limit on a request's `data`
 
-Profiles = Mapping[str, Profile | str] | Iterable[tuple[str, Profile | str]]
+Profiles = Mapping[AnyId, Profile | str] | Iterable[tuple[Id, Profile | str]]
 """By member, a profile or only its name."""
 
 
@@ -24,14 +25,14 @@ class ProfileMethods(BaseClient):
     """Display names and data, shared by all boards."""
 
     async def set_profile(
-        self, member: str, name: str, data: Any = None, *, at: datetime | int | None = None
+        self, member: Id, name: str, data: Any = None, *, at: datetime | int | None = None
     ) -> ProfileWritten:
         """Replace a member's profile. The later write wins; it is never queued in the outbox."""
         body = {"name": name, "data": data, "at": _profile_time(at)}
         return await self._write_profile("PUT", member, body, {})
 
     async def set_profiles(
-        self, profiles: Profiles, *, at: datetime | int | None = None
+        self, profiles: Profiles[AnyId], *, at: datetime | int | None = None
     ) -> Imported:
         """Set any number of profiles, in batches. Rejected ones are returned in `refused`."""
         pairs = iter(profiles.items() if isinstance(profiles, Mapping) else profiles)
@@ -43,7 +44,7 @@ class ProfileMethods(BaseClient):
                 else {"member": member, "name": each, "at": at_ms}
                 for member, each in batch
             ]
-            body, query = {"profiles": rows}, {"partial": "true"}
+            body, query = {"profiles": [*map(with_ids, rows)]}, {"partial": "true"}
             response = await self.request("POST", "/v1/profiles", body, query)
             summary.imported += response["changed"]
             summary.unchanged += response["unchanged"]
@@ -53,15 +54,17 @@ class ProfileMethods(BaseClient):
         return summary
 
     async def delete_profile(
-        self, member: str, *, at: datetime | int | None = None
+        self, member: Id, *, at: datetime | int | None = None
     ) -> ProfileWritten:
         """Delete a member's profile and keep its scores."""
         return await self._write_profile("DELETE", member, None, {"at": _profile_time(at)})
 
-    async def profile(self, member: str, *, after: Written | str | None = None) -> Profile | None:
+    async def profile(self, member: Id, *, after: Written | str | None = None) -> Profile | None:
         """A member's profile; None if it has none."""
         try:
-            document = await self._read(after, "GET", path_of("profiles", member), {}, ranks=False)
+            document = await self._read(
+                after, "GET", path_of("profiles", to_id("member", member)), {}, ranks=False
+            )
         except Refused as error:
             if error.code != "unknown_profile":
                 raise
@@ -74,9 +77,11 @@ class ProfileMethods(BaseClient):
             yield row["member"], answer(Profile, row)
 
     async def _write_profile(
-        self, method: str, member: str, body: object, query: Query
+        self, method: str, member: Id, body: object, query: Query
     ) -> ProfileWritten:
-        response = await self._request_with_region(method, path_of("profiles", member), body, query)
+        response = await self._request_with_region(
+            method, path_of("profiles", to_id("member", member)), body, query
+        )
         return answer(ProfileWritten, {**response, "superseded": ()})
 
 

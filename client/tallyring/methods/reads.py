@@ -18,6 +18,7 @@ from tallyring.answers import (
 )
 from tallyring.batch_reads import READS_PATH, ReadRequest, ReadResult, result_of
 from tallyring.entry import Score, json_score
+from tallyring.ids import Id, to_id, with_ids
 from tallyring.methods.base import PAGE, BaseClient, flag
 from tallyring.transport import Query, path_of
 
@@ -28,7 +29,7 @@ class ReadMethods(BaseClient):
     async def rank(  # noqa: PLR0913 -- keyword-only options
         self,
         board: str,
-        member: str,
+        member: Id,
         *,
         window: str | None = None,
         around: int = 0,
@@ -61,7 +62,7 @@ class ReadMethods(BaseClient):
             "exact": None if exact is None else str(exact).lower(),
             "details": None if details else "false",
         }
-        path = path_of("boards", board, "entries", member)
+        path = path_of("boards", board, "entries", to_id("member", member))
         return answer(Rank, await self._read(after, "GET", path, query))
 
     async def rank_of_score(
@@ -87,7 +88,7 @@ class ReadMethods(BaseClient):
         limit: int = 10,
         offset: int = 0,
         group: str | None = None,
-        group_of: str | None = None,
+        group_of: Id | None = None,
         profiles: bool = False,
         compare: str | None = None,
         after: Written | str | None = None,
@@ -103,7 +104,7 @@ class ReadMethods(BaseClient):
             "limit": limit,
             "offset": offset,
             "group": group,
-            "group_of": group_of,
+            "group_of": None if group_of is None else to_id("group_of", group_of),
         }
         return answer(
             Page, await self._read(after, "GET", path_of("boards", board, "entries"), query)
@@ -204,7 +205,7 @@ class ReadMethods(BaseClient):
     async def among(
         self,
         board: str,
-        members: Iterable[str],
+        members: Iterable[Id],
         *,
         window: str | None = None,
         profiles: bool = False,
@@ -212,7 +213,7 @@ class ReadMethods(BaseClient):
         after: Written | str | None = None,
     ) -> Among:
         """Rank up to 5,000 members among themselves, such as friends or a clan."""
-        path, body = path_of("boards", board, "among"), {"members": list(members)}
+        path, body = path_of("boards", board, "among"), with_ids({"members": list(members)})
         query = {"window": window, "profiles": flag(profiles), "compare": compare}
         return answer(Among, await self._read(after, "POST", path, query, body))
 
@@ -224,51 +225,53 @@ class ReadMethods(BaseClient):
         after: Written | str | None = None,
     ) -> list[ReadResult]:
         """Send up to 100 reads in one request. A read that fails is returned as its error."""
-        query, body = {"profiles": flag(profiles)}, {"reads": list(reads)}
+        query, body = {"profiles": flag(profiles)}, {"reads": [*map(with_ids, reads)]}
         batch = await self._read(after, "POST", READS_PATH, query, body)
         return [result_of(each, includes_after=batch["includes_after"]) for each in batch["reads"]]
 
-    async def counter(self, name: str, *, after: Written | str | None = None) -> int:
+    async def counter(self, name: Id, *, after: Written | str | None = None) -> int:
         """A counter's value; 0 if it was never written."""
-        answered = await self._read(after, "GET", path_of("counters", name), {}, ranks=False)
+        answered = await self._read(
+            after, "GET", path_of("counters", to_id("name", name)), {}, ranks=False
+        )
         return int(answered["value"])
 
     async def likes(
         self,
         board: str,
-        member: str,
+        member: Id,
         *,
         window: str | None = None,
         after: Written | str | None = None,
     ) -> AsyncGenerator[str]:
         """Yield the actors who like a member, in name order. `rank(...).score` counts them."""
-        path = path_of("boards", board, "actors", member)
+        path = path_of("boards", board, "actors", to_id("member", member))
         async for actor in self._items_by_cursor(path, "actors", window, after):
             yield actor
 
     async def is_liked(
         self,
         board: str,
-        member: str,
-        actor: str,
+        member: Id,
+        actor: Id,
         *,
         window: str | None = None,
         after: Written | str | None = None,
     ) -> bool:
         """Whether an actor likes a member."""
-        path = path_of("boards", board, "actors", member, actor)
+        path = path_of("boards", board, "actors", to_id("member", member), to_id("actor", actor))
         answered = await self._read(after, "GET", path, {"window": window}, ranks=False)
         return bool(answered["present"])
 
     async def results(
         self,
         board: str,
-        member: str,
+        member: Id,
         *,
         window: str | None = None,
         after: Written | str | None = None,
     ) -> AsyncGenerator[StoredResult]:
         """Yield a member's results on a board with `results="keep"`, in key order."""
-        path = path_of("boards", board, "results", member)
+        path = path_of("boards", board, "results", to_id("member", member))
         async for result in self._items_by_cursor(path, "results", window, after):
             yield answer(StoredResult, result)

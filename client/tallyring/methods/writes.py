@@ -9,8 +9,9 @@ from math import inf
 from typing import Any
 
 from tallyring.answers import Written
-from tallyring.entry import COUNTERS, Entry, Score, apply_clock
+from tallyring.entry import COUNTERS, Entry, Score, apply_clock, entry_error
 from tallyring.errors import TallyringError, Unavailable, Unreachable
+from tallyring.ids import Id, to_id
 from tallyring.methods.base import BaseClient, given
 from tallyring.sender import Ack, PendingWrite
 from tallyring.tally import Tally
@@ -24,12 +25,12 @@ class WriteMethods(BaseClient):
     async def add(
         self,
         board: str,
-        member: str,
+        member: Id,
         amount: Score = 1,
         *,
-        groups: Mapping[str, str | None] | None = None,
+        groups: Mapping[str, Id | None] | None = None,
         at: datetime | int | None = None,
-        key: str | None = None,
+        key: Id | None = None,
         ack: Ack = "local",
     ) -> Written:
         """Add to a member's score on a `sum`, `mean` or `trend` board."""
@@ -40,13 +41,13 @@ class WriteMethods(BaseClient):
     async def score(
         self,
         board: str,
-        member: str,
+        member: Id,
         score: Score,
         *,
         data: Any = None,
-        groups: Mapping[str, str | None] | None = None,
+        groups: Mapping[str, Id | None] | None = None,
         at: datetime | int | None = None,
-        key: str | None = None,
+        key: Id | None = None,
         ack: Ack = "local",
     ) -> Written:
         """Report a member's result on a `best` or `latest` board."""
@@ -58,8 +59,8 @@ class WriteMethods(BaseClient):
     async def set_groups(
         self,
         board: str,
-        member: str,
-        groups: Mapping[str, str | None],
+        member: Id,
+        groups: Mapping[str, Id | None],
         *,
         at: datetime | int | None = None,
         ack: Ack = "local",
@@ -70,39 +71,40 @@ class WriteMethods(BaseClient):
     async def like(
         self,
         board: str,
-        member: str,
-        actor: str,
+        member: Id,
+        actor: Id,
         *,
         at: datetime | int | None = None,
         ack: Ack = "local",
     ) -> Written:
         """Record a like on a `distinct` board, or a visit on a `unique` board."""
-        return await self.write(Entry(board, member, actor=actor, **given(at=at)), ack=ack)
+        entry = Entry(board, member, actor=to_id("actor", actor), **given(at=at))
+        return await self.write(entry, ack=ack)
 
     async def unlike(
         self,
         board: str,
-        member: str,
-        actor: str,
+        member: Id,
+        actor: Id,
         *,
         at: datetime | int | None = None,
         ack: Ack = "local",
     ) -> Written:
         """Remove a like."""
-        entry = Entry(board, member, actor=actor, present=False, **given(at=at))
+        entry = Entry(board, member, actor=to_id("actor", actor), present=False, **given(at=at))
         return await self.write(entry, ack=ack)
 
     async def count(
         self,
-        counter: str,
+        counter: Id,
         amount: int = 1,
         *,
         at: datetime | int | None = None,
-        key: str | None = None,
+        key: Id | None = None,
         ack: Ack = "local",
     ) -> Written:
         """Add to a counter."""
-        return await self.add(COUNTERS, counter, amount, at=at, key=key, ack=ack)
+        return await self.add(COUNTERS, to_id("counter", counter), amount, at=at, key=key, ack=ack)
 
     async def write(self, entry: Entry, *more: Entry, ack: Ack = "local") -> Written:
         """Write entries to any boards in one request. Iterate over the result for each outcome.
@@ -161,12 +163,15 @@ class WriteMethods(BaseClient):
         return self._tally
 
 
-def _require_entries(*entries: object) -> None:
+def _require_entries(*entries: Any) -> None:
     for entry in entries:
         if not isinstance(entry, Entry):
             kind = type(entry).__name__
             hint = "for several: write(*entries) or send_later(*entries)"
             raise TypeError(f"an Entry is needed, not a {kind}; {hint}")
+        if error := entry_error(entry):
+            error.entries = entries
+            raise error
 
 
 def _behind_outbox() -> Unreachable:

@@ -14,6 +14,7 @@ from tallyring.answers import Among, GroupSize, Page, Rank, RankedEntry
 from tallyring.blocking import Blocking, iterates, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TooStale, UnknownWindow
+from tallyring.ids import Id, to_id
 from tallyring.redis.bands import band_of
 from tallyring.redis.connection import Connection
 from tallyring.redis.discovery import BoardIndex, Discovery
@@ -84,7 +85,7 @@ class AsyncReader:
     async def rank(
         self,
         board: str,
-        member: str,
+        member: Id,
         *,
         window: str | None = None,
         around: int = 0,
@@ -96,6 +97,7 @@ class AsyncReader:
         Raises:
             NotRanked: it is not on the board.
         """
+        member = to_id("member", member)
         _check_name("member", member)
         _check_range("around", around, 0, AROUND_MAX)
         _check_group(group, needs_value=False)
@@ -128,13 +130,13 @@ class AsyncReader:
     async def among(
         self,
         board: str,
-        members: Iterable[str],
+        members: Iterable[Id],
         *,
         window: str | None = None,
         profiles: bool = False,
     ) -> Among:
         """Rank up to 5,000 members among themselves, such as friends or a clan."""
-        names = list(dict.fromkeys(members))
+        names = list(dict.fromkeys(to_id("members", member) for member in members))
         _check_range("number of members", len(names), 1, AMONG_MAX)
         for name in names:
             _check_name("members", name)
@@ -163,8 +165,9 @@ class AsyncReader:
                 return
             window, after = read.target.window, page[-1].value
 
-    async def counter(self, name: str) -> int:
+    async def counter(self, name: Id) -> int:
         """A counter's value; 0 if it was never written."""
+        name = to_id("name", name)
         _check_name("name", name)
 
         async def attempt(index: BoardIndex) -> int:

@@ -1,7 +1,8 @@
-// Made by `make typescript` from 8f0f62313cc0da90
+// Made by `make typescript` from 6a1110f4e3e014a0
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";
+import { type Id } from "./ids.js";
 import { Sender } from "./sender.js";
 import { type Options, type Query, Transport } from "./transport.js";
 import type { Reading } from "./types.js";
@@ -33,7 +34,7 @@ export declare class BaseClient {
      * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
      * `player` is a non-empty string or an integer.
      */
-    forPlayer(player: string | number | bigint): this;
+    forPlayer(player: Id): this;
     /**
      * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
      * false` if it is unsafe to retry when the outcome is unknown.
@@ -51,7 +52,7 @@ export declare class BaseClient {
     /** Send a repeatable request, and add the `region` that responded to its JSON. */
     protected requestWithRegion(method: string, where: string, options: Options): Promise<any>;
     /** Yield the items in `field` of every page, all from the first page's window. */
-    protected itemsByCursor(where: string, field: string, given?: Reading, ranks?: boolean, filters?: Query): AsyncGenerator<any>;
+    protected itemsByCursor(where: string, field: string, given?: Reading, ranks?: boolean, filters?: object): AsyncGenerator<any>;
     /** Yield the items in `field` of every page of a list that reports its `total`. */
     protected itemsByOffset(where: string, field: string, query: Query): AsyncGenerator<any>;
 }

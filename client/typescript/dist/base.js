@@ -1,7 +1,8 @@
-// Made by `make typescript` from 8f0f62313cc0da90
+// Made by `make typescript` from 6a1110f4e3e014a0
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, MemoryOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
+import { withIds } from "./ids.js";
 import { Sender } from "./sender.js";
 import { Transport } from "./transport.js";
 export const PAGE = 1_000;
@@ -66,13 +67,13 @@ export class BaseClient {
     }
     /** Yield the items in `field` of every page, all from the first page's window. */
     async *itemsByCursor(where, field, given = {}, ranks = false, filters = {}) {
-        let query = { ...filters, window: given.window, limit: PAGE };
+        let query = { ...withIds(filters), window: given.window, limit: PAGE };
         for (;;) {
             const page = await this.transport.read(given, "GET", where, { query }, ranks);
             yield* page[field];
             if (page.next === null)
                 return;
-            query = { ...filters, window: page.window, limit: PAGE, cursor: page.next };
+            query = { ...withIds(filters), window: page.window, limit: PAGE, cursor: page.next };
         }
     }
     /** Yield the items in `field` of every page of a list that reports its `total`. */

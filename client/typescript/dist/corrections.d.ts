@@ -1,4 +1,5 @@
-// Made by `make typescript` from 28ea0fe78f65f75b
+// Made by `make typescript` from 1260edce31a9b7d1
+import { type Id, type WithIds } from "./ids.js";
 import { type Imported, type Rows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
 import type { Schemas, Score, Scored } from "./types.js";
@@ -11,7 +12,7 @@ export type Correction = {
     window?: string;
     reason?: string;
     at?: number | string;
-    key?: string;
+    key?: Id;
 };
 /** The result of retracting a result. Pass it as `after` like any other write. */
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & {
@@ -20,23 +21,23 @@ export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & {
 export declare class CorrectionMethods extends LeagueMethods {
     private readonly lastCorrection;
     /** Remove a member's score from one window, or by default from all open windows. */
-    removeScore<S = number>(board: string, member: string, options?: Correction): Promise<Corrected<S>>;
+    removeScore<S = number>(board: string, member: Id, options?: Correction): Promise<Corrected<S>>;
     /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
-    setScore<S = number>(board: string, member: string, score: Score, options: Correction & {
+    setScore<S = number>(board: string, member: Id, score: Score, options: Correction & {
         reason: string;
     }): Promise<Corrected<S>>;
     /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
-    retractResult<S = number>(board: string, member: string, key: string): Promise<Retracted<S>>;
+    retractResult<S = number>(board: string, member: Id, key: Id): Promise<Retracted<S>>;
     /**
      * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
      * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
      */
-    importScores(board: string, rows: Rows<Schemas["ImportedScore"]>, { window, dryRun }?: {
+    importScores(board: string, rows: Rows<WithIds<Schemas["ImportedScore"]>>, { window, dryRun }?: {
         window?: string | undefined;
         dryRun?: boolean | undefined;
     }): Promise<Imported>;
     /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
-    importResults(board: string, rows: Rows<Schemas["ImportedResult"]>, { dryRun }?: {
+    importResults(board: string, rows: Rows<WithIds<Schemas["ImportedResult"]>>, { dryRun }?: {
         dryRun?: boolean | undefined;
     }): Promise<Imported>;
     /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 28ea0fe78f65f75b
+// Made by `make typescript` from 1260edce31a9b7d1
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
+import { toId } from "./ids.js";
 import { importRows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
 import { path } from "./transport.js";
@@ -8,18 +9,18 @@ export class CorrectionMethods extends LeagueMethods {
     lastCorrection = { us: 0 };
     /** Remove a member's score from one window, or by default from all open windows. */
     async removeScore(board, member, options = {}) {
-        const where = path("boards", board, "entries", member);
+        const where = path("boards", board, "entries", toId("member", member));
         return this.requestWithRegion("DELETE", where, { query: this.identified(options) });
     }
     /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
     async setScore(board, member, score, options) {
         const { window, ...fields } = this.identified(options);
-        const where = path("boards", board, "entries", member);
+        const where = path("boards", board, "entries", toId("member", member));
         return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
     }
     /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
     async retractResult(board, member, key) {
-        return this.requestWithRegion("DELETE", path("boards", board, "results", member, key), {});
+        return this.requestWithRegion("DELETE", path("boards", board, "results", toId("member", member), toId("key", key)), {});
     }
     /**
      * Import current scores into one window. Requires the admin scope. Rejected rows are returned in
@@ -36,7 +37,7 @@ export class CorrectionMethods extends LeagueMethods {
     identified(options) {
         this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
         const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
-        return { ...options, at: options.at ?? Date.now(), key };
+        return { ...options, at: options.at ?? Date.now(), key: toId("key", key) };
     }
     importer(board, kind, dryRun) {
         const where = path("boards", board, "import", kind);

@@ -1,9 +1,10 @@
-// Made by `make typescript` from 51681dc7ad515816
+// Made by `make typescript` from 451b271f1027b217
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
 import { type Entry, Refused, TallyringError } from "./errors.js";
+import { type Id, type WithIds } from "./ids.js";
 export declare const ENTRIES_MAX = 100000;
 export declare const NAMES_MAX = 10000;
 /** Called with each queued entry that is permanently rejected, and the error. */
@@ -46,8 +47,8 @@ export declare class MemoryOutbox implements Outbox {
 }
 /** 128 random bits as text. */
 export declare function randomKey(): string;
-/** An entry with its time and a key of its own, which it keeps however often it is sent. */
-export declare function made(given: Entry): Entry;
+/** Validate an entry, and give it the time and key that it keeps across retries. */
+export declare function made(given: WithIds<Entry>): Entry;
 /**
  * Aggregates increments and sends them once per second, one entry per member. Unsent increments are
  * lost if the process is killed.
@@ -60,13 +61,13 @@ export declare class Tally {
     /** The number of pending entries. */
     get size(): number;
     /** Add to a member's score on a `sum` or `trend` board. */
-    add(board: string, member: string, amount?: number): void;
+    add(board: string, member: Id, amount?: number): void;
     /** Add to a counter. */
-    count(counter: string, amount?: number): void;
+    count(counter: Id, amount?: number): void;
     /** Record a like on a `distinct` board. Only the latest pending like or unlike is sent. */
-    like(board: string, member: string, actor: string): void;
+    like(board: string, member: Id, actor: Id): void;
     /** Remove a like. */
-    unlike(board: string, member: string, actor: string): void;
+    unlike(board: string, member: Id, actor: Id): void;
     /** Remove and return all pending entries. */
     take(): Entry[];
     /** Put unsent entries back. Likes and unlikes recorded since `take` win. */

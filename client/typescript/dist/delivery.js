@@ -1,9 +1,10 @@
-// Made by `make typescript` from 51681dc7ad515816
+// Made by `make typescript` from 451b271f1027b217
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
-import { OutboxFull, Refused, TallyringError, Unreachable, passes } from "./errors.js";
+import { OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
+import { toId, withIds } from "./ids.js";
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
 const DECIMALS_MAX = 6;
@@ -43,9 +44,14 @@ export function randomKey() {
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
-/** An entry with its time and a key of its own, which it keeps however often it is sent. */
+/** Validate an entry, and give it the time and key that it keeps across retries. */
 export function made(given) {
-    return { ...given, at: given.at ?? Date.now(), key: given.key ?? randomKey() };
+    for (const field of ["add", "score", "at"])
+        for (const value of [given[field], ...Object.values(given[field] ?? {})])
+            if (typeof value === "number" && !Number.isFinite(value)) // JSON would turn it into null
+                throw invalid(field, "a finite number", value);
+    const [board, member] = [toId("board", given.board), toId("member", given.member)];
+    return withIds({ ...given, board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() });
 }
 /**
  * Aggregates increments and sends them once per second, one entry per member. Unsent increments are
@@ -64,19 +70,23 @@ export class Tally {
     }
     /** Add to a member's score on a `sum` or `trend` board. */
     add(board, member, amount = 1) {
-        this.#note({ board, member, add: amount });
+        if (typeof amount !== "number")
+            throw new TypeError("amount: a tally adds only numbers");
+        this.#note({ board, member: toId("member", member), add: amount });
     }
     /** Add to a counter. */
     count(counter, amount = 1) {
-        this.add("counters", counter, amount);
+        if (typeof amount === "number" && !Number.isInteger(+amount.toFixed(DECIMALS_MAX)))
+            throw invalid("amount", "an integer", amount);
+        this.add("counters", toId("counter", counter), amount);
     }
     /** Record a like on a `distinct` board. Only the latest pending like or unlike is sent. */
     like(board, member, actor) {
-        this.#note({ board, member, actor, present: true });
+        this.#note({ board, member: toId("member", member), actor: toId("actor", actor), present: true });
     }
     /** Remove a like. */
     unlike(board, member, actor) {
-        this.#note({ board, member, actor, present: false });
+        this.#note({ board, member: toId("member", member), actor: toId("actor", actor), present: false });
     }
     /** Remove and return all pending entries. */
     take() {
@@ -88,20 +98,21 @@ export class Tally {
     restore(entries) {
         for (const { board, member, add, actor, present } of entries) {
             if (add != null)
-                this.#note({ board, member, add }, Infinity);
+                this.#note({ board, member, add }, false);
             else if (!this.#noted.has(nameOf({ board, member, actor: actor })))
-                this.#note({ board, member, actor: actor, present: present }, Infinity);
+                this.#note({ board, member, actor: actor, present: present }, false);
         }
     }
-    #note(entry, most = NAMES_MAX) {
+    #note(entry, isBounded = true) {
+        entry.board = toId("board", entry.board);
         const name = nameOf(entry);
         const before = this.#noted.get(name);
-        if (!before && this.size >= most)
+        if (isBounded && !before && this.size >= NAMES_MAX)
             throw new OutboxFull(`tally is full: limit ${NAMES_MAX} pending entries`);
-        if (entry.add != null) {
-            if (typeof entry.add !== "number")
-                throw new TypeError("a tally adds only numbers");
+        if (typeof entry.add === "number") {
             entry.add += Number(before?.add ?? 0);
+            if (isBounded && !(Math.abs(entry.add) <= Number.MAX_SAFE_INTEGER))
+                throw invalid("amount", `a pending total within +-${Number.MAX_SAFE_INTEGER}`, entry.add);
             // Accumulated floating-point error would be rejected as excess digits.
             if (before && !Number.isInteger(entry.add))
                 entry.add = +entry.add.toFixed(DECIMALS_MAX);

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0f7e684f635d0fbf
+// Made by `make typescript` from c1443305b2444a93
 /** Error types, and which errors are retryable. */
 import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];
@@ -30,5 +30,7 @@ export declare class Refused extends TallyringError {
 export declare function passes(error: unknown): boolean;
 /** The error of a problem document that arrived inside a successful response. */
 export declare function refusal(problem: Partial<Schemas["Problem"]>): Refused;
+/** The error for an argument that is rejected before anything is sent or queued. */
+export declare function invalid(field: string, expected: string, value: unknown): Refused;
 /** The error of a read whose `after` write did not arrive in time. */
 export declare function late(): Refused;

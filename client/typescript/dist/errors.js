@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0f7e684f635d0fbf
+// Made by `make typescript` from c1443305b2444a93
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.
@@ -50,6 +50,12 @@ export function passes(error) {
 /** The error of a problem document that arrived inside a successful response. */
 export function refusal(problem) {
     return new Refused(problem, problem.status ?? 0, 1_000);
+}
+/** The error for an argument that is rejected before anything is sent or queued. */
+export function invalid(field, expected, value) {
+    const shown = value && typeof value === "object" ? "an object" : String(value);
+    const detail = `${field}: expected ${expected}, got ${shown}`;
+    return new Refused({ code: "malformed", detail, definite: true }, 400, 0);
 }
 /** The error of a read whose `after` write did not arrive in time. */
 export function late() {

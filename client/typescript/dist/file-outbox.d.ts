@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2d29506461f13a69
+// Made by `make typescript` from 6edccc61ae3f38f6
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /** A durable outbox in an append-only file. */

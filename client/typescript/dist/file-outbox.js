@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2d29506461f13a69
+// Made by `make typescript` from 6edccc61ae3f38f6
 /// <reference types="node" />
 /** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
 import { open, readFile, rename, rm, stat } from "node:fs/promises";
@@ -11,7 +11,8 @@ const BEAT_MS = 1_000; // between two signs of life in the lock
 const DEAD_MS = 5_000; // without one: then the file is free
 const LOOK_MS = 100; // between two looks at the lock
 const SETTLE_MS = 1_000; // in which all that found it free have written to the lock
-const PUT_LINE = /^\[\[\d+,\{.*"member":/s;
+// Clients up to 0.5.0 also stored entries without a member.
+const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
 const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
 /**
  * The format has no header. Each line is one call: a put, `[[number, entry], ...]`, or a removal,

@@ -1,5 +1,6 @@
-// Made by `make typescript` from 42116def7b6ab00c
+// Made by `make typescript` from 21b893b2b7f742f8
 import { type FinalResult, type Store } from "./consumer.js";
+import { type Id } from "./ids.js";
 import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "./types.js";
 export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;
@@ -18,7 +19,7 @@ export type FinalReading = {
 };
 export declare class FinalMethods extends ReadMethods {
     /** A member's certified rank, score and band. */
-    finalRank<S = number>(board: string, window: string, member: string, query?: FinalReading): Promise<FinalRank<S>>;
+    finalRank<S = number>(board: string, window: string, member: Id, query?: FinalReading): Promise<FinalRank<S>>;
     /** A page of certified standings, overall or of a `group` such as `country:DE`. */
     finalTop<S = number>(board: string, window: string, given?: FinalReading & {
         limit?: number;

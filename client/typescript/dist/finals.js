@@ -1,14 +1,15 @@
-// Made by `make typescript` from 42116def7b6ab00c
+// Made by `make typescript` from 21b893b2b7f742f8
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
 import { refusal } from "./errors.js";
+import { toId } from "./ids.js";
 import { ReadMethods } from "./reads.js";
 import { path } from "./transport.js";
 export class FinalMethods extends ReadMethods {
     /** A member's certified rank, score and band. */
     async finalRank(board, window, member, query = {}) {
-        const where = path("boards", board, "windows", window, "final", member);
+        const where = path("boards", board, "windows", window, "final", toId("member", member));
         return this.request("GET", where, { query });
     }
     /** A page of certified standings, overall or of a `group` such as `country:DE`. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 28f9ddddbcd3ff6f
+// Made by `make typescript` from 2ae723143037203d
 import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];
@@ -9,6 +9,6 @@ export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "pos
 export declare function importRows(post: (entries: object[], window?: string) => Promise<Summary>, rows: Rows<object>, window: string | null): Promise<Imported>;
 /** The rejected rows of one batch, by input position. Throws if one of them failed temporarily. */
 export declare function rejectedRows(problems: Problem[], firstIndex: number): Problem[];
-/** Group rows into requests. */
+/** Group rows into requests, and convert their IDs. */
 export declare function batches(rows: Rows<object>, size?: number): AsyncGenerator<object[]>;
 export {};

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 28f9ddddbcd3ff6f
+// Made by `make typescript` from 2ae723143037203d
 /** Streams rows to an import route in batches. */
 import { passes, refusal } from "./errors.js";
+import { withIds } from "./ids.js";
 const BATCH_ROWS = 1_000;
 /** Send all rows and add up the responses. */
 export async function importRows(post, rows, window) {
@@ -27,11 +28,11 @@ export function rejectedRows(problems, firstIndex) {
         throw error;
     return problems.map((problem) => ({ ...problem, index: firstIndex + problem.index }));
 }
-/** Group rows into requests. */
+/** Group rows into requests, and convert their IDs. */
 export async function* batches(rows, size = BATCH_ROWS) {
     const batch = [];
     for await (const row of rows)
-        if (batch.push(row) === size)
+        if (batch.push(withIds(row)) === size)
             yield batch.splice(0);
     if (batch.length)
         yield batch;

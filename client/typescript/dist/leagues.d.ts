@@ -1,5 +1,6 @@
-// Made by `make typescript` from 985a0383d76baaa2
+// Made by `make typescript` from 5887491ba46c9c1e
 /** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
+import { type Id, type WithIds } from "./ids.js";
 import { type Rows } from "./importing.js";
 import { ProfileMethods } from "./profiles.js";
 import type { After, Schemas } from "./types.js";
@@ -13,13 +14,13 @@ export type TierWritten = Schemas["TierReceipt"] & {
 export type TiersWritten = Pick<Summary, "changed" | "unchanged" | "refused">;
 export declare class LeagueMethods extends ProfileMethods {
     /** A member's tier, whether or not it has played in the current window. */
-    tier(board: string, league: string, member: string, given?: After): Promise<MemberTier>;
+    tier(board: string, league: string, member: Id, given?: After): Promise<MemberTier>;
     /** Set a member's tier, and move its seat in the current window. Requires `admin`. */
-    setTier(board: string, league: string, member: string, tier: string): Promise<TierWritten>;
+    setTier(board: string, league: string, member: Id, tier: Id): Promise<TierWritten>;
     /**
      * Set any number of tiers, in batches. Requires `admin`. An unknown tier throws the code
      * `malformed` and ends the import, which can be repeated.
      */
-    importTiers(board: string, league: string, rows: Rows<Schemas["MemberTier"]>): Promise<TiersWritten>;
+    importTiers(board: string, league: string, rows: Rows<WithIds<Schemas["MemberTier"]>>): Promise<TiersWritten>;
 }
 export {};

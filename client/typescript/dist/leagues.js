@@ -1,5 +1,6 @@
-// Made by `make typescript` from 985a0383d76baaa2
+// Made by `make typescript` from 5887491ba46c9c1e
 /** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
+import { toId, withIds } from "./ids.js";
 import { batches, rejectedRows } from "./importing.js";
 import { ProfileMethods } from "./profiles.js";
 import { path } from "./transport.js";
@@ -7,13 +8,13 @@ const BATCH_TIERS = 1_000;
 export class LeagueMethods extends ProfileMethods {
     /** A member's tier, whether or not it has played in the current window. */
     async tier(board, league, member, given = {}) {
-        const where = path("boards", board, "groups", league, "tiers", member);
+        const where = path("boards", board, "groups", league, "tiers", toId("member", member));
         return this.transport.read(given, "GET", where, {}, false);
     }
     /** Set a member's tier, and move its seat in the current window. Requires `admin`. */
     async setTier(board, league, member, tier) {
-        const where = path("boards", board, "groups", league, "tiers", member);
-        return this.requestWithRegion("PUT", where, { body: { tier } });
+        const where = path("boards", board, "groups", league, "tiers", toId("member", member));
+        return this.requestWithRegion("PUT", where, { body: withIds({ tier }) });
     }
     /**
      * Set any number of tiers, in batches. Requires `admin`. An unknown tier throws the code

@@ -1,5 +1,6 @@
-// Made by `make typescript` from 36081514a05922fe
+// Made by `make typescript` from 951707d3f6655be6
 import { CorrectionMethods } from "./corrections.js";
+import { type Id } from "./ids.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
 export type Jumps<S = number> = Scored<Schemas["JumpsAnswer"], S> & Read;
@@ -21,7 +22,7 @@ type OnBoard = {
 };
 export declare class ModerationMethods extends CorrectionMethods {
     /** What a member's score consists of, or why it is not ranked. */
-    explain<S = number>(board: string, member: string, given?: Reading): Promise<Explanation<S>>;
+    explain<S = number>(board: string, member: Id, given?: Reading): Promise<Explanation<S>>;
     /** A page of the scores that are far better than the rest, best first. */
     outliers<S = number>(board: string, given?: Reading & {
         limit?: number;
@@ -38,28 +39,28 @@ export declare class ModerationMethods extends CorrectionMethods {
         profiles?: boolean;
     }): Promise<Jumps<S>>;
     /** Hide a member on one board, or by default on all. Its scores are kept. */
-    ban(member: string, given?: OnBoard & Schemas["BanRequest"]): Promise<BanWritten>;
+    ban(member: Id, given?: OnBoard & Schemas["BanRequest"]): Promise<BanWritten>;
     /** Lift a member's ban on one board, or by default its global ban. */
-    unban(member: string, given?: OnBoard & {
+    unban(member: Id, given?: OnBoard & {
         reason?: string;
     }): Promise<BanWritten>;
     /** A member's ban on one board, or by default its global ban. */
-    banStatus(member: string, given?: OnBoard): Promise<Ban>;
+    banStatus(member: Id, given?: OnBoard): Promise<Ban>;
     /** Remove a member from one window, open or closed. A certified one needs `revise`. */
-    disqualify(board: string, window: string, member: string, { reason }?: {
+    disqualify(board: string, window: string, member: Id, { reason }?: {
         reason?: string;
     }): Promise<Disqualified>;
     /** Undo a disqualification, or admit a member whose ban has expired to the next revision. */
-    reinstate(board: string, window: string, member: string, { reason }?: {
+    reinstate(board: string, window: string, member: Id, { reason }?: {
         reason?: string;
     }): Promise<Disqualified>;
     /** Yield all disqualifications, or those of a member, a board or one of its windows. */
     disqualifications(given?: Reading & OnBoard & {
-        member?: string;
+        member?: Id;
     }): AsyncGenerator<ListedDisqualification>;
     /** Erase a member in every region, and permanently block its name. */
-    erase(member: string): Promise<Erasure>;
+    erase(member: Id): Promise<Erasure>;
     /** The progress of an erasure; null if the responding region knows of none. */
-    erasure(member: string): Promise<Erasure | null>;
+    erasure(member: Id): Promise<Erasure | null>;
 }
 export {};

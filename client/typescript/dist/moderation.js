@@ -1,13 +1,14 @@
-// Made by `make typescript` from 36081514a05922fe
+// Made by `make typescript` from 951707d3f6655be6
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
 import { CorrectionMethods } from "./corrections.js";
+import { toId } from "./ids.js";
 import { path } from "./transport.js";
 export class ModerationMethods extends CorrectionMethods {
     /** What a member's score consists of, or why it is not ranked. */
     async explain(board, member, given = {}) {
         const options = { query: { window: given.window } };
-        return this.transport.read(given, "GET", path("explain", board, member), options, false);
+        return this.transport.read(given, "GET", path("explain", board, toId("member", member)), options, false);
     }
     /** A page of the scores that are far better than the rest, best first. */
     async outliers(board, given = {}) {
@@ -36,12 +37,12 @@ export class ModerationMethods extends CorrectionMethods {
     }
     /** Remove a member from one window, open or closed. A certified one needs `revise`. */
     async disqualify(board, window, member, { reason } = {}) {
-        const where = path("boards", board, "windows", window, "disqualifications", member);
+        const where = path("boards", board, "windows", window, "disqualifications", toId("member", member));
         return this.requestWithRegion("PUT", where, { body: { reason } });
     }
     /** Undo a disqualification, or admit a member whose ban has expired to the next revision. */
     async reinstate(board, window, member, { reason } = {}) {
-        const where = path("boards", board, "windows", window, "disqualifications", member);
+        const where = path("boards", board, "windows", window, "disqualifications", toId("member", member));
         return this.requestWithRegion("DELETE", where, { query: { reason } });
     }
     /** Yield all disqualifications, or those of a member, a board or one of its windows. */
@@ -51,13 +52,14 @@ export class ModerationMethods extends CorrectionMethods {
     }
     /** Erase a member in every region, and permanently block its name. */
     async erase(member) {
-        return this.request("DELETE", path("members", member));
+        return this.request("DELETE", path("members", toId("member", member)));
     }
     /** The progress of an erasure; null if the responding region knows of none. */
     async erasure(member) {
-        return nullIf("not_erased", this.request("GET", path("members", member)));
+        return nullIf("not_erased", this.request("GET", path("members", toId("member", member))));
     }
 }
 function banPath(member, { board }) {
-    return board == null ? path("bans", member) : path("boards", board, "bans", member);
+    const id = toId("member", member);
+    return board == null ? path("bans", id) : path("boards", board, "bans", id);
 }

@@ -1,5 +1,6 @@
-// Made by `make typescript` from b8e6944f7c179d3f
+// Made by `make typescript` from e9727c2ab7414e17
 import { FinalMethods } from "./finals.js";
+import { type Id, type WithIds } from "./ids.js";
 import { type Rows } from "./importing.js";
 import type { After, Schemas } from "./types.js";
 type Summary = Schemas["ProfileSummary"];
@@ -14,18 +15,18 @@ export type ProfileWritten = Schemas["ProfileReceipt"] & {
 export type ProfilesWritten = Pick<Summary, "changed" | "unchanged" | "superseded" | "refused">;
 export declare class ProfileMethods extends FinalMethods {
     /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
-    setProfile(member: string, name: string, given?: {
+    setProfile(member: Id, name: string, given?: {
         data?: unknown;
         at?: number | string;
     }): Promise<ProfileWritten>;
     /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
-    setProfiles(rows: Rows<MemberProfile>): Promise<ProfilesWritten>;
+    setProfiles(rows: Rows<WithIds<MemberProfile>>): Promise<ProfilesWritten>;
     /** Delete a member's profile and keep its scores. */
-    deleteProfile(member: string, given?: {
+    deleteProfile(member: Id, given?: {
         at?: number | string;
     }): Promise<ProfileWritten>;
     /** A member's profile; null if it has none. */
-    profile(member: string, given?: After): Promise<Profile | null>;
+    profile(member: Id, given?: After): Promise<Profile | null>;
     /** Yield every member that has a profile, with its profile. */
     profiles(): AsyncGenerator<ListedProfile>;
 }

@@ -1,7 +1,8 @@
-// Made by `make typescript` from b8e6944f7c179d3f
+// Made by `make typescript` from e9727c2ab7414e17
 /** Reads and writes of profiles. */
 import { nullIf } from "./base.js";
 import { FinalMethods } from "./finals.js";
+import { toId } from "./ids.js";
 import { batches, rejectedRows } from "./importing.js";
 import { path } from "./transport.js";
 const BATCH_PROFILES = 250; // stays below the limit on a request's `data`
@@ -9,7 +10,7 @@ export class ProfileMethods extends FinalMethods {
     /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
     async setProfile(member, name, given = {}) {
         const body = { name, data: given.data, at: given.at };
-        return this.requestWithRegion("PUT", path("profiles", member), { body });
+        return this.requestWithRegion("PUT", path("profiles", toId("member", member)), { body });
     }
     /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
     async setProfiles(rows) {
@@ -28,11 +29,11 @@ export class ProfileMethods extends FinalMethods {
     }
     /** Delete a member's profile and keep its scores. */
     async deleteProfile(member, given = {}) {
-        return this.requestWithRegion("DELETE", path("profiles", member), { query: { at: given.at } });
+        return this.requestWithRegion("DELETE", path("profiles", toId("member", member)), { query: { at: given.at } });
     }
     /** A member's profile; null if it has none. */
     async profile(member, given = {}) {
-        const request = this.transport.read(given, "GET", path("profiles", member), {}, false);
+        const request = this.transport.read(given, "GET", path("profiles", toId("member", member)), {}, false);
         const profile = await nullIf("unknown_profile", request);
         return profile && { name: profile.name, data: profile.data };
     }

@@ -1,13 +1,14 @@
-// Made by `make typescript` from 1891fc7a0a739cdf
+// Made by `make typescript` from 8dbfe08e53fa97f6
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
+import { type Id, type WithIds } from "./ids.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
 import { WriteMethods } from "./writes.js";
 export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
 export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
 export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 /** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
-export type ReadRequest = Schemas["Read"];
+export type ReadRequest = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
 export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
 export type GroupSize = Schemas["GroupSize"];
@@ -40,14 +41,14 @@ export type RankReading = ReadingGroup & Comparing & {
 };
 export declare class ReadMethods extends WriteMethods {
     /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
-    rank<S = number>(board: string, member: string, given?: RankReading): Promise<Rank<S>>;
+    rank<S = number>(board: string, member: Id, given?: RankReading): Promise<Rank<S>>;
     /** The rank that a score would have, without writing it. */
     rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
     /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
     top<S = number>(board: string, given?: ReadingGroup & Comparing & {
         limit?: number;
         offset?: number;
-        groupOf?: string;
+        groupOf?: Id;
     }): Promise<Page<S>>;
     /** Yield all pages, best first. A member whose score does not change appears once. */
     pages<S = number>(board: string, given?: ReadingGroup & Comparing & {
@@ -64,15 +65,15 @@ export declare class ReadMethods extends WriteMethods {
     /** Yield the groups of a grouping with their sizes, in the order of their values. */
     groups(board: string, grouping: string, given?: Reading): AsyncGenerator<GroupSize>;
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
-    among<S = number>(board: string, members: string[], given?: ReadingRows & Comparing): Promise<Among<S>>;
+    among<S = number>(board: string, members: Id[], given?: ReadingRows & Comparing): Promise<Among<S>>;
     /** Send up to 100 reads in one request. A read that fails is returned as its error. */
     read<S = number>(reads: ReadRequest[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
     /** A counter's value; 0 if it was never written. */
-    counter(name: string, given?: After): Promise<number>;
+    counter(name: Id, given?: After): Promise<number>;
     /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
-    likes(board: string, member: string, given?: Reading): AsyncGenerator<string>;
+    likes(board: string, member: Id, given?: Reading): AsyncGenerator<string>;
     /** Whether an actor likes a member. */
-    isLiked(board: string, member: string, actor: string, given?: Reading): Promise<boolean>;
+    isLiked(board: string, member: Id, actor: Id, given?: Reading): Promise<boolean>;
     /** Yield a member's results on a board with `results: "keep"`, in key order. */
-    results<S = number>(board: string, member: string, given?: Reading): AsyncGenerator<StoredResult<S>>;
+    results<S = number>(board: string, member: Id, given?: Reading): AsyncGenerator<StoredResult<S>>;
 }

@@ -1,7 +1,8 @@
-// Made by `make typescript` from 1891fc7a0a739cdf
+// Made by `make typescript` from 8dbfe08e53fa97f6
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";
+import { toId, withIds } from "./ids.js";
 import { MAY_CHANGE, READS_PATH, path } from "./transport.js";
 import { WriteMethods } from "./writes.js";
 export class ReadMethods extends WriteMethods {
@@ -9,7 +10,7 @@ export class ReadMethods extends WriteMethods {
     async rank(board, member, given = {}) {
         const { around, previous, exact, details } = given;
         const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
-        return this.transport.read(given, "GET", path("boards", board, "entries", member), { query });
+        return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
     }
     /** The rank that a score would have, without writing it. */
     async rankOfScore(board, score, given = {}) {
@@ -20,7 +21,7 @@ export class ReadMethods extends WriteMethods {
     /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
     async top(board, given = {}) {
         const { offset, groupOf } = given;
-        const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, group_of: groupOf };
+        const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, ...withIds({ group_of: groupOf }) };
         return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
     }
     /** Yield all pages, best first. A member whose score does not change appears once. */
@@ -52,12 +53,13 @@ export class ReadMethods extends WriteMethods {
     }
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
     async among(board, members, given = {}) {
-        const options = { body: { members }, query: rowOptions(given) };
+        const options = { body: withIds({ members }), query: rowOptions(given) };
         return this.transport.read(given, "POST", path("boards", board, "among"), options);
     }
     /** Send up to 100 reads in one request. A read that fails is returned as its error. */
     async read(reads, given = {}) {
-        const options = { body: { reads }, query: { profiles: given.profiles || undefined } };
+        const body = { reads: reads.map(withIds) };
+        const options = { body, query: { profiles: given.profiles || undefined } };
         const batch = await this.transport.read(given, "POST", READS_PATH, options);
         const { includes_after } = batch;
         return batch.reads.map((result) => {
@@ -68,21 +70,21 @@ export class ReadMethods extends WriteMethods {
     }
     /** A counter's value; 0 if it was never written. */
     async counter(name, given = {}) {
-        return (await this.transport.read(given, "GET", path("counters", name), {}, false)).value;
+        return (await this.transport.read(given, "GET", path("counters", toId("name", name)), {}, false)).value;
     }
     /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
     async *likes(board, member, given = {}) {
-        yield* this.itemsByCursor(path("boards", board, "actors", member), "actors", given);
+        yield* this.itemsByCursor(path("boards", board, "actors", toId("member", member)), "actors", given);
     }
     /** Whether an actor likes a member. */
     async isLiked(board, member, actor, given = {}) {
-        const where = path("boards", board, "actors", member, actor);
+        const where = path("boards", board, "actors", toId("member", member), toId("actor", actor));
         const options = { query: { window: given.window } };
         return (await this.transport.read(given, "GET", where, options, false)).present;
     }
     /** Yield a member's results on a board with `results: "keep"`, in key order. */
     async *results(board, member, given = {}) {
-        yield* this.itemsByCursor(path("boards", board, "results", member), "results", given);
+        yield* this.itemsByCursor(path("boards", board, "results", toId("member", member)), "results", given);
     }
 }
 /** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */

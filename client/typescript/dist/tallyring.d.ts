@@ -1,4 +1,4 @@
-// Made by `make typescript` from 220f0ea9a76ea388
+// Made by `make typescript` from b80f7c583ab00b6b
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -17,6 +17,7 @@ export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
 export type { Review, Revision } from "./finals.js";
 export type { Fetch } from "./http.js";
+export type { Id, WithIds } from "./ids.js";
 export type { Imported } from "./importing.js";
 export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
 export type { Ban, BanWritten, Disqualified, Erasure, Explanation, Jumps, ListedDisqualification, Outliers, } from "./moderation.js";

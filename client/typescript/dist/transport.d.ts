@@ -1,5 +1,6 @@
-// Made by `make typescript` from 5bd0ee1494008f24
+// Made by `make typescript` from 5cedf4c95310b2a3
 import { type Fetch } from "./http.js";
+import type { Id } from "./ids.js";
 import { Call } from "./regions.js";
 import type { After, Reading } from "./types.js";
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -25,7 +26,7 @@ export declare class Transport {
     #private;
     constructor(urls: string[], settings: Settings, checkOpen: () => void);
     /** A transport with the same regions, whose requests name a player. */
-    forPlayer(player: string | number | bigint): Transport;
+    forPlayer(player: Id): Transport;
     /** The attempts of a call that begins now. */
     call({ timeoutMs, repeatable, waitMaxMs }?: Options): Call;
     /** Try until there is an answer; returns its JSON. */

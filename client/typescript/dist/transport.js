@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5bd0ee1494008f24
+// Made by `make typescript` from 5cedf4c95310b2a3
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";

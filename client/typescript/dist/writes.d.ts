@@ -1,8 +1,9 @@
-// Made by `make typescript` from b70a145aadfe7ba0
+// Made by `make typescript` from a8ceb00d82b1972b
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";
 import { type Entry } from "./errors.js";
+import { type Id, type WithIds } from "./ids.js";
 import { type WrittenEntries } from "./sender.js";
 import type { Score, Written } from "./types.js";
 /** With `ack: "replicated"`, a write waits for a second region and is never queued. */
@@ -12,31 +13,33 @@ export type Writing = {
 type Timed = Writing & Pick<Entry, "at">;
 export declare class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-    add<S = number>(board: string, member: string, amount?: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
+    add<S = number>(board: string, member: Id, amount?: Score, { ack, ...given }?: Partial<WithIds<Entry>> & Writing): Promise<Written<S>>;
     /** Report a member's result on a `best` or `latest` board. */
-    score<S = number>(board: string, member: string, score: Score, { ack, ...given }?: Partial<Entry> & Writing): Promise<Written<S>>;
+    score<S = number>(board: string, member: Id, score: Score, { ack, ...given }?: Partial<WithIds<Entry>> & Writing): Promise<Written<S>>;
     /** Set a member's groups without giving it a score. */
-    setGroups(board: string, member: string, groups: Record<string, string | null>, options?: Timed): Promise<Written>;
+    setGroups(board: string, member: Id, groups: Record<string, Id | null>, options?: Timed): Promise<Written>;
     /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-    like(board: string, member: string, actor: string, options?: Timed): Promise<Written>;
+    like(board: string, member: Id, actor: Id, options?: Timed): Promise<Written>;
     /** Remove a like. */
-    unlike(board: string, member: string, actor: string, options?: Timed): Promise<Written>;
+    unlike(board: string, member: Id, actor: Id, options?: Timed): Promise<Written>;
     /** Add to a counter. */
-    count(counter: string, amount?: number, options?: Timed & Pick<Entry, "key">): Promise<Written>;
+    count(counter: Id, amount?: number, options?: Timed & {
+        key?: Id | null;
+    }): Promise<Written>;
     /**
      * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
      * `key`, pass the event time as `at` too. While the outbox is not empty, writes with an actor
      * are queued, to keep their order.
      */
-    write<S = number>(entry: Entry, options?: Writing): Promise<Written<S>>;
+    write<S = number>(entry: WithIds<Entry>, options?: Writing): Promise<Written<S>>;
     /**
      * Write entries to any boards in one request. One member's entries are accepted or rejected
      * together, unless they are queued. Retry a failed write with `write(error.entries)`.
      */
-    write<S = number>(entries: Entry[], options?: Writing): Promise<WrittenEntries<S>>;
+    write<S = number>(entries: WithIds<Entry>[], options?: Writing): Promise<WrittenEntries<S>>;
     private sendOrQueue;
     /** Queue entries in the outbox. They are sent in batches in the background. */
-    sendLater(...entries: Entry[]): Promise<void>;
+    sendLater(...entries: WithIds<Entry>[]): Promise<void>;
     /** Aggregates frequent increments in memory and sends them once per second. */
     get tally(): Tally;
 }

@@ -1,8 +1,9 @@
-// Made by `make typescript` from b70a145aadfe7ba0
+// Made by `make typescript` from a8ceb00d82b1972b
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
 import { TallyringError, Unreachable, passes } from "./errors.js";
+import { toId } from "./ids.js";
 import { PendingWrite } from "./sender.js";
 const OUTBOX_AFTER_MS = 1_000; // with an outbox a write waits no longer for a region to come back
 export class WriteMethods extends BaseClient {
@@ -19,16 +20,18 @@ export class WriteMethods extends BaseClient {
         return this.write({ board, member, groups, at: options.at ?? null }, options);
     }
     /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-    like(board, member, actor, options = {}) {
+    async like(board, member, actor, options = {}) {
+        actor = toId("actor", actor);
         return this.write({ board, member, actor, at: options.at ?? null }, options);
     }
     /** Remove a like. */
-    unlike(board, member, actor, options = {}) {
+    async unlike(board, member, actor, options = {}) {
+        actor = toId("actor", actor);
         return this.write({ board, member, actor, present: false, at: options.at ?? null }, options);
     }
     /** Add to a counter. */
-    count(counter, amount = 1, options) {
-        return this.add("counters", counter, amount, options);
+    async count(counter, amount = 1, options) {
+        return this.add("counters", toId("counter", counter), amount, options);
     }
     async write(given, { ack = "local" } = {}) {
         const write = new PendingWrite([given].flat().map(made));

@@ -2,6 +2,7 @@
 import { Delivery, MemoryOutbox, type OnRefused, type Outbox } from "./delivery.js";
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import type { Fetch } from "./http.js";
+import { type Id, withIds } from "./ids.js";
 import { Sender } from "./sender.js";
 import { type Options, type Query, Transport } from "./transport.js";
 import type { Reading } from "./types.js";
@@ -50,7 +51,7 @@ export class BaseClient {
    * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
    * `player` is a non-empty string or an integer.
    */
-  forPlayer(player: string | number | bigint): this {
+  forPlayer(player: Id): this {
     // A view inherits from this object, so the client's classes cannot have `#` members.
     const own = { transport: this.transport.forPlayer(player), close: async () => {} };
     return Object.assign(Object.create(this), own);
@@ -97,14 +98,14 @@ export class BaseClient {
     field: string,
     given: Reading = {},
     ranks = false,
-    filters: Query = {},
+    filters: object = {},
   ): AsyncGenerator<any> {
-    let query: Query = { ...filters, window: given.window, limit: PAGE };
+    let query: Query = { ...withIds(filters), window: given.window, limit: PAGE };
     for (;;) {
       const page = await this.transport.read(given, "GET", where, { query }, ranks);
       yield* page[field];
       if (page.next === null) return;
-      query = { ...filters, window: page.window, limit: PAGE, cursor: page.next };
+      query = { ...withIds(filters), window: page.window, limit: PAGE, cursor: page.next };
     }
   }
 

@@ -1,5 +1,6 @@
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
+import { type Id, type WithIds, toId } from "./ids.js";
 import { type Imported, type Rows, importRows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
 import { path } from "./transport.js";
@@ -8,7 +9,7 @@ import type { Schemas, Score, Scored } from "./types.js";
 /** The result of setting or removing a score. Pass it as `after` like any other write. */
 export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { region: string };
 /** Corrections are ordered by `at`, then `key`. They are never queued in the outbox. */
-export type Correction = { window?: string; reason?: string; at?: number | string; key?: string };
+export type Correction = { window?: string; reason?: string; at?: number | string; key?: Id };
 /** The result of retracting a result. Pass it as `after` like any other write. */
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & { region: string };
 
@@ -18,32 +19,32 @@ export class CorrectionMethods extends LeagueMethods {
   /** Remove a member's score from one window, or by default from all open windows. */
   async removeScore<S = number>(
     board: string,
-    member: string,
+    member: Id,
     options: Correction = {},
   ): Promise<Corrected<S>> {
-    const where = path("boards", board, "entries", member);
+    const where = path("boards", board, "entries", toId("member", member));
     return this.requestWithRegion("DELETE", where, { query: this.identified(options) });
   }
 
   /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
   async setScore<S = number>(
     board: string,
-    member: string,
+    member: Id,
     score: Score,
     options: Correction & { reason: string },
   ): Promise<Corrected<S>> {
     const { window, ...fields } = this.identified(options);
-    const where = path("boards", board, "entries", member);
+    const where = path("boards", board, "entries", toId("member", member));
     return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
   }
 
   /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
   async retractResult<S = number>(
     board: string,
-    member: string,
-    key: string,
+    member: Id,
+    key: Id,
   ): Promise<Retracted<S>> {
-    return this.requestWithRegion("DELETE", path("boards", board, "results", member, key), {});
+    return this.requestWithRegion("DELETE", path("boards", board, "results", toId("member", member), toId("key", key)), {});
   }
 
   /**
@@ -52,7 +53,7 @@ export class CorrectionMethods extends LeagueMethods {
    */
   async importScores(
     board: string,
-    rows: Rows<Schemas["ImportedScore"]>,
+    rows: Rows<WithIds<Schemas["ImportedScore"]>>,
     { window = "all", dryRun = false } = {},
   ): Promise<Imported> {
     return importRows(this.importer(board, "scores", dryRun), rows, window);
@@ -61,17 +62,17 @@ export class CorrectionMethods extends LeagueMethods {
   /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
   async importResults(
     board: string,
-    rows: Rows<Schemas["ImportedResult"]>,
+    rows: Rows<WithIds<Schemas["ImportedResult"]>>,
     { dryRun = false } = {},
   ): Promise<Imported> {
     return importRows(this.importer(board, "results", dryRun), rows, null);
   }
 
   /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-  private identified(options: Correction): Correction {
+  private identified(options: Correction): Correction & { key: string } {
     this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
     const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
-    return { ...options, at: options.at ?? Date.now(), key };
+    return { ...options, at: options.at ?? Date.now(), key: toId("key", key) };
   }
 
   private importer(board: string, kind: string, dryRun: boolean) {

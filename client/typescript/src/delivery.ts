@@ -2,7 +2,8 @@
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
-import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, passes } from "./errors.js";
+import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
+import { type Id, type WithIds, toId, withIds } from "./ids.js";
 
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
@@ -63,9 +64,14 @@ export function randomKey(): string {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
-/** An entry with its time and a key of its own, which it keeps however often it is sent. */
-export function made(given: Entry): Entry {
-  return { ...given, at: given.at ?? Date.now(), key: given.key ?? randomKey() };
+/** Validate an entry, and give it the time and key that it keeps across retries. */
+export function made(given: WithIds<Entry>): Entry {
+  for (const field of ["add", "score", "at"] as const)
+    for (const value of [given[field], ...Object.values(given[field] ?? {})])
+      if (typeof value === "number" && !Number.isFinite(value)) // JSON would turn it into null
+        throw invalid(field, "a finite number", value);
+  const [board, member] = [toId("board", given.board), toId("member", given.member)];
+  return withIds({ ...given, board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() });
 }
 
 /**
@@ -84,23 +90,26 @@ export class Tally {
   }
 
   /** Add to a member's score on a `sum` or `trend` board. */
-  add(board: string, member: string, amount = 1): void {
-    this.#note({ board, member, add: amount });
+  add(board: string, member: Id, amount = 1): void {
+    if (typeof amount !== "number") throw new TypeError("amount: a tally adds only numbers");
+    this.#note({ board, member: toId("member", member), add: amount });
   }
 
   /** Add to a counter. */
-  count(counter: string, amount = 1): void {
-    this.add("counters", counter, amount);
+  count(counter: Id, amount = 1): void {
+    if (typeof amount === "number" && !Number.isInteger(+amount.toFixed(DECIMALS_MAX)))
+      throw invalid("amount", "an integer", amount);
+    this.add("counters", toId("counter", counter), amount);
   }
 
   /** Record a like on a `distinct` board. Only the latest pending like or unlike is sent. */
-  like(board: string, member: string, actor: string): void {
-    this.#note({ board, member, actor, present: true });
+  like(board: string, member: Id, actor: Id): void {
+    this.#note({ board, member: toId("member", member), actor: toId("actor", actor), present: true });
   }
 
   /** Remove a like. */
-  unlike(board: string, member: string, actor: string): void {
-    this.#note({ board, member, actor, present: false });
+  unlike(board: string, member: Id, actor: Id): void {
+    this.#note({ board, member: toId("member", member), actor: toId("actor", actor), present: false });
   }
 
   /** Remove and return all pending entries. */
@@ -113,20 +122,22 @@ export class Tally {
   /** Put unsent entries back. Likes and unlikes recorded since `take` win. */
   restore(entries: Entry[]): void {
     for (const { board, member, add, actor, present } of entries) {
-      if (add != null) this.#note({ board, member, add }, Infinity);
+      if (add != null) this.#note({ board, member, add }, false);
       else if (!this.#noted.has(nameOf({ board, member, actor: actor! })))
-        this.#note({ board, member, actor: actor!, present: present! }, Infinity);
+        this.#note({ board, member, actor: actor!, present: present! }, false);
     }
   }
 
-  #note(entry: Entry, most = NAMES_MAX): void {
+  #note(entry: Entry, isBounded = true): void {
+    entry.board = toId("board", entry.board);
     const name = nameOf(entry);
     const before = this.#noted.get(name);
-    if (!before && this.size >= most)
+    if (isBounded && !before && this.size >= NAMES_MAX)
       throw new OutboxFull(`tally is full: limit ${NAMES_MAX} pending entries`);
-    if (entry.add != null) {
-      if (typeof entry.add !== "number") throw new TypeError("a tally adds only numbers");
+    if (typeof entry.add === "number") {
       entry.add += Number(before?.add ?? 0);
+      if (isBounded && !(Math.abs(entry.add) <= Number.MAX_SAFE_INTEGER))
+        throw invalid("amount", `a pending total within +-${Number.MAX_SAFE_INTEGER}`, entry.add);
       // Accumulated floating-point error would be rejected as excess digits.
       if (before && !Number.isInteger(entry.add)) entry.add = +entry.add.toFixed(DECIMALS_MAX);
     }

@@ -57,6 +57,13 @@ export function refusal(problem: Partial<Schemas["Problem"]>): Refused {
   return new Refused(problem, problem.status ?? 0, 1_000);
 }
 
+/** The error for an argument that is rejected before anything is sent or queued. */
+export function invalid(field: string, expected: string, value: unknown): Refused {
+  const shown = value && typeof value === "object" ? "an object" : String(value);
+  const detail = `${field}: expected ${expected}, got ${shown}`;
+  return new Refused({ code: "malformed", detail, definite: true }, 400, 0);
+}
+
 /** The error of a read whose `after` write did not arrive in time. */
 export function late(): Refused {
   const problem = { code: "too_stale", detail: "timed out waiting for the write" };

@@ -12,7 +12,8 @@ const DEAD_MS = 5_000; // without one: then the file is free
 const LOOK_MS = 100; // between two looks at the lock
 const SETTLE_MS = 1_000; // in which all that found it free have written to the lock
 
-const PUT_LINE = /^\[\[\d+,\{.*"member":/s;
+// Clients up to 0.5.0 also stored entries without a member.
+const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
 const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
 
 /**

@@ -2,6 +2,7 @@
 import { PAGE } from "./base.js";
 import { type FinalResult, type Store, consume } from "./consumer.js";
 import { refusal } from "./errors.js";
+import { type Id, toId } from "./ids.js";
 import { ReadMethods } from "./reads.js";
 import { path } from "./transport.js";
 import type { Schemas, Scored } from "./types.js";
@@ -26,10 +27,10 @@ export class FinalMethods extends ReadMethods {
   async finalRank<S = number>(
     board: string,
     window: string,
-    member: string,
+    member: Id,
     query: FinalReading = {},
   ): Promise<FinalRank<S>> {
-    const where = path("boards", board, "windows", window, "final", member);
+    const where = path("boards", board, "windows", window, "final", toId("member", member));
     return this.request("GET", where, { query });
   }
 

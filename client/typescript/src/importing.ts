@@ -1,5 +1,6 @@
 /** Streams rows to an import route in batches. */
 import { passes, refusal } from "./errors.js";
+import { withIds } from "./ids.js";
 import type { Schemas } from "./types.js";
 
 type Problem = Schemas["EntryProblem"];
@@ -40,9 +41,9 @@ export function rejectedRows(problems: Problem[], firstIndex: number): Problem[]
   return problems.map((problem) => ({ ...problem, index: firstIndex + problem.index }));
 }
 
-/** Group rows into requests. */
+/** Group rows into requests, and convert their IDs. */
 export async function* batches(rows: Rows<object>, size = BATCH_ROWS): AsyncGenerator<object[]> {
   const batch: object[] = [];
-  for await (const row of rows) if (batch.push(row) === size) yield batch.splice(0);
+  for await (const row of rows) if (batch.push(withIds(row)) === size) yield batch.splice(0);
   if (batch.length) yield batch;
 }

@@ -1,4 +1,5 @@
 /** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
+import { type Id, type WithIds, toId, withIds } from "./ids.js";
 import { type Rows, batches, rejectedRows } from "./importing.js";
 import { ProfileMethods } from "./profiles.js";
 import { path } from "./transport.js";
@@ -18,17 +19,17 @@ export class LeagueMethods extends ProfileMethods {
   async tier(
     board: string,
     league: string,
-    member: string,
+    member: Id,
     given: After = {},
   ): Promise<MemberTier> {
-    const where = path("boards", board, "groups", league, "tiers", member);
+    const where = path("boards", board, "groups", league, "tiers", toId("member", member));
     return this.transport.read(given, "GET", where, {}, false);
   }
 
   /** Set a member's tier, and move its seat in the current window. Requires `admin`. */
-  async setTier(board: string, league: string, member: string, tier: string): Promise<TierWritten> {
-    const where = path("boards", board, "groups", league, "tiers", member);
-    return this.requestWithRegion("PUT", where, { body: { tier } });
+  async setTier(board: string, league: string, member: Id, tier: Id): Promise<TierWritten> {
+    const where = path("boards", board, "groups", league, "tiers", toId("member", member));
+    return this.requestWithRegion("PUT", where, { body: withIds({ tier }) });
   }
 
   /**
@@ -38,7 +39,7 @@ export class LeagueMethods extends ProfileMethods {
   async importTiers(
     board: string,
     league: string,
-    rows: Rows<Schemas["MemberTier"]>,
+    rows: Rows<WithIds<Schemas["MemberTier"]>>,
   ): Promise<TiersWritten> {
     const where = path("boards", board, "groups", league, "tiers");
     const sum: TiersWritten = { changed: 0, unchanged: 0, refused: [] };

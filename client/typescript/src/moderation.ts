@@ -1,6 +1,7 @@
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
 import { CorrectionMethods } from "./corrections.js";
+import { type Id, toId } from "./ids.js";
 import { path } from "./transport.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 
@@ -21,11 +22,11 @@ export class ModerationMethods extends CorrectionMethods {
   /** What a member's score consists of, or why it is not ranked. */
   async explain<S = number>(
     board: string,
-    member: string,
+    member: Id,
     given: Reading = {},
   ): Promise<Explanation<S>> {
     const options = { query: { window: given.window } };
-    return this.transport.read(given, "GET", path("explain", board, member), options, false);
+    return this.transport.read(given, "GET", path("explain", board, toId("member", member)), options, false);
   }
 
   /** A page of the scores that are far better than the rest, best first. */
@@ -56,19 +57,19 @@ export class ModerationMethods extends CorrectionMethods {
   }
 
   /** Hide a member on one board, or by default on all. Its scores are kept. */
-  async ban(member: string, given: OnBoard & Schemas["BanRequest"] = {}): Promise<BanWritten> {
+  async ban(member: Id, given: OnBoard & Schemas["BanRequest"] = {}): Promise<BanWritten> {
     const body = { reason: given.reason, until: given.until };
     return this.requestWithRegion("PUT", banPath(member, given), { body });
   }
 
   /** Lift a member's ban on one board, or by default its global ban. */
-  async unban(member: string, given: OnBoard & { reason?: string } = {}): Promise<BanWritten> {
+  async unban(member: Id, given: OnBoard & { reason?: string } = {}): Promise<BanWritten> {
     const query = { reason: given.reason };
     return this.requestWithRegion("DELETE", banPath(member, given), { query });
   }
 
   /** A member's ban on one board, or by default its global ban. */
-  async banStatus(member: string, given: OnBoard = {}): Promise<Ban> {
+  async banStatus(member: Id, given: OnBoard = {}): Promise<Ban> {
     return this.request("GET", banPath(member, given));
   }
 
@@ -76,10 +77,10 @@ export class ModerationMethods extends CorrectionMethods {
   async disqualify(
     board: string,
     window: string,
-    member: string,
+    member: Id,
     { reason }: { reason?: string } = {},
   ): Promise<Disqualified> {
-    const where = path("boards", board, "windows", window, "disqualifications", member);
+    const where = path("boards", board, "windows", window, "disqualifications", toId("member", member));
     return this.requestWithRegion("PUT", where, { body: { reason } });
   }
 
@@ -87,32 +88,33 @@ export class ModerationMethods extends CorrectionMethods {
   async reinstate(
     board: string,
     window: string,
-    member: string,
+    member: Id,
     { reason }: { reason?: string } = {},
   ): Promise<Disqualified> {
-    const where = path("boards", board, "windows", window, "disqualifications", member);
+    const where = path("boards", board, "windows", window, "disqualifications", toId("member", member));
     return this.requestWithRegion("DELETE", where, { query: { reason } });
   }
 
   /** Yield all disqualifications, or those of a member, a board or one of its windows. */
   disqualifications(
-    given: Reading & OnBoard & { member?: string } = {},
+    given: Reading & OnBoard & { member?: Id } = {},
   ): AsyncGenerator<ListedDisqualification> {
     const filters = { member: given.member, board: given.board };
     return this.itemsByCursor("/v1/disqualifications", "disqualifications", given, false, filters);
   }
 
   /** Erase a member in every region, and permanently block its name. */
-  async erase(member: string): Promise<Erasure> {
-    return this.request("DELETE", path("members", member));
+  async erase(member: Id): Promise<Erasure> {
+    return this.request("DELETE", path("members", toId("member", member)));
   }
 
   /** The progress of an erasure; null if the responding region knows of none. */
-  async erasure(member: string): Promise<Erasure | null> {
-    return nullIf("not_erased", this.request("GET", path("members", member)));
+  async erasure(member: Id): Promise<Erasure | null> {
+    return nullIf("not_erased", this.request("GET", path("members", toId("member", member))));
   }
 }
 
-function banPath(member: string, { board }: OnBoard): string {
-  return board == null ? path("bans", member) : path("boards", board, "bans", member);
+function banPath(member: Id, { board }: OnBoard): string {
+  const id = toId("member", member);
+  return board == null ? path("bans", id) : path("boards", board, "bans", id);
 }

@@ -1,6 +1,7 @@
 /** Reads and writes of profiles. */
 import { nullIf } from "./base.js";
 import { FinalMethods } from "./finals.js";
+import { type Id, type WithIds, toId } from "./ids.js";
 import { type Rows, batches, rejectedRows } from "./importing.js";
 import { path } from "./transport.js";
 import type { After, Schemas } from "./types.js";
@@ -19,16 +20,16 @@ const BATCH_PROFILES = 250; // stays below the limit on a request's `data`
 export class ProfileMethods extends FinalMethods {
   /** Replace a member's profile. The later write wins; it is never queued in the outbox. */
   async setProfile(
-    member: string,
+    member: Id,
     name: string,
     given: { data?: unknown; at?: number | string } = {},
   ): Promise<ProfileWritten> {
     const body = { name, data: given.data, at: given.at };
-    return this.requestWithRegion("PUT", path("profiles", member), { body });
+    return this.requestWithRegion("PUT", path("profiles", toId("member", member)), { body });
   }
 
   /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
-  async setProfiles(rows: Rows<MemberProfile>): Promise<ProfilesWritten> {
+  async setProfiles(rows: Rows<WithIds<MemberProfile>>): Promise<ProfilesWritten> {
     const sum: ProfilesWritten = { changed: 0, unchanged: 0, superseded: 0, refused: [] };
     let sent = 0;
     for await (const profiles of batches(rows, BATCH_PROFILES)) {
@@ -45,15 +46,15 @@ export class ProfileMethods extends FinalMethods {
 
   /** Delete a member's profile and keep its scores. */
   async deleteProfile(
-    member: string,
+    member: Id,
     given: { at?: number | string } = {},
   ): Promise<ProfileWritten> {
-    return this.requestWithRegion("DELETE", path("profiles", member), { query: { at: given.at } });
+    return this.requestWithRegion("DELETE", path("profiles", toId("member", member)), { query: { at: given.at } });
   }
 
   /** A member's profile; null if it has none. */
-  async profile(member: string, given: After = {}): Promise<Profile | null> {
-    const request = this.transport.read(given, "GET", path("profiles", member), {}, false);
+  async profile(member: Id, given: After = {}): Promise<Profile | null> {
+    const request = this.transport.read(given, "GET", path("profiles", toId("member", member)), {}, false);
     const profile = await nullIf("unknown_profile", request);
     return profile && { name: profile.name, data: profile.data };
   }

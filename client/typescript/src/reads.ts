@@ -2,6 +2,7 @@
 import { PAGE } from "./base.js";
 import { type Refused, late, refusal } from "./errors.js";
 import type { FinalRank } from "./finals.js";
+import { type Id, type WithIds, toId, withIds } from "./ids.js";
 import { MAY_CHANGE, type Query, READS_PATH, path } from "./transport.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
 import { WriteMethods } from "./writes.js";
@@ -10,7 +11,7 @@ export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
 export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
 export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 /** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
-export type ReadRequest = Schemas["Read"];
+export type ReadRequest = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
 export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
 export type GroupSize = Schemas["GroupSize"];
@@ -38,12 +39,12 @@ export class ReadMethods extends WriteMethods {
   /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
   async rank<S = number>(
     board: string,
-    member: string,
+    member: Id,
     given: RankReading = {},
   ): Promise<Rank<S>> {
     const { around, previous, exact, details } = given;
     const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
-    return this.transport.read(given, "GET", path("boards", board, "entries", member), { query });
+    return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
   }
 
   /** The rank that a score would have, without writing it. */
@@ -60,10 +61,10 @@ export class ReadMethods extends WriteMethods {
   /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
   async top<S = number>(
     board: string,
-    given: ReadingGroup & Comparing & { limit?: number; offset?: number; groupOf?: string } = {},
+    given: ReadingGroup & Comparing & { limit?: number; offset?: number; groupOf?: Id } = {},
   ): Promise<Page<S>> {
     const { offset, groupOf } = given;
-    const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, group_of: groupOf };
+    const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, ...withIds({ group_of: groupOf }) };
     return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
   }
 
@@ -110,10 +111,10 @@ export class ReadMethods extends WriteMethods {
   /** Up to 5,000 members, ranked among themselves: friends, a clan. */
   async among<S = number>(
     board: string,
-    members: string[],
+    members: Id[],
     given: ReadingRows & Comparing = {},
   ): Promise<Among<S>> {
-    const options = { body: { members }, query: rowOptions(given) };
+    const options = { body: withIds({ members }), query: rowOptions(given) };
     return this.transport.read(given, "POST", path("boards", board, "among"), options);
   }
 
@@ -122,7 +123,8 @@ export class ReadMethods extends WriteMethods {
     reads: ReadRequest[],
     given: Omit<ReadingRows, "window"> = {},
   ): Promise<ReadResult<S>[]> {
-    const options = { body: { reads }, query: { profiles: given.profiles || undefined } };
+    const body = { reads: reads.map(withIds) };
+    const options = { body, query: { profiles: given.profiles || undefined } };
     const batch = await this.transport.read(given, "POST", READS_PATH, options);
     const { includes_after } = batch;
     return batch.reads.map((result: any) => {
@@ -132,23 +134,23 @@ export class ReadMethods extends WriteMethods {
   }
 
   /** A counter's value; 0 if it was never written. */
-  async counter(name: string, given: After = {}): Promise<number> {
-    return (await this.transport.read(given, "GET", path("counters", name), {}, false)).value;
+  async counter(name: Id, given: After = {}): Promise<number> {
+    return (await this.transport.read(given, "GET", path("counters", toId("name", name)), {}, false)).value;
   }
 
   /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */
-  async *likes(board: string, member: string, given: Reading = {}): AsyncGenerator<string> {
-    yield* this.itemsByCursor(path("boards", board, "actors", member), "actors", given);
+  async *likes(board: string, member: Id, given: Reading = {}): AsyncGenerator<string> {
+    yield* this.itemsByCursor(path("boards", board, "actors", toId("member", member)), "actors", given);
   }
 
   /** Whether an actor likes a member. */
   async isLiked(
     board: string,
-    member: string,
-    actor: string,
+    member: Id,
+    actor: Id,
     given: Reading = {},
   ): Promise<boolean> {
-    const where = path("boards", board, "actors", member, actor);
+    const where = path("boards", board, "actors", toId("member", member), toId("actor", actor));
     const options = { query: { window: given.window } };
     return (await this.transport.read(given, "GET", where, options, false)).present;
   }
@@ -156,10 +158,10 @@ export class ReadMethods extends WriteMethods {
   /** Yield a member's results on a board with `results: "keep"`, in key order. */
   async *results<S = number>(
     board: string,
-    member: string,
+    member: Id,
     given: Reading = {},
   ): AsyncGenerator<StoredResult<S>> {
-    yield* this.itemsByCursor(path("boards", board, "results", member), "results", given);
+    yield* this.itemsByCursor(path("boards", board, "results", toId("member", member)), "results", given);
   }
 }
 

@@ -17,6 +17,7 @@ export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
 export type { Review, Revision } from "./finals.js";
 export type { Fetch } from "./http.js";
+export type { Id, WithIds } from "./ids.js";
 export type { Imported } from "./importing.js";
 export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
 export type {

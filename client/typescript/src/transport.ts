@@ -1,6 +1,7 @@
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { type Fetch, errorOf, events, send, unreachable } from "./http.js";
+import type { Id } from "./ids.js";
 import { Call, ELSEWHERE_MS, Region, nowMs } from "./regions.js";
 import type { After, Reading, Schemas, Written } from "./types.js";
 
@@ -52,7 +53,7 @@ export class Transport {
   }
 
   /** A transport with the same regions, whose requests name a player. */
-  forPlayer(player: string | number | bigint): Transport {
+  forPlayer(player: Id): Transport {
     if (!(typeof player === "string" || typeof player === "bigint" || Number.isSafeInteger(player))) {
       throw new TypeError(`player: expected a string or an integer, got ${String(player)}`);
     }

@@ -2,6 +2,7 @@
 import { BaseClient } from "./base.js";
 import { type Tally, made } from "./delivery.js";
 import { type Entry, TallyringError, Unreachable, passes } from "./errors.js";
+import { type Id, type WithIds, toId } from "./ids.js";
 import { PendingWrite, type WrittenEntries } from "./sender.js";
 import type { Score, Written } from "./types.js";
 
@@ -15,9 +16,9 @@ export class WriteMethods extends BaseClient {
   /** Add to a member's score on a `sum`, `mean` or `trend` board. */
   add<S = number>(
     board: string,
-    member: string,
+    member: Id,
     amount: Score = 1,
-    { ack, ...given }: Partial<Entry> & Writing = {},
+    { ack, ...given }: Partial<WithIds<Entry>> & Writing = {},
   ): Promise<Written<S>> {
     return this.write<S>({ board, member, add: amount, ...given }, { ack });
   }
@@ -25,9 +26,9 @@ export class WriteMethods extends BaseClient {
   /** Report a member's result on a `best` or `latest` board. */
   score<S = number>(
     board: string,
-    member: string,
+    member: Id,
     score: Score,
-    { ack, ...given }: Partial<Entry> & Writing = {},
+    { ack, ...given }: Partial<WithIds<Entry>> & Writing = {},
   ): Promise<Written<S>> {
     return this.write<S>({ board, member, score, ...given }, { ack });
   }
@@ -35,26 +36,28 @@ export class WriteMethods extends BaseClient {
   /** Set a member's groups without giving it a score. */
   setGroups(
     board: string,
-    member: string,
-    groups: Record<string, string | null>,
+    member: Id,
+    groups: Record<string, Id | null>,
     options: Timed = {},
   ): Promise<Written> {
     return this.write({ board, member, groups, at: options.at ?? null }, options);
   }
 
   /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-  like(board: string, member: string, actor: string, options: Timed = {}): Promise<Written> {
+  async like(board: string, member: Id, actor: Id, options: Timed = {}): Promise<Written> {
+    actor = toId("actor", actor);
     return this.write({ board, member, actor, at: options.at ?? null }, options);
   }
 
   /** Remove a like. */
-  unlike(board: string, member: string, actor: string, options: Timed = {}): Promise<Written> {
+  async unlike(board: string, member: Id, actor: Id, options: Timed = {}): Promise<Written> {
+    actor = toId("actor", actor);
     return this.write({ board, member, actor, present: false, at: options.at ?? null }, options);
   }
 
   /** Add to a counter. */
-  count(counter: string, amount = 1, options?: Timed & Pick<Entry, "key">): Promise<Written> {
-    return this.add("counters", counter, amount, options);
+  async count(counter: Id, amount = 1, options?: Timed & { key?: Id | null }): Promise<Written> {
+    return this.add("counters", toId("counter", counter), amount, options);
   }
 
   /**
@@ -62,13 +65,13 @@ export class WriteMethods extends BaseClient {
    * `key`, pass the event time as `at` too. While the outbox is not empty, writes with an actor
    * are queued, to keep their order.
    */
-  write<S = number>(entry: Entry, options?: Writing): Promise<Written<S>>;
+  write<S = number>(entry: WithIds<Entry>, options?: Writing): Promise<Written<S>>;
   /**
    * Write entries to any boards in one request. One member's entries are accepted or rejected
    * together, unless they are queued. Retry a failed write with `write(error.entries)`.
    */
-  write<S = number>(entries: Entry[], options?: Writing): Promise<WrittenEntries<S>>;
-  async write(given: Entry | Entry[], { ack = "local" }: Writing = {}): Promise<unknown> {
+  write<S = number>(entries: WithIds<Entry>[], options?: Writing): Promise<WrittenEntries<S>>;
+  async write(given: WithIds<Entry> | WithIds<Entry>[], { ack = "local" }: Writing = {}): Promise<unknown> {
     const write = new PendingWrite([given].flat().map(made));
     if (!write.pending.length) throw new TypeError("at least one entry is required");
     try {
@@ -104,7 +107,7 @@ export class WriteMethods extends BaseClient {
   }
 
   /** Queue entries in the outbox. They are sent in batches in the background. */
-  async sendLater(...entries: Entry[]): Promise<void> {
+  async sendLater(...entries: WithIds<Entry>[]): Promise<void> {
     await this.started().put(entries.map(made));
   }
 

@@ -237,7 +237,7 @@ async def test_invalid_arguments_do_not_affect_concurrent_reads(reader):
         reader.rank("prices", "ann", around=101),
         reader.rank("prices", "x" * 257),
         reader.among("prices", []),
-        reader.among("prices", [7]),
+        reader.among("prices", [7.5]),
         reader.among("prices", ["\ud800"]),
         return_exceptions=True,
     )

@@ -1,0 +1,17 @@
+// Made by `make typescript` from ba80abd800e1df76
+/** A string, a safe integer or a bigint. 42 and "42" are the same ID; results contain the string. */
+export type Id = string | number | bigint;
+declare const ID_FIELDS: readonly ["member", "actor", "key", "group_of", "tier"];
+type Widened = Record<(typeof ID_FIELDS)[number], Id> & {
+    members: Id[];
+    groups: Record<string, Id | null>;
+};
+/** A row whose ID fields accept any `Id`. */
+export type WithIds<Row> = {
+    [K in keyof Row]: Row[K] | (K extends keyof Widened ? Widened[K] : never);
+};
+/** Convert an ID to text, or throw `malformed`. The agent checks its length and characters. */
+export declare function toId(field: string, value: unknown): string;
+/** Copy a row or a query, and apply `toId` to the ID fields that are not null or undefined. */
+export declare function withIds(fields: object): any;
+export {};
