@@ -228,8 +228,9 @@ async def test_absent_members_boards_and_windows(reader):
 
 
 async def test_invalid_arguments_do_not_affect_concurrent_reads(reader):
-    valid, *invalid = await asyncio.gather(
+    valid, not_an_id, *invalid = await asyncio.gather(
         reader.rank("prices", "bob"),
+        reader.among("prices", [7.5]),
         reader.top("prices", limit=0),
         reader.top("prices", limit=1001),
         reader.top("prices", offset=-1),
@@ -237,9 +238,10 @@ async def test_invalid_arguments_do_not_affect_concurrent_reads(reader):
         reader.rank("prices", "ann", around=101),
         reader.rank("prices", "x" * 257),
         reader.among("prices", []),
-        reader.among("prices", [7.5]),
         reader.among("prices", ["\ud800"]),
         return_exceptions=True,
     )
     assert valid.rank == 2
+    assert isinstance(not_an_id, Malformed)
+    assert not_an_id.detail.startswith("members: ")
     assert [type(error) for error in invalid] == [Malformed] * len(invalid)
