@@ -13,6 +13,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from tallyring.client import AsyncClient
 from tallyring.consumer import Store, StoreCall
+from tallyring.exiting import ExitSafeExecutor
 from tallyring.finals import FinalResult
 from tallyring.ids import Id
 from tallyring.tally import Tally
@@ -128,6 +129,7 @@ class Blocking(Generic[Wrapped_co]):
 
     def _start(self) -> None:
         self._loop, self._process = asyncio.new_event_loop(), os.getpid()
+        self._loop.set_default_executor(ExitSafeExecutor())
         thread = Thread(target=_serve, args=(self._loop,), daemon=True)
         thread.start()
         try:

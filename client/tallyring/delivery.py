@@ -8,7 +8,6 @@ import logging
 import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -23,6 +22,7 @@ from tallyring.errors import (
     UnknownBoard,
     Unreachable,
 )
+from tallyring.exiting import ExitSafeExecutor
 from tallyring.outbox import ENTRIES_MAX, Outbox
 from tallyring.tally import Tally
 
@@ -59,7 +59,7 @@ class Delivery:
         self._send = send
         self._on_refused = on_refused
         self._outbox = Outbox(path)
-        self._thread = ThreadPoolExecutor(1, "tallyring-outbox")
+        self._thread = ExitSafeExecutor(ordered=True)
         self._in_memory = path is None
         self._waiting = len(self._outbox)  # entries that are not done
         self._done: set[int] = set()  # numbers of entries that are to be removed
@@ -117,14 +117,15 @@ class Delivery:
         with suppress(TallyringError):
             await self.put_tallies(tally)
         await self._remove_done()
-        rest = tally.take()
-        if self._in_memory:
-            rows = await self._in_thread(self._outbox.after, 0, ENTRIES_MAX)
-            rest += [entry for _, entry in rows]
-        for entry in rest:
+        for entry in await self._in_thread(self.release) + tally.take():
             await self._hand_back(entry, Unreachable("client closed before the entry was sent"))
-        await self._in_thread(self._outbox.close)
         self._thread.shutdown()
+
+    def release(self) -> list[Entry]:
+        """Close the outbox without an event loop. Returns the entries that it does not keep."""
+        rows = self._outbox.after(0, ENTRIES_MAX) if self._in_memory else []
+        self._outbox.close()
+        return [entry for number, entry in rows if number not in self._done]
 
     async def _in_thread(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Use the outbox in its own thread. What was begun is done, also if its caller ends."""

@@ -6,13 +6,16 @@ import asyncio
 import os
 import ssl
 from collections.abc import AsyncGenerator, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from copy import copy
+from functools import partial
 from math import inf
 from pathlib import Path
+from threading import TIMEOUT_MAX
 from types import MappingProxyType, TracebackType
 from typing import Any, Self
 
+from tallyring import exiting
 from tallyring.answers import Written
 from tallyring.delivery import Delivery, OnRefused
 from tallyring.entry import Clock
@@ -24,6 +27,9 @@ from tallyring.tls import trusting
 from tallyring.transport import Query, Transport, path_of
 
 PAGE = 1_000
+EXIT_GRACE_S = (
+    30.0  # beyond `timeout_s`, for `on_refused`; a blocked loop must not prevent the exit
+)
 
 
 class BaseClient:
@@ -47,9 +53,9 @@ class BaseClient:
                 raise ValueError("ca_file: cannot be combined with tls")
             tls = trusting(ca_file)
         self._clock = clock
-        self._transport = Transport(
-            [urls] if isinstance(urls, str) else list(urls), token, timeout_s, tls
-        )
+        urls = [urls] if isinstance(urls, str) else list(urls)
+        self._new_transport = partial(Transport, urls, token, timeout_s, tls)
+        self._transport = self._new_transport()
         self._sender = Sender(self._transport, timeout_s)
         self._outbox = None if outbox is None else Path(outbox)
         self._on_refused = on_refused
@@ -58,6 +64,7 @@ class BaseClient:
         self._delivery: Delivery | None = None
         self._running: asyncio.Task[None] | None = None
         self._is_closed = False
+        self._closing = asyncio.Lock()
         self._owner: Self | None = None  # of a view
 
     def for_player(self, player: Id) -> Self:
@@ -104,9 +111,13 @@ class BaseClient:
         """Flush for at most `timeout_s`, then close.
 
         Unsent entries stay in the outbox file. Without one, they are passed to `on_refused`.
+        A client also closes itself when `asyncio.run` ends or the interpreter exits.
         """
-        if self._owner is not None:
-            return
+        if self._owner is None:
+            async with self._closing:
+                await self._close()
+
+    async def _close(self) -> None:
         try:
             if self._delivery is not None:
                 with suppress(TimeoutError, TallyringError):
@@ -118,6 +129,7 @@ class BaseClient:
                 await asyncio.wait([self._running])
                 await self._delivery.close(self._tally)
                 self._delivery = self._running = None
+                exiting.unregister(self._close_at_exit)
         await self._transport.close()
 
     async def __aenter__(self) -> Self:
@@ -142,10 +154,43 @@ class BaseClient:
             self._delivery = Delivery(
                 self._outbox, self._sender.send_queued, self._on_refused, self._clock
             )
-            self._running = asyncio.create_task(self._delivery.run(self._tally))
+            self._running = asyncio.create_task(self._deliver(self._delivery))
+            exiting.register(self._close_at_exit)
         elif self._running.done():
             self._running.result()  # raises why it ended
         return self._delivery
+
+    async def _deliver(self, delivery: Delivery) -> None:
+        try:
+            await delivery.run(self._tally)
+        except asyncio.CancelledError:
+            if not self._is_closed:  # `asyncio.run` is ending, and waits for this task
+                self._running = asyncio.create_task(delivery.run(self._tally))
+                await self.close()
+            raise
+
+    def _close_at_exit(self) -> None:
+        if self._running is None or self._delivery is None:
+            return
+        if (loop := self._running.get_loop()).is_running():  # on a daemon thread
+            loop.set_default_executor(exiting.ExitSafeExecutor())
+            closed = asyncio.run_coroutine_threadsafe(self.close(), loop)
+            closed.result(min(self._timeout_s + EXIT_GRACE_S, TIMEOUT_MAX))
+            return
+        # Restarting a stopped loop would also resume the application's tasks, so use a new one.
+        entries, successor = self._delivery.release(), copy(self)
+        successor._transport, successor._closing = self._new_transport(), asyncio.Lock()
+        successor._sender = Sender(successor._transport, self._timeout_s)
+        successor._delivery, successor._is_closed = None, False
+        self._delivery, self._is_closed = None, True
+
+        async def finish() -> None:
+            async with successor:
+                await successor._started().put(entries)
+
+        with closing(asyncio.new_event_loop()) as loop:
+            loop.set_default_executor(exiting.ExitSafeExecutor())
+            loop.run_until_complete(finish())
 
     async def _get(self, query: Query, *path: str) -> Any:
         return await self.request("GET", path_of(*path), query=query)

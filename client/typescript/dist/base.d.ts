@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6a1110f4e3e014a0
+// Made by `make typescript` from 265600430f2149c6
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";

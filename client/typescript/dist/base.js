@@ -1,6 +1,6 @@
-// Made by `make typescript` from 6a1110f4e3e014a0
+// Made by `make typescript` from 265600430f2149c6
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
-import { Delivery, MemoryOutbox } from "./delivery.js";
+import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
 import { withIds } from "./ids.js";
 import { Sender } from "./sender.js";
@@ -20,7 +20,7 @@ export class BaseClient {
         this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
         const send = (entries) => this.sender.sendQueued(entries);
-        this.delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+        this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused);
         if (outbox)
             void this.delivery.start(); // an earlier process may have left entries
     }

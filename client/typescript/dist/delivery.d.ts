@@ -1,4 +1,4 @@
-// Made by `make typescript` from 451b271f1027b217
+// Made by `make typescript` from 3b39b2dcc0b2b5f1
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -42,6 +42,12 @@ export declare class MemoryOutbox implements Outbox {
     size(): Promise<number>;
     put(entries: Entry[]): Promise<void>;
     after(number: number, limit: number): Promise<[number, Entry][]>;
+    remove(numbers: number[]): Promise<void>;
+    close(): Promise<void>;
+}
+/** The queue of a client without an outbox. */
+export declare class VolatileOutbox extends MemoryOutbox {
+    put(entries: Entry[]): Promise<void>;
     remove(numbers: number[]): Promise<void>;
     close(): Promise<void>;
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 451b271f1027b217
+// Made by `make typescript` from 3b39b2dcc0b2b5f1
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -12,6 +12,14 @@ const BATCH = 1_000;
 const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // after a refusal that passes
 const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
+/** The tallies, batches and queues that have entries only in memory. */
+const unsaved = new Set();
+// Pending work keeps Node running, except after `process.exit()` or an uncaught error.
+globalThis.process?.on?.("exit", () => {
+    const count = [...unsaved].reduce((sum, { size }) => sum + size, 0);
+    if (count)
+        console.error(`tallyring: ${count} unsent entries may be lost; await close() before exiting`);
+});
 /** An in-memory outbox. */
 export class MemoryOutbox {
     waiting = new Map();
@@ -38,6 +46,21 @@ export class MemoryOutbox {
             this.waiting.delete(number);
     }
     async close() { }
+}
+/** The queue of a client without an outbox. */
+export class VolatileOutbox extends MemoryOutbox {
+    put(entries) {
+        unsaved.add(this.waiting);
+        return super.put(entries);
+    }
+    async remove(numbers) {
+        await super.remove(numbers);
+        if (!this.waiting.size)
+            unsaved.delete(this.waiting);
+    }
+    async close() {
+        unsaved.delete(this.waiting);
+    }
 }
 /** 128 random bits as text. */
 export function randomKey() {
@@ -92,6 +115,7 @@ export class Tally {
     take() {
         const noted = [...this.#noted.values()];
         this.#noted.clear();
+        unsaved.delete(this);
         return noted.filter((its) => its.add !== 0).map(made);
     }
     /** Put unsent entries back. Likes and unlikes recorded since `take` win. */
@@ -118,8 +142,10 @@ export class Tally {
                 entry.add = +entry.add.toFixed(DECIMALS_MAX);
         }
         this.#noted.set(name, entry);
-        if (!before && this.size === 1)
-            this.began();
+        if (before || this.size > 1)
+            return;
+        unsaved.add(this);
+        this.began();
     }
 }
 const nameOf = ({ board, member, actor }) => JSON.stringify([board, member, actor]);
@@ -223,12 +249,17 @@ export class Delivery {
     async #putTallies() {
         clearTimeout(this.#timer);
         const entries = this.tally.take();
+        const batch = { size: entries.length };
+        unsaved.add(batch);
         try {
             await this.put(entries);
         }
         catch (error) {
             this.tally.restore(entries);
             throw error;
+        }
+        finally {
+            unsaved.delete(batch);
         }
     }
     async #run() {

@@ -1,5 +1,5 @@
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
-import { Delivery, MemoryOutbox, type OnRefused, type Outbox } from "./delivery.js";
+import { Delivery, type OnRefused, type Outbox, VolatileOutbox } from "./delivery.js";
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import type { Fetch } from "./http.js";
 import { type Id, withIds } from "./ids.js";
@@ -42,7 +42,7 @@ export class BaseClient {
     this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
     const send = (entries: Entry[]) => this.sender.sendQueued(entries);
-    this.delivery = new Delivery(outbox ?? new MemoryOutbox(), send, onRefused);
+    this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused);
     if (outbox) void this.delivery.start(); // an earlier process may have left entries
   }
 

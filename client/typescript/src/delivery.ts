@@ -29,6 +29,14 @@ export interface Outbox {
   close(): Promise<void>;
 }
 
+/** The tallies, batches and queues that have entries only in memory. */
+const unsaved = new Set<{ readonly size: number }>();
+// Pending work keeps Node running, except after `process.exit()` or an uncaught error.
+(globalThis as any).process?.on?.("exit", () => {
+  const count = [...unsaved].reduce((sum, { size }) => sum + size, 0);
+  if (count) console.error(`tallyring: ${count} unsent entries may be lost; await close() before exiting`);
+});
+
 /** An in-memory outbox. */
 export class MemoryOutbox implements Outbox {
   protected waiting = new Map<number, Entry>();
@@ -56,6 +64,23 @@ export class MemoryOutbox implements Outbox {
   }
 
   async close(): Promise<void> {}
+}
+
+/** The queue of a client without an outbox. */
+export class VolatileOutbox extends MemoryOutbox {
+  override put(entries: Entry[]): Promise<void> {
+    unsaved.add(this.waiting);
+    return super.put(entries);
+  }
+
+  override async remove(numbers: number[]): Promise<void> {
+    await super.remove(numbers);
+    if (!this.waiting.size) unsaved.delete(this.waiting);
+  }
+
+  override async close(): Promise<void> {
+    unsaved.delete(this.waiting);
+  }
 }
 
 /** 128 random bits as text. */
@@ -116,6 +141,7 @@ export class Tally {
   take(): Entry[] {
     const noted = [...this.#noted.values()];
     this.#noted.clear();
+    unsaved.delete(this);
     return noted.filter((its) => its.add !== 0).map(made);
   }
 
@@ -142,7 +168,9 @@ export class Tally {
       if (before && !Number.isInteger(entry.add)) entry.add = +entry.add.toFixed(DECIMALS_MAX);
     }
     this.#noted.set(name, entry);
-    if (!before && this.size === 1) this.began();
+    if (before || this.size > 1) return;
+    unsaved.add(this);
+    this.began();
   }
 }
 
@@ -247,11 +275,15 @@ export class Delivery {
   async #putTallies(): Promise<void> {
     clearTimeout(this.#timer);
     const entries = this.tally.take();
+    const batch = { size: entries.length };
+    unsaved.add(batch);
     try {
       await this.put(entries);
     } catch (error) {
       this.tally.restore(entries);
       throw error;
+    } finally {
+      unsaved.delete(batch);
     }
   }
 
