@@ -20,6 +20,7 @@ from bench.archive import archive
 from bench.background import background
 from bench.backups import backups
 from bench.catch_up import catch_up
+from bench.counters import counters
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
 from bench.figures import Figure, show
@@ -52,6 +53,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "backups": backups,
     "archive": archive,
     "match": match,
+    "counters": counters,
     "expiry": expiry,
     "maintenance": maintenance,
     "erasures": erasures,

@@ -41,6 +41,7 @@ class Load:
     again: start over when all requests were sent; else that ends the run.
     per_s: requests per second at most. Latency then counts from when a request was due.
     tolerates_busy: after a 503, pause and send another request; its latency includes the wait.
+    is_resp: the requests are Redis commands that return an integer.
     """
 
     build: Callable[..., Iterable[bytes]]
@@ -49,6 +50,7 @@ class Load:
     again: bool = True
     per_s: float = inf
     tolerates_busy: bool = False
+    is_resp: bool = False
     port: int = 0
     seconds: float = 0.0
 
@@ -154,7 +156,9 @@ class _Run:
         self._seconds = load.seconds
         self._open = load.connections
         self._interval_s, self._due = 1 / load.per_s, 0.0
-        self.complete: Callable[[bytes], bool] = partial(http_complete, load.tolerates_busy)
+        self.complete: Callable[[bytes], bool] = (
+            integer_complete if load.is_resp else partial(http_complete, load.tolerates_busy)
+        )
         self.latencies: list[float] = []
         self._ended = ended
 
@@ -205,6 +209,13 @@ def http_complete(tolerates_busy: bool, data: bytes) -> bool:
     at = data.find(b"Content-Length: ", 0, head)
     length = int(data[at + 16 : data.find(b"\r\n", at)])
     return len(data) >= head + 4 + length
+
+
+def integer_complete(data: bytes) -> bool:
+    """Return whether `data` holds a whole Redis integer. Raises LoadError for any other reply."""
+    if not data.startswith(b":"):
+        raise LoadError(data[:600].decode(errors="replace"))
+    return data.endswith(b"\r\n")
 
 
 async def _drive(load: Load) -> Driven:

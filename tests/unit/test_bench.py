@@ -14,7 +14,7 @@ from rich.console import Console
 from bench import mix, requests, usage
 from bench.figures import Aim, Figure, show
 from bench.game import compared, parse_systems
-from bench.load import Clients, Load, LoadError
+from bench.load import Clients, Load, LoadError, integer_complete
 from bench.rate_search import RateSearch
 from bench.scale import SEARCH_ROUNDS
 
@@ -54,6 +54,13 @@ async def test_the_client_counts_answers_and_ends_at_an_error(status: str) -> No
             else:
                 with pytest.raises(LoadError, match="500 No"):
                     await clients.drive(load)
+
+
+def test_a_redis_reply_counts_only_as_a_whole_integer():
+    assert integer_complete(b":12\r\n")
+    assert not integer_complete(b":12\r")
+    with pytest.raises(LoadError, match="MISCONF"):
+        integer_complete(b"-MISCONF disk full\r\n")
 
 
 def test_a_region_retries_exactly_one_result_of_another_per_batch():
