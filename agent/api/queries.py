@@ -9,6 +9,7 @@ from agent.api.page_cache import PAGE_ENTRIES_MAX
 from agent.limits import NEIGHBORS_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import is_position
 from agent.service.jumps import HISTORY_DEFAULT, HISTORY_MAX
+from agent.service.score_history import PERIODS_DEFAULT, PERIODS_MAX
 
 WINDOW = Query(
     "window",
@@ -166,6 +167,43 @@ AT = Query(
     "Event time as RFC 3339 or Unix milliseconds. Defaults to the current time.",
     numeric=re.compile("-?[0-9]{1,16}"),
 )
+AFTER_CHANGE = Query(
+    "after",
+    "string",
+    "The `position` of this actor's previous change, which may be from another region. Waits until"
+    " it has arrived, or fails with `too_stale` after `api.after_wait_s` and changes nothing.",
+    least=1,
+)
+NAME_PAGE = (
+    Query("prefix", "string", "Return only the names that begin with this text."),
+    NAME_CURSOR,
+    LIMIT,
+    AFTER,
+    MAX_LAG,
+)
+PERIODS = (
+    Query("window", "string", "Name of a window that repeats. Defaults to the board's first."),
+    Query(
+        "start",
+        "string",
+        "Start of the range: a date in the window's zone, a window ID, RFC 3339 or Unix"
+        " milliseconds.",
+        numeric=AT.numeric,
+    ),
+    Query(
+        "end",
+        "string",
+        "Inclusive end of the range, in the same forms. Future periods are omitted.",
+        numeric=AT.numeric,
+    ),
+    Query(
+        "limit",
+        "integer",
+        f"Return only the last periods of the range; {PERIODS_DEFAULT} by default without `start`.",
+        least=1,
+        greatest=PERIODS_MAX,
+    ),
+)
 REMOVAL = (
     Query("window", "string", "Window name or ID. Defaults to all open windows."),
     Query(
@@ -212,16 +250,14 @@ WRITE_CODES = (
     *KEY_CODES,
     *ACK_CODES,
 )
-CORRECTION_CODES = (
-    "unknown_board",
-    "unknown_window",
-    "window_closed",
+COUNTER_CHANGE_CODES = (
     "out_of_range",
     "key_conflict",
     "member_erased",
     "feature_unsupported",
     *CLOSED_CODES,
 )
+CORRECTION_CODES = ("unknown_board", "unknown_window", "window_closed", *COUNTER_CHANGE_CODES)
 ACTOR_CODES = (
     "unknown_board",
     "member_erased",
@@ -229,6 +265,7 @@ ACTOR_CODES = (
     "window_closed",
     "rate_limited",
     "not_replicated",
+    "too_stale",
     *CLOSED_CODES,
 )
 PROFILE_CODES = ("member_erased", "out_of_range", "feature_unsupported", *CLOSED_CODES)

@@ -9,6 +9,9 @@ each agent are kept. Scores are still counted: lifting a ban brings them back.
     C scope                 (length, until_ms, [reason, by, at_ms])
     C scope NUL n agent     (length, until_ms, the same): n = length modulo HISTORY_BANS_MAX
 
+The scopes of an item board begin with `#`. The scope of all boards does not contain them, and
+erasures leave their bans alone.
+
 A ban for ever has the greatest `until_ms`: of two bans at once the longer one stands.
 
 The first agent whose clock passes the end of a ban lifts it (`over`). The lift is a cell, too, and
@@ -32,38 +35,52 @@ from agent.boards.buckets import Buckets, index_of, indexes_at_most
 from agent.crdt import body, flag
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE
+from agent.crdt.space import BANS_SPACE, decode_space, holds_items
 from agent.limits import BODY_BYTES_MAX, HISTORY_BANS_MAX, INT64_MAX
 
 EVERYWHERE = ""
 """The scope of a ban on all boards."""
 _SEPARATOR = "/"  # never part of a board's name
+ITEM_SCOPE = "#"  # nor is this
 FOREVER_MS = INT64_MAX
 EXPIRED_MAX = 2_000  # returned at once; lifting them wakes the collector for the next
 BY_ITSELF = "until"
 """The author of what an agent writes because a ban has expired."""
 
 
+def board_scope(board: str, *, items: bool) -> str:
+    """The scope of one board."""
+    return ITEM_SCOPE + board if items else board
+
+
+def space_scope(space: bytes) -> str | None:
+    """The scope of the window in a space; None if this version cannot decode it."""
+    if (at := decode_space(space)) is None:
+        return None
+    return window_scope(board_scope(at.board, items=holds_items(space)), at.generation, at.window)
+
+
 def window_scope(board: str, generation: int, window: str) -> str:
-    """The scope of one window, by its ID. The format is frozen."""
+    """The scope of one window, from its board's scope and its ID. The format is frozen."""
     return f"{board}{_SEPARATOR}{generation}{_SEPARATOR}{window}"
 
 
 def window_in(scope: str) -> tuple[str, int, str] | None:
     """The board, generation and window ID of a disqualification's scope; None for other bans."""
-    board, _, rest = scope.partition(_SEPARATOR)
+    board, _, rest = scope.removeprefix(ITEM_SCOPE).partition(_SEPARATOR)
     generation, _, window = rest.partition(_SEPARATOR)
     return (board, int(generation), window) if generation.isdecimal() else None
 
 
 def board_in(scope: str) -> str:
     """The board of a scope; empty for all boards."""
-    return scope.partition(_SEPARATOR)[0]
+    return scope.removeprefix(ITEM_SCOPE).partition(_SEPARATOR)[0]
 
 
 def scopes_over(scope: str) -> tuple[str, str, str]:
     """A scope and those that contain it, possibly with repetitions."""
-    return scope, board_in(scope), EVERYWHERE
+    board = scope.partition(_SEPARATOR)[0]
+    return scope, board, board if scope.startswith(ITEM_SCOPE) else EVERYWHERE
 
 
 class Ban(NamedTuple):
@@ -254,9 +271,9 @@ class Bans(BanIndex):
             self._set(member, scopes)
 
     def drop(self, member: bytes) -> None:
-        """Forget a member, whose cells cease to exist."""
-        if self._scopes(member):
-            self._set(member, {})
+        """Forget the bans of an erased player, but not those of an item with its name."""
+        if scopes := self._scopes(member):
+            self._set(member, {each: scopes[each] for each in _of_items(scopes)})
 
     def _set(self, member: bytes, scopes: _Expiries) -> None:
         index = index_of(member)
@@ -278,7 +295,7 @@ class Bans(BanIndex):
                 if _SEPARATOR in scope:
                     self._windows[scope] += sign
             digest = sign * int.from_bytes(blake2b(member, digest_size=32).digest())
-            for scope in (EVERYWHERE,) if EVERYWHERE in scopes else scopes:
+            for scope in (EVERYWHERE, *_of_items(scopes)) if EVERYWHERE in scopes else scopes:
                 self._sums[scope] = self._sums.get(scope, 0) + digest
 
     def lifted(self, before: Bans, rows: Iterable[Row]) -> list[tuple[bytes, str]]:
@@ -336,6 +353,10 @@ class Bans(BanIndex):
             if 0 < until_ms <= now_ms
         )
         return [each[1:] for each in sorted(islice(expired, EXPIRED_MAX))]
+
+
+def _of_items(scopes: Iterable[str]) -> list[str]:
+    return [scope for scope in scopes if scope.startswith(ITEM_SCOPE)]
 
 
 def _earliest(members: Iterable[_Expiries]) -> int:

@@ -16,9 +16,9 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from agent.boards import definition as definitions
-from agent.boards.bans import window_scope
+from agent.boards.bans import board_scope, window_scope
 from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, overruled_of
-from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition
+from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, fits_counters
 from agent.boards.rules.base import CountedBoard, ScoringRule
 from agent.boards.score_encoding import WEIGHTS_SUFFIX, ScoreEncoding, check_budget, encoding_of
 from agent.boards.windows.routing import CountedSeries
@@ -104,7 +104,7 @@ class BoardWindow(NamedTuple):
     @property
     def scope(self) -> str:
         """Its scope for bans."""
-        return window_scope(self.board.name, self.board.generation, self.window.id)
+        return window_scope(self.board.scope, self.board.generation, self.window.id)
 
     @property
     def space(self) -> bytes:
@@ -124,9 +124,9 @@ class BoardWindow(NamedTuple):
 class Board(CountedBoard):
     """One board as its cells define it.
 
-    `version` counts from 1 in each generation and is 0 for a built-in board. `definition` is None
-    for a board that is retired, that only a newer version of the agent can read, or of which only
-    the generation has arrived so far (readable, not retired).
+    `version` counts from 1 in each generation and is 0 until `counters` is changed. `definition`
+    is None for a board that is retired, that only a newer version of the agent can read, or of
+    which only the generation has arrived so far (readable, not retired).
 
     slidings: the windows that are made of others.
     """
@@ -159,6 +159,11 @@ class Board(CountedBoard):
         first = self.counted[0]
         assert first.series.endless
         return first.prefix + b"all"
+
+    @property
+    def scope(self) -> str:
+        """Its scope for bans and erasures."""
+        return board_scope(self.name, items=self.has_items)
 
     def seen(self) -> dict[str, int]:
         """By agent, the major of its definition known here."""
@@ -240,7 +245,11 @@ def board_of(name: str, cells: BoardCells) -> Board:
     generation, reset_at, _ = cells.get(bytes([Kind.GENERATION]), (0, 0, b""))
     version, agent, overruled = 0, "", list[Overruled]()
     content = definitions.DefinitionBody(COUNTERS_DEFINITION if name == COUNTERS else None, {})
-    if name != COUNTERS and written:
+    if name == COUNTERS:
+        written = [
+            (s, v) for s, v in written if fits_counters(definitions.from_body(v[2]).definition)
+        ]
+    if written:
         slot, value = max(written, key=lambda cell: (cell[1], cell[0]))
         content = definitions.from_body(value[2])
         generation = max(generation, value[0] >> GENERATION_SHIFT)
@@ -272,6 +281,7 @@ def board_of(name: str, cells: BoardCells) -> Board:
         first_ends=content.first_ends,
         overruled=tuple(overruled),
         cells=cells,
+        has_items=definition is not None and definition.members == "items",
         has_adjusted_registers=REGISTERS_MARKER in cells,
         has_removals=REMOVALS_MARKER in cells,
     )

@@ -43,6 +43,7 @@ from agent.boards.windows.spec import (
 from agent.boards.windows.spec import check as check_window
 from agent.crdt import body
 from agent.crdt.result import BEST_OF_MAX
+from agent.crdt.space import ITEM_SHAPE
 from agent.durations import DURATION, duration_text, parse_duration
 from agent.entry import DecimalAmount, Numbers, Whole
 from agent.errors import Conflict, Malformed, OutOfRange, TooLarge
@@ -56,6 +57,7 @@ else:
 Order = Literal["high", "low"]
 Ties = Literal["first", "last", "shared", "member"]
 Results = Literal["keep"]
+Members = Literal["players", "items"]
 TIMED_TIES: tuple[Ties, ...] = ("first", "last")
 # Frozen: stored definitions leave the default out.
 KEY_RETENTION_MS = 3_600_000
@@ -115,6 +117,8 @@ class Definition(
     - `public`: serve the top page without a token, and without `data`.
     - `review`: keep certified windows out of the feed until they are approved (`manual`), or for
       at most a duration.
+    - `members`: `items` if the members are posts, puzzles or the like. Erasures, global bans and
+      profiles then do not apply to them. It is fixed when the board is created.
     """
 
     rule: Rule
@@ -145,6 +149,7 @@ class Definition(
     groups: Groupings | None = None
     public: bool = False
     review: str | None = None
+    members: Members = "players"
 
     @property
     def rule_type(self) -> type[ScoringRule]:
@@ -211,6 +216,16 @@ class Definition(
         return None if self.half_life is None else parse_duration(self.half_life, "half_life")
 
     @property
+    def empty_score(self) -> int | None:
+        """The stored score of a member without entries: 0 for a count, and otherwise none."""
+        return 0 if self.rule in ("sum", "distinct", "unique") and not self.columns else None
+
+    @property
+    def repeating_windows(self) -> list[WindowSpec]:
+        """The windows that have consecutive periods."""
+        return _repeating(self.windows)
+
+    @property
     def shaping(self) -> dict[str, object]:
         """What the stored numbers depend on, beside the windows' own parts."""
         return {
@@ -265,6 +280,14 @@ COUNTERS = "counters"
 """The built-in board behind /v1/counters."""
 
 COUNTERS_DEFINITION = Definition(rule="sum", ties="member")
+COUNTERS_OPTIONS = ("key_retention", "add", "rate")
+"""The fields of that definition that can be changed."""
+
+
+def fits_counters(definition: Definition | None) -> bool:
+    """Whether a definition differs from that of the built-in board only in its options."""
+    options = {name: getattr(definition, name, None) for name in COUNTERS_OPTIONS}
+    return definition == msgspec.structs.replace(COUNTERS_DEFINITION, **options)
 
 
 def check(definition: Definition) -> Definition:
@@ -357,6 +380,8 @@ def _repeating(windows: tuple[WindowSpec, ...]) -> list[WindowSpec]:
 def _check_league(
     definition: Definition, repeating: list[WindowSpec], grouping: Grouping, field: str
 ) -> None:
+    if definition.members == "items":
+        raise Malformed(f"{field}.tiers: requires members 'players'")
     if not repeating:
         raise Malformed(f"{field}.tiers: requires a window that repeats, such as week")
     specs = [spec for spec in repeating if grouping.window in (None, spec.name)]
@@ -480,6 +505,7 @@ def shape_of(definition: Definition, series: Series, first_ends: FirstEnds | Non
     blake2b-8 over the msgpack array [format, rule, order, results, zone, start_ms, end_ms], and
     [half-life in ms] or [min_entries] where there is one; zone and bounds are what
     `Series.shape_parts` says. A map of the `named_shaping` options follows if any is set.
+    On an item board, ITEM_SHAPE replaces the first bytes.
     """
     rule, order, results, *options = definition.shaping.values()
     given = [option for option in options if option is not None]
@@ -488,7 +514,18 @@ def shape_of(definition: Definition, series: Series, first_ends: FirstEnds | Non
     *parts, end_ms = series.shape_parts
     parts.append((first_ends or {}).get(series.name, end_ms))
     packed: bytes = msgpack.packb([1, rule, order, results or "", *parts, *given])
-    return hashlib.blake2b(packed, digest_size=8).digest()
+    prefix = ITEM_SHAPE if definition.members == "items" else b""
+    return prefix + hashlib.blake2b(packed, digest_size=8).digest()[len(prefix) :]
+
+
+def check_same_members(old: Definition, new: Definition, board: str) -> None:
+    """Reject a change of `members`, even in a reset: a board's bans and archive outlive that."""
+    if old.members != new.members:
+        raise Conflict(
+            "board_conflict",
+            f"members: board {board!r} was created with {old.members!r}, which cannot be changed",
+            hint="keep that value, or create a board with another name",
+        )
 
 
 def changeable(old: Definition, new: Definition, board: str) -> None:
@@ -497,6 +534,7 @@ def changeable(old: Definition, new: Definition, board: str) -> None:
     Raises:
         Conflict: (`board_conflict`) what the stored numbers depend on would change.
     """
+    check_same_members(old, new, board)
     proposed = new.shaping | new.named_shaping
     for field, value in (old.shaping | old.named_shaping).items():
         if value != proposed[field]:

@@ -81,7 +81,7 @@ def next_version(
             is built in, or was defined by a newer version of the agent.
         TooLarge: the catalog is full.
     """
-    if name == COUNTERS:
+    if name == COUNTERS and not definitions.fits_counters(definition):
         raise _built_in()
     board = catalog.find(name)
     check_new_seasons(definition, board.definition if board else None)
@@ -154,6 +154,8 @@ def reset(
         return [generation]
     if name == COUNTERS:
         raise _built_in()
+    assert board.definition is not None
+    definitions.check_same_members(board.definition, new, name)
     check_new_seasons(new, board.definition)
     version = Version(number, 1, {})
     return [_definition(board, agent, name, version, new, hlc), generation]
@@ -193,4 +195,8 @@ def _definition(
 
 
 def _built_in() -> Conflict:
-    return Conflict("board_conflict", "board: 'counters' is built in and can't be redefined")
+    return Conflict(
+        "board_conflict",
+        "board: 'counters' is built in and can't be redefined",
+        hint=f"an update can change only these options: {', '.join(definitions.COUNTERS_OPTIONS)}",
+    )

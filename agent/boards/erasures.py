@@ -15,6 +15,8 @@ An agent that erases a name uses the least key it knows, and makes one if there 
 has one key, or a few if several regions erased their first name at once.
 
 What belongs to a name is what stands under it as a member, as an actor, or as a candidate.
+On an item board only actors are people. Each cell shows by itself whether it is an item's, so that
+the outcome does not depend on whether the definition arrived first.
 """
 
 from __future__ import annotations
@@ -26,12 +28,21 @@ from hashlib import blake2b
 from itertools import count, islice
 from typing import NamedTuple
 
+from agent.boards.bans import ITEM_SCOPE
 from agent.boards.buckets import BucketMap, Buckets
 from agent.boards.possible import ASIDE, aside_in
 from agent.config import SHARDS
+from agent.crdt import idempotency_record
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name, slot_of_one
-from agent.crdt.space import ERASED_SPACE, PROFILES_SPACE, is_own
+from agent.crdt.space import (
+    BANS_SPACE,
+    ERASED_SPACE,
+    ITEM_SHAPE,
+    PROFILES_SPACE,
+    holds_items,
+    is_own,
+)
 from agent.entry import pseudonym
 from agent.shards import shard_of
 
@@ -222,6 +233,14 @@ class Erasures:
         """Whether a name was erased."""
         return self._count > 0 and self.find(name) is not None
 
+    def in_scope(self, scope: str) -> Erasures:
+        """The erasures that apply to the members of a board or window: none if they are items."""
+        return NO_ERASURES if scope.startswith(ITEM_SCOPE) else self
+
+    def in_space(self, space: bytes) -> Erasures:
+        """As `in_scope`, by a window's space."""
+        return NO_ERASURES if holds_items(space) else self
+
     def tombstone(self, id: bytes) -> Tombstone:  # noqa: A002 -- what everyone calls it
         """A tombstone by its id."""
         return self._unfinished.get(id) or Tombstone(id, 0, None, {})
@@ -274,9 +293,21 @@ class Erasures:
             return self.forbids(aside.row)
         kind = row.slot[:1]
         if is_own(row.space) and row.space != PROFILES_SPACE:
-            return row.slot[0] == Kind.FLAG and self.closed(row.member)
+            return row.slot[0] == Kind.FLAG and self.closed(row.member) and not is_of_item(row)
         if kind == b"C" and self.closed(row.slot[1:]):
             return True
-        if kind == b"T" and row.body and self.closed(row.body):
-            return True
-        return self.closed(row.member)
+        is_candidate = kind == b"T" and bool(row.body) and self.closed(row.body)
+        return (is_candidate or self.closed(row.member)) and not is_of_item(row)
+
+
+NO_ERASURES = Erasures()
+
+
+def is_of_item(row: Row) -> bool:
+    """Whether a cell's member is an item: in a window, a ban or an idempotency record."""
+    if row.space == BANS_SPACE:
+        return row.slot.startswith(ITEM_SCOPE.encode(), 1)
+    is_record = row.slot[:1] == bytes([Kind.RECORD]) and type(row.body) is bytes
+    if is_record and (record := idempotency_record.unpack(row.value)):
+        return any(effect.shape.startswith(ITEM_SHAPE) for effect in record.effects)
+    return holds_items(row.space)

@@ -19,6 +19,8 @@ from agent.errors import Malformed
 from agent.limits import WINDOW_BYTES_MAX
 
 NO_SHAPE = bytes(8)
+ITEM_SHAPE = b"item"
+"""Begins the shapes of item boards, so that their cells are recognized without a definition."""
 SPACES_KEPT = 4096  # of the last ones their forms: a batch of rows has few
 BOARD_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 _OWN_NAME = re.compile(r"~[a-z0-9._-]{1,63}")
@@ -91,6 +93,11 @@ def board_prefix(board: str) -> bytes:
 def shape_prefix(space: bytes) -> bytes:
     """The prefix of all spaces of one board, generation and shape; a window's id follows."""
     return space[: 1 + space[0] + 12]
+
+
+def holds_items(space: bytes) -> bool:
+    """Whether a space is a window of an item board."""
+    return bool(space) and space.startswith(ITEM_SHAPE, 1 + space[0] + 4)
 
 
 def own_space(name: str) -> bytes:

@@ -6,11 +6,10 @@ from collections.abc import Collection, Sequence
 
 from structlog.typing import FilteringBoundLogger
 
-from agent.boards.bans import Bans, window_scope
+from agent.boards.bans import Bans, space_scope
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key, Value
-from agent.crdt.space import decode_space
 from agent.finals.expiry import has_returned
 from agent.finals.shard_calls import LateCount, Report
 from agent.finals.steps import gets_final
@@ -71,9 +70,7 @@ class CertifiedWindows:
 
 def disqualified_from(space: bytes, bans: Bans) -> list[bytes]:
     """The members that are disqualified from the window in a space."""
-    if (at := decode_space(space)) is None:
-        return []
-    return bans.disqualified(window_scope(at.board, at.generation, at.window))
+    return bans.disqualified(scope) if (scope := space_scope(space)) else []
 
 
 def omission_marks(

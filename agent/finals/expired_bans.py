@@ -36,7 +36,7 @@ def expired_bans_in(
     while page := intact_after(snapshot, BANS_SPACE, after, PAGE_CELLS):
         for member, slots in page:
             ban = expired_ban(slots, placed, final)
-            if ban is not None and not snapshot.state.erased.closed(member):
+            if ban is not None and not snapshot.state.erased.in_space(placed.space).closed(member):
                 yield member, ban
         after = page[-1][0]
         pace()

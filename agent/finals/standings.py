@@ -40,7 +40,11 @@ def standings(
     A member that has a seat in a league but no score gets the time NO_SCORE_MS. This does not read
     `trend` boards, whose members have no cells of their own.
     """
-    rule, space, erased = placed.board.scoring, placed.space, state.erased.closed
+    rule, space, erased = (
+        placed.board.scoring,
+        placed.space,
+        state.erased.in_space(placed.space).closed,
+    )
     groupings = placed.definition.groups
     leagues, after = {each.name for each in groupings or () if each.tiers}, b""
     if rule.many_cells and groupings and leagues:  # the loop reads only members with totals
@@ -201,7 +205,10 @@ def differences(
         )
         return data
 
-    hides, erased = partial(state.bans.hides, scope=placed.scope), state.erased.closed
+    hides, erased = (
+        partial(state.bans.hides, scope=placed.scope),
+        state.erased.in_space(placed.space).closed,
+    )
     with closing(sqlite3.connect("", isolation_level=None)) as db:
         db.execute(
             "CREATE TABLE rows (member BLOB PRIMARY KEY, score INTEGER, groups BLOB) WITHOUT ROWID"

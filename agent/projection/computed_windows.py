@@ -7,6 +7,7 @@ one when it is complete; until then the meta says what the old set includes.
 
 from __future__ import annotations
 
+from agent.boards.catalog import BoardWindow
 from agent.crdt.fingerprint import is_value
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.projection.expected import Members
@@ -63,10 +64,14 @@ class ComputedWindows:
 
 def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Members:
     """The heaviest members of a trend's window, all in one page."""
-    placed = filling.placed
-    hides = policy_of(snapshot.state).hides
     if after:
         return Members([], [], None)
+    return trend_members(snapshot, filling.placed, filling.at_ms)
+
+
+def trend_members(snapshot: SqliteSnapshot, placed: BoardWindow, at_ms: int) -> Members:
+    """The heaviest members of a trend's window at a time, without hidden ones."""
+    hides = policy_of(snapshot.state).hides
 
     def hidden(member: bytes) -> bool:
         return hides(member, placed.scope)
@@ -75,7 +80,7 @@ def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Memb
     slots = [cell for cell in stored if is_value(cell[1])]
     b, limit = placed.encoding.b, placed.encoding.score_limit
     pairs, clamped = list[bytes](), 0
-    for member, composite in placed.board.scoring.top(slots, filling.at_ms, hidden, b):
+    for member, composite in placed.board.scoring.top(slots, at_ms, hidden, b):
         score = composite >> b
         clamped += score > limit
         is_exact = composite <= limit  # otherwise a double has no room for the fraction

@@ -260,7 +260,7 @@ def as_indexed(policy: Policy, scope: str, member: Projected) -> Projected:
     """A member as the group index has it: without a score if banned, and nothing if erased."""
     if not policy.hides(member.member, scope):
         return member
-    groups = None if policy.erased.closed(member.member) else member.groups
+    groups = None if policy.erases(member.member, scope) else member.groups
     return Projected(member.space, member.member, None, 0, groups=groups)
 
 
@@ -397,7 +397,8 @@ def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
         count -= len(erased_seat_holders(snapshot, space)) if placed.definition.groups else 0
     if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
         return _count_scored(snapshot, placed)
-    away = [name for name in state.bans.hidden(placed.scope) if not state.erased.closed(name)]
+    erased = state.erased.in_space(space)
+    away = [name for name in state.bans.hidden(placed.scope) if not erased.closed(name)]
     standings = read_standings(snapshot, placed, away)
     return count - sum(standing is not None for standing in standings)
 

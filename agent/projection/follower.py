@@ -140,7 +140,8 @@ class Follower:
             hidden = {name for name in members if self.windows.policy.hides(name, scope)}
             for member in hidden:
                 self.windows.remove_member(window, member, change)
-            is_erased = self.windows.policy.erased.closed  # banned members keep their groups
+            # Banned members keep their groups.
+            is_erased = self.windows.policy.erased.in_scope(scope).closed
             shown.append((window.placed, [name for name in members if not is_erased(name)]))
         self.windows.put(change, await self._parts.read(read_projected, windows=shown))
         if change:

@@ -40,7 +40,11 @@ class Policy:
 
     def hides(self, member: bytes, scope: str) -> bool:
         """Whether a member must not be ranked in a window's scope: it is banned, or erased."""
-        return self.erased.closed(member) or self.bans.hides(member, scope)
+        return self.erased.in_scope(scope).closed(member) or self.bans.hides(member, scope)
+
+    def erases(self, member: bytes, scope: str) -> bool:
+        """Whether an erasure applies to a member in a scope."""
+        return self.erased.in_scope(scope).closed(member)
 
     def placed(self, space: bytes, now_ms: int) -> BoardWindow | None:
         """The window whose set has a space's members at a time; None where there is no set."""

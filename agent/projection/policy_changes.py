@@ -72,14 +72,13 @@ class PolicyChanges:
         await self.profiles.apply(rows, erased_names, windows.policy.erased)
 
     async def _erase(self, name: bytes, before: Included, change: Change) -> Change:
-        """Remove a name from all windows; returns the change to go on with."""
-        for window in self._windows.of(""):
+        """Remove a name from all windows of players; returns the change to continue with."""
+        for window in (*self._windows.of(""), *self._windows.copies.values()):
+            if window.placed.board.has_items:
+                continue
             self._windows.remove_member(window, name, change)
-            if window.placed.computed:
+            if window.placed.computed and window.placed.day is None:
                 self._windows.fall_behind(window, before, change)
-            change = await self._flush_full(change)
-        for copy in self._windows.copies.values():
-            self._windows.remove_member(copy, name, change)
             change = await self._flush_full(change)
         change.unlink(self._writer.client.keys.counter(name))
         return change

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.rules.base import Slots
+from agent.boards.rules.base import Slots, Standing
 from agent.projection.expected import Members, intact_after, scored
 from agent.store.snapshot import SqliteSnapshot
 
@@ -23,17 +23,23 @@ PAGE_CELLS_MIN = 50  # of one bucket, at a time
 class SlidingScan:
     """A scan over all members of a sliding window; `spaces`: of its buckets, oldest first."""
 
-    def __init__(self, placed: BoardWindow, spaces: Sequence[bytes]) -> None:
+    def __init__(self, placed: BoardWindow, spaces: Sequence[bytes], after: bytes = b"") -> None:
         self._placed = placed
-        self._buckets = [_Bucket(space) for space in spaces]
+        self._buckets = [_Bucket(space, after) for space in spaces]
 
     def next(self, snapshot: SqliteSnapshot, cells_max: int) -> Members:
         """The next members, from about `cells_max` cells."""
-        placed = self._placed
-        rule = placed.board.scoring
+        standings = self.standings(snapshot, cells_max)
+        pairs, clamped = scored(snapshot, self._placed, standings)
+        return Members(pairs, [], standings[-1][0] if standings else None, clamped)
+
+    def standings(
+        self, snapshot: SqliteSnapshot, cells_max: int
+    ) -> list[tuple[bytes, Standing | None]]:
+        """As `next`, including the members that are hidden or have no score."""
+        rule = self._placed.board.scoring
         page = max(PAGE_CELLS_MIN, cells_max // len(self._buckets))
         standings = []
-        last: bytes | None = None
         cells = 0
         while cells < cells_max:
             for bucket in self._buckets:
@@ -45,8 +51,7 @@ class SlidingScan:
             parts = [bucket.take() for bucket in self._buckets if bucket.begins_with(last)]
             cells += sum(map(len, parts))
             standings.append((last, rule.standing_of(rule.pooled(parts))))
-        pairs, clamped = scored(snapshot, placed, standings)
-        return Members(pairs, [], last, clamped)
+        return standings
 
 
 @dataclass(slots=True)

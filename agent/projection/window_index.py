@@ -51,6 +51,8 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
         "rounded": board.scoring.rounded,
         "tenure": tenure,
     }
+    if board.has_items:
+        index["members"] = "items"
     if board.definition is not None and board.definition.bands:
         index["bands"] = msgspec.to_builtins(board.definition.bands)
     groupings = () if board.definition is None else board.definition.groups or ()

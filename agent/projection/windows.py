@@ -509,7 +509,8 @@ class MaterialisedWindows:
             if window.placed.day is not None:  # a search of the set then finds every name
                 rows = [row for row in rows if row.composite is not None]
             updates = index_updates(window.placed, rows)
-            change.index(key, [self._hidden(u[0], u[2]) if u[0] in hidden else u for u in updates])
+            updates = [self._hidden(window, u[0], u[2]) if u[0] in hidden else u for u in updates]
+            change.index(key, updates)
         if window.has_details:
             details = {
                 row.member: None
@@ -523,9 +524,12 @@ class MaterialisedWindows:
             for other_key in window.keys_of(key)[1:]:
                 change.expire(other_key, ttl_ms)
 
-    def _hidden(self, member: bytes, groups: IndexGroups) -> IndexUpdate:
+    def _hidden(
+        self, window: MaterialisedWindow, member: bytes, groups: IndexGroups
+    ) -> IndexUpdate:
         """A banned member stays in its groups without a score, because its seat still counts."""
-        return removal(member) if self.policy.erased.closed(member) else (member, NO_SCORE, groups)
+        is_erased = self.policy.erases(member, window.placed.scope)
+        return removal(member) if is_erased else (member, NO_SCORE, groups)
 
     def set_scores(
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
@@ -595,7 +599,7 @@ class MaterialisedWindows:
             if window.placed.encoding.is_fractional:
                 change.remove(key + WEIGHTS_SUFFIX, member)
             if window.placed.definition.groups:
-                change.index(key, [self._hidden(member, groups=False)])
+                change.index(key, [self._hidden(window, member, groups=False)])
             if window.has_details:
                 change.details(key, {member: None})
 

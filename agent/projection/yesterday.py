@@ -112,7 +112,7 @@ class YesterdayCopies:
             return False
         id_, cursor = self._purge_cursors.popitem()
         copy, erased, change = self._copies[id_], self._windows.policy.erased, Change()
-        if erased:
+        if erased := erased.in_scope(copy.placed.scope):
             scan = "ZSCAN", copy.key, cursor, "COUNT", PURGE_MEMBERS
             cursor, rows = await self._writer.client.command(*scan)
             for member in filter(erased.closed, (member for member, _ in rows)):

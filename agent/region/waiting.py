@@ -140,5 +140,5 @@ def _too_stale(region: Region, position: Position) -> Unavailable:
         "too_stale",
         f"after: write {str(position)!r} did not become visible on this agent within"
         f" {region.config.api.after_wait_s:g} s",
-        hint="retry, or read without `after`",
+        hint="retry, or omit `after`",
     )

@@ -155,7 +155,9 @@ class Recounting:
             for name in sorted((counted.keys() | stored.keys()) - corrupt_members):
                 total = counted[name].total() if name in counted else None
                 expected = total if total is not None and total.slots > 1 else None
-                is_wrong = stored.get(name) != expected and not tables.state.erased.closed(name)
+                is_wrong = stored.get(name) != expected and not tables.state.erased.in_space(
+                    space
+                ).closed(name)
                 if is_wrong and len(result.totals) < MEMBERS_MAX:
                     result.totals.append(WrongTotal((space, name), stored.get(name), total))
         return cells, following

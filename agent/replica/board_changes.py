@@ -6,7 +6,7 @@ from abc import abstractmethod
 from dataclasses import dataclass, replace
 
 from agent.boards import definition_changes
-from agent.boards.definition import Definition, from_body
+from agent.boards.definition import COUNTERS, Definition, from_body
 from agent.boards.definition_changes import Writes
 from agent.boards.possible import is_possible
 from agent.boards.windows.record_buckets import keys_series
@@ -71,6 +71,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
         (features.YESTERDAY, any(spec.keep_yesterday for spec in definition.windows)),
+        (features.ITEMS, definition.members == "items"),
         (features.PUBLIC, definition.public),
         (features.REVIEW, definition.review),
         (features.GROUPS, definition.groups),
@@ -106,6 +107,8 @@ class Define(BoardChange):
         )
         if cells and from_body(cells[0][1][2]).first_ends:
             state.ring.require(features.SEASON_ENDS)
+        if cells and self.board == COUNTERS:
+            state.ring.require(features.COUNTER_OPTIONS)
         return cells
 
 

@@ -160,7 +160,7 @@ def _delete(batch: WriteBatch, key: Key) -> bool:
     elif row.space == BANS_SPACE:
         batch.own(BANS_SPACE).bans.drop(row.member)
     elif kind in TALLIED_KINDS and not is_own(row.space):
-        if kind != Kind.FLAG or collected or batch.erased(row.member):
+        if kind != Kind.FLAG or collected or state.erased.in_space(row.space).closed(row.member):
             batch.totals[row[:2]] = None
         else:
             _rename_actor(batch, row)

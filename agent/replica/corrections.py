@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from agent.boards.catalog import Board
-from agent.boards.definition import COUNTERS
 from agent.boards.rules.adjusted import standing_set_by
 from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
@@ -67,7 +66,7 @@ class Correct(Operation):
     def apply(self, batch: WriteBatch) -> Corrected:
         """Write the correction to each window in which it is the newest."""
         board = adjustable_board(batch.state, self.board)
-        check_member(batch, self.member)
+        check_member(batch, board, self.member)
         target = None if self.score is None else stored_score(board, self.score)
         owners = {route.window: (route.space, self.member) for route in self._routes(batch, board)}
         previous = {window: _standing(batch, board, owner) for window, owner in owners.items()}
@@ -223,10 +222,10 @@ def adjustable_board(state: State, name: str) -> Board:
             field="board",
             hint="retract or import individual results instead",
         )
-    if not board.scoring.adjustable or name == COUNTERS:
-        cause = "is built in" if name == COUNTERS else f"has rule {board.scoring.name!r}"
+    if not board.scoring.adjustable:
         raise Malformed(
-            f"{name!r} {cause}, so its scores cannot be set, removed or imported",
+            f"{name!r} has rule {board.scoring.name!r}, so its scores cannot be set, removed or"
+            " imported",
             field="board",
             hint="define a board with rule 'sum', 'best' or 'latest'",
         )
@@ -268,10 +267,10 @@ def open_route(batch: WriteBatch, board: Board, text: str | None, at_ms: int) ->
     )
 
 
-def check_member(batch: WriteBatch, member: bytes) -> None:
+def check_member(batch: WriteBatch, board: Board, member: bytes) -> None:
     """Reject a name that was erased or that URL paths cannot carry."""
     check_in_path(member, "member")
-    if batch.erased(member):
+    if batch.erased(member, board.scope):
         raise MemberErased("member")
 
 

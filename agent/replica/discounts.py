@@ -45,7 +45,7 @@ class Discount(Operation):
             )
         if self.agent is not None:
             state.ring.agent(self.agent)
-        if batch.erased(self.member):
+        if batch.erased(self.member, board.scope):
             raise MemberErased
         state.ring.require(DISCOUNTS)  # older agents would subtract overlapping entries twice
         state.ring.require(KEY_HISTORY)  # or misjudge the overlap with old duplicates

@@ -35,6 +35,8 @@ BAND_TOTALS = "band_totals"  # in the rows of a revision
 REVIEW = "review"  # the board option, and certificates that are held
 BRIDGE = "bridge"  # replication between shard counts
 YESTERDAY = "yesterday"  # the window option `keep_yesterday`
+COUNTER_OPTIONS = "counters"  # a stored definition of the built-in board
+ITEMS = "items"  # the board option `members`
 
 FEATURES = frozenset(
     {
@@ -66,5 +68,7 @@ FEATURES = frozenset(
         REVIEW,
         BRIDGE,
         YESTERDAY,
+        COUNTER_OPTIONS,
+        ITEMS,
     }
 )

@@ -129,7 +129,7 @@ class ImportScores(_Import):
         index, entry = row
         assert entry.score is not None
         batch, rule, member = join.batch, board.scoring, name_bytes(entry.member)
-        check_member(batch, member)
+        check_member(batch, board, member)
         score = stored_score(board, entry.score)
         reached_ms = NEVER_MS if entry.at is None else time_ms(entry.at, batch.now_ms)
         data = _packed_data(batch.state, board, entry)

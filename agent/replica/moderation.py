@@ -38,7 +38,7 @@ class Retract(Operation):
     def apply(self, batch: WriteBatch) -> bool:
         """Write a retraction in each window."""
         board = batch.state.catalog.board(self.board)
-        _check_not_erased(batch, self.member)
+        _check_not_erased(batch, self.member, board.scope)
         windows = batch.writer().routing(board).at(self.at_ms)
         spaces = {window.space for window in (*windows.open, *windows.closed)} | {*self.spaces}
         join = Join(batch)
@@ -62,8 +62,8 @@ class SetBan(Operation):
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the ban unless it stands already."""
-        _check_not_erased(batch, self.member)
-        if self.scope != bans.board_in(self.scope):
+        _check_not_erased(batch, self.member, self.scope)
+        if bans.window_in(self.scope):
             batch.state.ring.require(DISQUALIFY)
         current = batch.value(bans.ban_key(self.member, self.scope))
         if batch.state.bans.standing >= BANS_MAX and not flag.is_on(current):
@@ -92,7 +92,7 @@ class LiftBan(Operation):
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the lift where the member is banned."""
-        _check_not_erased(batch, self.member)
+        _check_not_erased(batch, self.member, self.scope)
         current = batch.value(bans.ban_key(self.member, self.scope))
         if current is None or not flag.is_on(current):
             return False
@@ -122,7 +122,7 @@ class LiftExpiredBans(Operation):
         changed = False
         for member, scope in self.bans:
             current = batch.value(bans.ban_key(member, scope))
-            if batch.erased(member) or current is None or not flag.is_on(current):
+            if batch.erased(member, scope) or current is None or not flag.is_on(current):
                 continue  # the cells of an erased member's bans are about to be deleted
             if 0 < current[1] <= batch.now_ms:
                 new = bans.lifted(current, "", bans.BY_ITSELF, current[1])
@@ -159,7 +159,7 @@ class ContinueBans(Operation):
         changed = False
         for member, ban in self.expired:
             current = batch.value(bans.ban_key(member, self.scope))
-            if not batch.erased(member) and bans.is_undecided(current, ban):
+            if not batch.erased(member, self.scope) and bans.is_undecided(current, ban):
                 assert ban.until_ms is not None
                 # Dated to the expiry, so that a cutoff includes both or neither.
                 new = bans.banned(current, until_ms, ban.reason, bans.BY_ITSELF, ban.until_ms)
@@ -217,8 +217,8 @@ class Dismiss(Operation):
         return bool(known)
 
 
-def _check_not_erased(batch: WriteBatch, name: bytes) -> None:
-    if batch.erased(name):
+def _check_not_erased(batch: WriteBatch, name: bytes, scope: str) -> None:
+    if batch.erased(name, scope):
         raise MemberErased
 
 

@@ -78,7 +78,7 @@ class Rewind(Operation):
         reason, by = f"rewind of {from_text} to {to_text}", author(batch.state, self.by)
         updates: list[_Update] = []
         for member, (start, end) in self.members.items():
-            if batch.erased(member):
+            if batch.erased(member, board.scope):
                 counts["erased"] += 1
                 continue
             rows = batch.rows_of((self.space, member, b""))

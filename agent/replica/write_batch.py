@@ -187,9 +187,10 @@ class WriteBatch(msgspec.Struct):
         self.loaded.update(more)
         return more
 
-    def erased(self, name: bytes) -> bool:
-        """Whether a name was erased."""
-        return self.state.erased.closed(name)
+    def erased(self, name: bytes, scope: str = "") -> bool:
+        """Whether a name was erased; with `scope`, as a member of that board or window."""
+        erased = self.state.erased
+        return erased.closed(name) and erased.in_scope(scope) is erased
 
     def check_member(self) -> None:
         """Raise RemovedAgent if this agent has left, so that no peer would receive a change."""

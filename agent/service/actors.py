@@ -5,6 +5,7 @@ An entry with `actor` and `present` has the same effect as the two writes here.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import cast
 
 import msgspec
@@ -18,8 +19,10 @@ from agent.entry import Entry, name_bytes
 from agent.errors import Malformed
 from agent.limits import PAGE_DEFAULT
 from agent.region.consistency import AsOf
+from agent.region.region import Region
+from agent.region.waiting import deadline, stored_after
 from agent.service.answers import WindowAnswer, about
-from agent.service.dispatch import Context, RankContext, action
+from agent.service.dispatch import Context, RankContext, action, run_in
 from agent.service.paging import MemberRead, Page, PageCell, find_cells, read_page
 from agent.service.writes import WriteRequest, refresh_if_rejected, submit_one
 from agent.store.snapshot import SqliteSnapshot
@@ -61,12 +64,16 @@ class ActorsAnswer(WindowAnswer):
 
 
 class ChangeActor(WriteRequest):
-    """The actor to add or remove. `at` is the event time."""
+    """The actor to add or remove. `at` is the event time.
+
+    after: the position of the actor's previous change, which this one must follow.
+    """
 
     board: str
     member: str
     actor: str
     at: int | str | None = None
+    after: str | None = None
 
 
 @action("submit", writes=True, placement="entries")
@@ -83,9 +90,13 @@ async def delete_actor(context: RankContext, request: ChangeActor) -> ActorChang
 
 async def _write(context: RankContext, request: ChangeActor, *, present: bool) -> ActorChange:
     services, name = context.services, request.board
+    if request.after is not None:  # the process that waits must also write
+        if (shard := services.shards.of(request.member)) != services.shards.own:
+            return await run_in(context, shard, put_actor if present else delete_actor, request)
+        await stored_after(cast("Region", services), request.after, deadline(services))
 
     def check() -> None:
-        _check_distinct(services.state.catalog.board(name))
+        check_distinct(services.state.catalog.board(name))
 
     await refresh_if_rejected(services, check)
     check()
@@ -116,24 +127,29 @@ class ShowActor(MemberRead):
 async def show_actor(context: Context, request: ShowActor) -> ActorAnswer:
     """Check whether an actor is present."""
     actor = actor_bytes(request.actor)
-    placed, member, spaces, fresh = find_cells(context.services, request, _check_distinct, actor)
-    slot = actor_slot(actor)
-
-    def read(snapshot: SqliteSnapshot) -> bool:
-        for space in spaces:  # newest first
-            if (cell := snapshot.cell((space, member, slot))) is not None:
-                return flag.is_on(cell[0].value)
-            if snapshot.cell((space, member, unlike_slot(slot))) is not None:
-                break
-        return False
-
-    present = await context.services.async_store.read(read)
+    placed, member, spaces, fresh = find_cells(context.services, request, check_distinct, actor)
+    present = member in await context.services.async_store.read(
+        lambda snapshot: members_with_actor(snapshot, spaces, [member], actor)
+    )
     return ActorAnswer(
         **about(placed, fresh),
         member=request.member,
         actor=request.actor,
         present=present,
     )
+
+
+def members_with_actor(
+    snapshot: SqliteSnapshot, spaces: Sequence[bytes], members: Iterable[bytes], actor: bytes
+) -> set[bytes]:
+    """The members in which an actor is present. `spaces`: a window's buckets, newest first."""
+    slot, undecided, present = actor_slot(actor), set(members), set[bytes]()
+    for space in spaces:
+        slots = (slot,) if space == spaces[-1] else (slot, unlike_slot(slot))
+        cells = snapshot.values_of((space, member, each) for member in undecided for each in slots)
+        present.update(key[1] for key, cell in cells.items() if key[2] == slot and flag.is_on(cell))
+        undecided.difference_update(key[1] for key in cells)
+    return present
 
 
 class ListActors(MemberRead):
@@ -149,7 +165,7 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
 
     Erased actors are omitted but still count toward the score.
     """
-    placed, member, spaces, fresh = find_cells(context.services, request, _check_distinct)
+    placed, member, spaces, fresh = find_cells(context.services, request, check_distinct)
     cursor, limit = request.cursor, request.limit
     start = b"" if cursor is None else name_bytes(cursor, "cursor")
 
@@ -179,7 +195,8 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
     )
 
 
-def _check_distinct(board: Board) -> None:
+def check_distinct(board: Board) -> None:
+    """Reject a board that stores no actors."""
     assert board.definition is not None
     rule = board.definition.scoring
     if not rule.keeps_actors:

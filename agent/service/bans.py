@@ -11,7 +11,18 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.bans import EVERYWHERE, Ban, ban_key, ban_of, bans_in, board_in, history_of
+from agent.boards.bans import (
+    EVERYWHERE,
+    Ban,
+    ban_key,
+    ban_of,
+    bans_in,
+    board_in,
+    board_scope,
+    history_of,
+    scopes_over,
+    window_in,
+)
 from agent.crdt.slot import Kind
 from agent.crdt.space import BANS_SPACE, BOARD_NAME
 from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
@@ -21,7 +32,7 @@ from agent.replica.moderation import LiftBan, SetBan
 from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, ReadAfter, Request, action
-from agent.service.erasures import BANS, cell_counts
+from agent.service.erasures import BANS, cell_counts, of_player
 from agent.service.paging import check_open
 from agent.service.services import Services
 from agent.store.commit_queue import Receipt
@@ -120,9 +131,8 @@ class PutBan(PutGlobalBan, kw_only=True):
 @action("admin", writes=True, placement="policy")
 async def put_ban(context: Context, request: PutBan) -> BanAnswer:
     """Ban a member from a board, or update the ban."""
-    board = request.board
-    context.services.queue.state.catalog.board(board)
-    return await _set(context, request, board)
+    board = context.services.queue.state.catalog.board(request.board)
+    return await _set(context, request, board.scope)
 
 
 @action("admin", writes=True, placement="policy")
@@ -147,8 +157,8 @@ class DeleteBan(DeleteGlobalBan, kw_only=True):
 @action("admin", writes=True, placement="policy")
 async def delete_ban(context: Context, request: DeleteBan) -> BanAnswer:
     """Lift a member's ban on a board."""
-    await _check_board(context.services, request.board, request.member)
-    return await _lift(context, request, request.board)
+    scope = await _scope_of(context.services, request.board, request.member)
+    return await _lift(context, request, scope)
 
 
 @action("admin", writes=True, placement="policy")
@@ -167,8 +177,8 @@ class ShowBan(Request):
 @action("admin")
 async def show_ban(context: Context, request: ShowBan) -> BanAnswer:
     """Get a member's ban status and history on a board."""
-    await _check_board(context.services, request.board, request.member)
-    return await _show(context.services, request.member, request.board)
+    scope = await _scope_of(context.services, request.board, request.member)
+    return await _show(context.services, request.member, scope)
 
 
 class ShowGlobalBan(Request):
@@ -183,69 +193,71 @@ async def show_ban_everywhere(context: Context, request: ShowGlobalBan) -> BanAn
     return await _show(context.services, request.member, EVERYWHERE)
 
 
-async def _check_board(services: Services, board: str, member: str) -> None:
-    """Reject an unknown board, unless the member has a ban there."""
-    catalog, key = services.queue.state.catalog, ban_key(name_bytes(member), board)
-    if not BOARD_NAME.fullmatch(board) or not await services.async_store.read(
-        lambda at: at.values_of([key])
-    ):
-        catalog.board(board)
+async def _scope_of(services: Services, name: str, member: str) -> str:
+    """The scope of a board. One that is not in use is rejected, unless it has banned the member."""
+    catalog = services.queue.state.catalog
+    if BOARD_NAME.fullmatch(name) and not ((board := catalog.find(name)) and board.definition):
+        scopes = (name, board_scope(name, items=True))
+        by_key = {ban_key(name_bytes(member), scope): scope for scope in scopes}
+        if bans := await services.async_store.read(lambda at: at.values_of(by_key)):
+            return by_key[max(bans, key=lambda key: ban_of("", bans[key]).on)]
+    return catalog.board(name).scope
 
 
-async def _set(context: Context, request: PutGlobalBan, board: str) -> BanAnswer:
+async def _set(context: Context, request: PutGlobalBan, scope: str) -> BanAnswer:
     member = name_bytes(request.member)
     until_ms = _until_ms(request.terms.until, context.services.board_now_ms())
     reason = checked_reason(request.terms.reason)
     cells = await cell_counts(context.services, member)
-    scored = board in cells or (board == EVERYWHERE and bool(cells.keys() - {BANS}))
-    operation = SetBan(member, board, until_ms, reason, context.caller.name[:BY_CHARACTERS_MAX])
+    scored = scope in cells if scope else bool(of_player(cells).keys() - {BANS})
+    operation = SetBan(member, scope, until_ms, reason, context.caller.name[:BY_CHARACTERS_MAX])
     receipt = await context.services.queue.submit(operation)
-    return await _changed(context.services, request.member, board, receipt, scored)
+    return await _changed(context.services, request.member, scope, receipt, scored)
 
 
-async def _lift(context: Context, request: DeleteGlobalBan, board: str) -> BanAnswer:
+async def _lift(context: Context, request: DeleteGlobalBan, scope: str) -> BanAnswer:
     member = name_bytes(request.member)
-    check_open(context.services.queue.state, member)
+    check_open(context.services.queue.state, member, scope=scope)
     reason = checked_reason(request.reason or "")
-    operation = LiftBan(member, board, reason, context.caller.name[:BY_CHARACTERS_MAX])
+    operation = LiftBan(member, scope, reason, context.caller.name[:BY_CHARACTERS_MAX])
     receipt = await context.services.queue.submit(operation)
-    return await _changed(context.services, request.member, board, receipt)
+    return await _changed(context.services, request.member, scope, receipt)
 
 
 async def _changed(
-    services: Services, name: str, board: str, receipt: Receipt, scored: bool | UnsetType = UNSET
+    services: Services, name: str, scope: str, receipt: Receipt, scored: bool | UnsetType = UNSET
 ) -> BanAnswer:
-    answer = await _status(services, name, board, receipt.state)
+    answer = await _status(services, name, scope, receipt.state)
     answer.changed = bool(receipt.changed)
     answer.position, answer.scored = services.position(receipt.state), scored
     return answer
 
 
-async def _show(services: Services, name: str, board: str) -> BanAnswer:
+async def _show(services: Services, name: str, scope: str) -> BanAnswer:
     state = services.queue.state
-    check_open(state, name_bytes(name))
-    return await _status(services, name, board, state)
+    check_open(state, name_bytes(name), scope=scope)
+    return await _status(services, name, scope, state)
 
 
-async def _status(services: Services, name: str, board: str, state: State) -> BanAnswer:
+async def _status(services: Services, name: str, scope: str, state: State) -> BanAnswer:
     """The ban and its history, as stored."""
     member = name_bytes(name)
-    start = bytes([Kind.FLAG]) + board.encode() + b"\0"
+    start = bytes([Kind.FLAG]) + scope.encode() + b"\0"
     most = HISTORY_BANS_MAX * max(1, len(state.ring.agents))
-    boards = {ban_key(member, each): each for each in (board, EVERYWHERE)}
+    scopes = {ban_key(member, each): each for each in scopes_over(scope)}
     values, slots = await services.async_store.read(
-        lambda at: (at.values_of(boards), at.slots_from(BANS_SPACE, member, start, b"", most))
+        lambda at: (at.values_of(scopes), at.slots_from(BANS_SPACE, member, start, b"", most))
     )
-    standing = {boards[key]: ban_of(boards[key], value) for key, value in values.items()}
-    ban = standing.get(board)
+    standing = {scopes[key]: ban_of(scopes[key], value) for key, value in values.items()}
+    ban = standing.get(scope)
     hiding = [each for each in (ban, standing.get(EVERYWHERE)) if each is not None and each.on]
     return BanAnswer(
-        board=board or None,
+        board=board_in(scope) or None,
         member=name,
         banned=ban is not None and ban.on,
         hidden=bool(hiding),
         **(dict.fromkeys(_Set.__struct_fields__) if ban is None else _set_as(ban)),
-        history=[BanChange(each.on, **_set_as(each)) for each in history_of(slots, board)],
+        history=[BanChange(each.on, **_set_as(each)) for each in history_of(slots, scope)],
     )
 
 
@@ -266,11 +278,15 @@ class ListBans(ReadAfter):
 @action("admin", boards="any", placement="policy_copy")
 async def list_bans(context: Context, request: ListBans) -> BansAnswer:
     """List active bans."""
+    board = context.services.state.catalog.find(request.board or "")
 
     def is_shown(scope: str) -> bool:
-        if scope == EVERYWHERE or scope != board_in(scope):
+        if board is not None and board.definition is not None:
+            return scope in scopes_over(board.scope)
+        if scope == EVERYWHERE or window_in(scope):
             return scope == EVERYWHERE
-        return context.caller.allows(scope) if request.board is None else scope == request.board
+        name = board_in(scope)
+        return context.caller.allows(name) if request.board is None else name == request.board
 
     bans, following = await active_bans(context.services, request, is_shown)
     return BansAnswer([_listed(member, ban) for member, ban in bans], following)
@@ -285,7 +301,11 @@ async def active_bans(
     erased = services.queue.state.erased
 
     def shown(member: bytes, bans: list[Ban]) -> list[tuple[bytes, Ban]]:
-        return [(member, ban) for ban in bans if is_shown(ban.scope) and not erased.closed(member)]
+        return [
+            (member, ban)
+            for ban in bans
+            if is_shown(ban.scope) and not erased.in_scope(ban.scope).closed(member)
+        ]
 
     def read(snapshot: SqliteSnapshot) -> tuple[list[tuple[bytes, Ban]], str | None]:
         if only is not None:
@@ -303,7 +323,7 @@ async def active_bans(
 
 
 def _listed(member: bytes, ban: Ban) -> ListedBan:
-    return ListedBan(member.decode(errors="replace"), ban.scope or None, **_set_as(ban))
+    return ListedBan(member.decode(errors="replace"), board_in(ban.scope) or None, **_set_as(ban))
 
 
 def _until_ms(until: int | float | str | None, now_ms: int) -> int | None:

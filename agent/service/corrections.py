@@ -89,7 +89,7 @@ async def remove_score(context: Context, request: RemoveScore) -> CorrectionAnsw
     if board.scoring.settings.grow_only and "admin" not in context.caller.scopes:
         raise Forbidden(f"board {board.name!r} only grows; removing a score requires scope 'admin'")
     entry = Entry(request.member, at=request.at, key=request.key)
-    return await _correct(context, request, entry, request.reason or "")
+    return await correct(context, request, entry, request.reason or "")
 
 
 class SetScore(CorrectionRequest):
@@ -103,12 +103,13 @@ async def set_score(context: Context, request: SetScore) -> CorrectionAnswer:
     """Set a member's score on a `sum`, `best` or `latest` board."""
     correction = request.correction
     entry = Entry(request.member, score=correction.score, at=correction.at, key=correction.key)
-    return await _correct(context, request, entry, correction.reason)
+    return await correct(context, request, entry, correction.reason)
 
 
-async def _correct(
+async def correct(
     context: Context, request: CorrectionRequest, entry: Entry, reason: str
 ) -> CorrectionAnswer:
+    """Set the score of `entry`, or remove the member's if it has none, in the member's shard."""
     services = context.services
     board = services.queue.state.catalog.board(request.board)
     at_ms, key = _order(entry, services.board_now_ms())

@@ -16,8 +16,10 @@ from agent.entry import Amount, Entry, KeyText, Time, name_bytes
 from agent.errors import Refused
 from agent.region.consistency import AsOf
 from agent.region.counting import Counted
-from agent.service.answers import EntryProblem
-from agent.service.dispatch import Context, FreshRead, RankContext, action
+from agent.service.answers import EntryProblem, answer_from
+from agent.service.corrections import CorrectionRequest, correct
+from agent.service.dispatch import Context, FreshRead, RankContext, Request, action, dispatch
+from agent.service.score_list import ListScores, NamePage, list_scores
 from agent.service.writes import WriteRequest, listed_problems, submit, submit_one
 
 
@@ -106,6 +108,111 @@ async def read_counter(context: Context, request: ReadCounter) -> CounterAnswer:
     key = (state.catalog.board(COUNTERS).space, member)
     total = await services.async_store.read(lambda snapshot: snapshot.total_checked(key))
     return CounterAnswer(name, 0 if total is None else saturated(total.score), *fresh)
+
+
+class CounterValue(msgspec.Struct):
+    """A counter in a list."""
+
+    name: str
+    value: int
+
+
+class CounterList(msgspec.Struct):
+    """A page sorted bytewise by name. Pass `next` as `cursor` until it is null.
+
+    A page may be short or empty before the last one.
+    """
+
+    counters: list[CounterValue]
+    next: str | None
+    as_of: AsOf
+    max_lag_ms: int | None
+
+
+@action("read", boards="counters")
+async def list_counters(context: Context, request: NamePage) -> CounterList:
+    """List counters in name order. Pages neither skip nor repeat one while they are written."""
+    listing = ListScores(board=COUNTERS, with_banned=True, **msgspec.structs.asdict(request))
+    page = await dispatch(context.services, context.caller, list_scores, listing)
+    counters = [CounterValue(row.member, cast("int", row.score)) for row in page.scores]
+    return CounterList(counters, page.next, page.as_of, page.max_lag_ms)
+
+
+class CounterSet(msgspec.Struct, forbid_unknown_fields=True):
+    """A counter's new value, and optionally a reason for `explain`.
+
+    Concurrent changes are ordered by `at`, then by `key`. Send the same values in every retry, so
+    that a retry keeps the increments since the first attempt.
+    """
+
+    value: Amount
+    at: Time | None = None
+    key: KeyText | None = None
+    reason: str | None = None
+
+
+class CounterChange(msgspec.Struct):
+    """A counter's value before (`previous`) and after it was set or deleted.
+
+    `changed` is false if this change or a later one was already known.
+    """
+
+    name: str
+    value: int
+    previous: int
+    changed: bool
+    position: str
+    as_of: AsOf
+    max_lag_ms: int | None
+
+
+class _OfCounter(Request):
+    name: str
+
+    @property
+    def member(self) -> str:
+        """The name that selects the shard."""
+        return self.name
+
+
+class SetCounter(_OfCounter):
+    """A counter's new value."""
+
+    change: CounterSet
+
+
+class DeleteCounter(_OfCounter):
+    """The counter to delete. The other fields are as in `CounterSet`."""
+
+    at: int | str | None = None
+    key: str | None = None
+    reason: str | None = None
+
+
+@action("write", boards="counters", writes=True, placement="member")
+async def set_counter(context: Context, request: SetCounter) -> CounterChange:
+    """Set a counter. Increments that this agent has not received yet are added to the value."""
+    change = request.change
+    entry = Entry(request.name, score=change.value, at=change.at, key=change.key)
+    return await _change(context, entry, change.reason)
+
+
+@action("write", boards="counters", writes=True, placement="member")
+async def delete_counter(context: Context, request: DeleteCounter) -> CounterChange:
+    """Delete a counter. It reads as 0 and is not listed until it is incremented again."""
+    entry = Entry(request.name, at=request.at, key=request.key)
+    return await _change(context, entry, request.reason)
+
+
+async def _change(context: Context, entry: Entry, reason: str | None) -> CounterChange:
+    request = CorrectionRequest(board=COUNTERS, member=entry.member)
+    try:
+        result = await correct(context, request, entry, reason or "")
+    except Refused as error:
+        error.field = {"member": "name", "score": "value"}.get(error.field, error.field)
+        raise
+    value, previous = result.score["all"] or 0, result.previous["all"] or 0
+    return answer_from(CounterChange, result, name=entry.member, value=value, previous=previous)
 
 
 class AddToCounters(WriteRequest):

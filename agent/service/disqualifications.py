@@ -85,7 +85,7 @@ async def disqualify(context: Context, request: Disqualify) -> DisqualificationA
     services, member = context.services, name_bytes(request.member)
     placed, final = await _find(services, request)
     reason, by = checked_reason(request.terms.reason), context.caller.name[:BY_CHARACTERS_MAX]
-    scored = placed.board.name in await cell_counts(services, member)
+    scored = placed.board.scope in await cell_counts(services, member)
     receipt = await services.queue.submit(SetBan(member, placed.scope, None, reason, by))
     return _answer(services, request, placed, final, receipt, scored)
 

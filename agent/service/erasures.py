@@ -8,11 +8,19 @@ from secrets import token_bytes
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.erasures import KEY_BYTES, PURGED, id_of
+from agent.boards.bans import ITEM_SCOPE, board_scope
+from agent.boards.erasures import KEY_BYTES, PURGED, id_of, is_of_item
 from agent.crdt.cell import Value
 from agent.crdt.fingerprint import is_value
 from agent.crdt.slot import Kind, name_of
-from agent.crdt.space import BANS_SPACE, ERASED_SPACE, PROFILES_SPACE, decode_space, is_own
+from agent.crdt.space import (
+    BANS_SPACE,
+    ERASED_SPACE,
+    PROFILES_SPACE,
+    decode_space,
+    holds_items,
+    is_own,
+)
 from agent.entry import name_bytes, rfc3339
 from agent.errors import NotFound, Refused
 from agent.region.shard_client import ShardCall
@@ -77,7 +85,7 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
     """Erase a member in every region and permanently block its name."""
     services, name = context.services, request.member
     member = name_bytes(name)
-    cells = await cell_counts(services, member)
+    cells = of_player(await cell_counts(services, member))
     if request.dry_run:
         answer = await _of_all_shards(services, await receipt_of(services, name))
         answer.changed, answer.dry_run, answer.cells = answer.erased_at is None, True, cells
@@ -183,8 +191,13 @@ async def receipt_of(services: Services, name: str) -> ErasureAnswer:
     return ErasureAnswer(name, erased_at, complete, confirmations, purged)
 
 
+def of_player(counts: dict[str, int]) -> dict[str, int]:
+    """The `cell_counts` without those of an item with the same name."""
+    return {scope: count for scope, count in counts.items() if not scope.startswith(ITEM_SCOPE)}
+
+
 async def cell_counts(services: Services, member: bytes) -> dict[str, int]:
-    """How many cells a member has, by board, in its shard."""
+    """How many cells a member has, by the scopes of their boards, in its shard."""
     shard = services.shards.of(member.decode())
     if shard != services.shards.own:
         return await SHARD_CELLS.ask(services.shards, shard, member)
@@ -211,9 +224,8 @@ def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
         if decoded is None:
             continue
         board = BANS if space == BANS_SPACE else decoded.board
-        left = CELLS_COUNTED_MAX - counts.get(board, 0)
-        if left > 0:
-            cells = len(snapshot.slots_from(space, member, b"", b"", left))
-            if cells:
-                counts[board] = counts.get(board, 0) + cells
+        left = CELLS_COUNTED_MAX - counts.get(board_scope(board, items=holds_items(space)), 0)
+        for row in snapshot.rows_of_member(space, member, left) if left > 0 else ():
+            scope = board_scope(board, items=is_of_item(row))
+            counts[scope] = counts.get(scope, 0) + 1
     return counts

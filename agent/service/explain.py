@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from agent.boards.bans import Ban
+from agent.boards.bans import Ban, board_in, scopes_over
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.rules.base import Part, Standing
 from agent.boards.score_format import ScoreFormat
@@ -208,7 +208,7 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
         sums=_sums(read.parts, amounts),
         keys=[_key(state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
         more=more,
-        bans=_bans(bans, board.name),
+        bans=_bans(bans, board.scope),
         disqualification=next(
             (
                 DisqualificationPart(ban.reason, ban.by, rfc3339(ban.at_ms))
@@ -302,7 +302,7 @@ def _why(
     state: State, placed: BoardWindow, name: bytes, read: _Read, view: View | None
 ) -> str | None:
     if state.bans.hides(name, placed.scope):
-        is_banned = state.bans.hides(name, placed.board.name)
+        is_banned = state.bans.hides(name, placed.board.scope)
         return f"the member is {'banned' if is_banned else 'disqualified from this window'}"
     if state.marks.collects(placed.space):
         return "the window has expired"
@@ -357,17 +357,17 @@ def _key(state: State, keyed: Keyed, amounts: ScoreFormat) -> KeyPart:
     )
 
 
-def _bans(bans: list[Ban], board: str) -> list[BanPart]:
+def _bans(bans: list[Ban], scope: str) -> list[BanPart]:
     return [
         BanPart(
-            ban.scope or None,
+            board_in(ban.scope) or None,
             time_text(ban.until_ms),
             ban.reason,
             ban.by,
             rfc3339(ban.at_ms),
         )
         for ban in bans
-        if ban.scope in ("", board)
+        if ban.scope in scopes_over(scope)
     ]
 
 

@@ -59,7 +59,11 @@ SHARD_GROUP: ShardCall[Key, bytes] = ShardCall("group_of", Key, bytes, is_read=T
 @SHARD_GROUP
 async def _stored_group(services: Services, key: Key) -> bytes:
     values = await services.async_store.read(lambda snapshot: snapshot.values_of([key]))
-    return values[key][2] if values and not services.state.erased.closed(key[1]) else b""
+    return (
+        values[key][2]
+        if values and not services.state.erased.in_space(key[0]).closed(key[1])
+        else b""
+    )
 
 
 async def page_group(

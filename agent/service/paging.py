@@ -80,14 +80,15 @@ def find_cells(
     check(placed.board)
     # The state is older than the snapshot, so the answer includes at least what it claims.
     member, state = name_bytes(request.member), services.queue.state
-    check_open(state, member, *names)
+    check_open(state, member, scope=placed.scope)
+    check_open(state, *names)
     newest_first = tuple(reversed(placed.spaces(services.board_now_ms())))
     return MemberCells(placed, member, newest_first, services.freshness.of(state))
 
 
-def check_open(state: State, *names: bytes) -> None:
-    """Refuse (`member_erased`) a name that was erased."""
-    if any(state.erased.closed(name) for name in names):
+def check_open(state: State, *names: bytes, scope: str = "") -> None:
+    """Reject (`member_erased`) an erased name; with `scope`, as a member of that board."""
+    if any(map(state.erased.in_scope(scope).closed, names)):
         raise MemberErased
 
 

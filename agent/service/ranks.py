@@ -372,7 +372,7 @@ def _not_ranked(
             f"member: {member[:80]!r} {where} in window {window.id!r} of board {board!r}", total
         )
     others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
-    if services.state.bans.hides(member.encode(), board):
+    if services.state.bans.hides(member.encode(), placed.board.scope):
         error.hint = "the member is banned; its score reappears when the ban is lifted"
     elif services.state.bans.hides(member.encode(), placed.scope):
         error.hint = "the member is disqualified from this window"

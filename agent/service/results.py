@@ -123,7 +123,7 @@ async def retract_result(context: Context, request: RetractResult) -> Retraction
     board = state.catalog.board(name)
     _check_keeps(board)
     member, key = name_bytes(request.member), key_bytes(request.key)
-    check_open(state, member)
+    check_open(state, member, scope=board.scope)
     found = await services.async_store.read(
         lambda snapshot: _find(snapshot, board, member, key, state)
     )

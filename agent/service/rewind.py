@@ -90,7 +90,7 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
     members = [
         StoredMember(name.decode(), [(slot, *value) for slot, value in cells if slot[0] in kinds])
         for name, cells in page
-        if not state.erased.closed(name)
+        if not state.erased.in_space(placed.space).closed(name)
     ]
     return CellsAnswer(
         ring=ring_name(services.config.ring.name),

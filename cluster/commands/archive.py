@@ -80,7 +80,7 @@ def find(api: Api, board: str, member: str, **options: Any) -> None:
     with _errors(), progress_bar() as progress:
         name_bytes(member, "MEMBER")
         search, document = _open(api, **options)
-        is_erased = bool(_erased(api, [member]))
+        is_erased = bool(_erased(api, [member])) and not _has_items(api, board)
         results = [] if is_erased else search.results(board, member, progress)
         if not results and not search.has_board(board):
             api.get(f"/v1/boards/{board}")  # raises `unknown_board`
@@ -158,6 +158,13 @@ def _open(
         for agent, shard, first, last, why in gaps
     ]
     return search, {"from": rfc3339(from_ms), "to": rfc3339(to_ms), "gaps": listed}
+
+
+def _has_items(api: Api, board: str) -> bool:
+    try:
+        return bool(api.get(f"/v1/boards/{board}")["definition"].get("members") == "items")
+    except CommandError:  # for example, it was retired; the results then stay omitted
+        return False
 
 
 def _erased(api: Api, names: list[str]) -> set[str]:

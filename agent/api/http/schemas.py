@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from agent.api.http.problem import Problem
-from agent.boards.definition import Order, Results, Rule, Ties
+from agent.boards.definition import Members, Order, Results, Rule, Ties
 from agent.boards.tiers import Move, TierSize
 from agent.boards.windows.series import Weekday
 from agent.entry import DecimalAmount, Score, Time
@@ -39,6 +39,7 @@ _SHARED: dict[str, tuple[Any, str]] = {
     "Rule": (Rule, "How a board combines entries into a score."),
     "Order": (Order, "Whether high or low scores rank first."),
     "Ties": (Ties, "How equal scores are ranked."),
+    "MemberKind": (Members, "Whether a board's members are people."),
     "ResultStorage": (Results, "Whether a board stores each result."),
     "Move": (Move, "A promotion or a relegation in a league."),
     "Weekday": (Weekday, "The first day of a week."),

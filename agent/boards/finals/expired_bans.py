@@ -13,11 +13,11 @@ from operator import attrgetter
 
 from agent.boards.bans import (
     BY_ITSELF,
-    EVERYWHERE,
     Ban,
     ban_key,
     history_of,
     is_undecided,
+    scopes_over,
 )
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import Final
@@ -40,7 +40,7 @@ def expired_ban(
     in_window = dict(slots).get(ban_key(b"", placed.scope)[2])
     # The ban's time may be by another agent's clock.
     certified_ms = min(at_ms for at_ms, _ in final.certificates.values()) + CLOCK_OFF_MS
-    for scope in (placed.board.name, EVERYWHERE):
+    for scope in scopes_over(placed.scope)[1:]:
         for since_ms, ban in _expired(history_of(slots, scope)):
             was_active = since_ms <= certified_ms and (ban.until_ms or 0) > placed.closes_ms
             if was_active and is_undecided(in_window, ban):

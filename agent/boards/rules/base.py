@@ -84,6 +84,7 @@ class CountedBoard:
     counted: the series that entries are counted in; those of windows come first, in their order.
     has_adjusted_registers: whether a `best` or `latest` score was ever corrected or imported.
     has_removals: whether a score was ever removed.
+    has_items: whether its members are items, to which erasures do not apply.
     """
 
     name: str
@@ -91,6 +92,7 @@ class CountedBoard:
     counted: tuple[CountedSeries, ...]
     has_adjusted_registers: bool = field(default=False, kw_only=True)
     has_removals: bool = field(default=False, kw_only=True)
+    has_items: bool = field(default=False, kw_only=True)
     route_cache: RouteCache = field(
         default_factory=RouteCache, init=False, repr=False, compare=False
     )
@@ -335,7 +337,7 @@ class Counting:
             Gone: (`member_erased`)
         """
         check_in_path(name, field)
-        if self.cells.erased(name):
+        if self.cells.erased(name) and not (self.board.has_items and field == "member"):
             raise MemberErased(field)
 
 

@@ -9,14 +9,13 @@ from itertools import chain
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.erasures import Erasures
+from agent.boards.erasures import NO_ERASURES, Erasures
 from agent.errors import Malformed
 from agent.repair.audit import AuditDifference, AuditPart, AuditRequest, AuditState, Report
 from agent.service.answers import answer_from, time_text
 from agent.service.dispatch import Context, Merged, Request, action
 
 BOARDS_NAMED_MAX = 1_000
-NO_ERASURES = Erasures()
 
 
 class PatrolAnswer(msgspec.Struct):

@@ -9,7 +9,16 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.bands import Band, band_warnings
 from agent.boards.catalog import Board
-from agent.boards.definition import Definition, Order, Rate, Results, Rule, ScoreRange, Ties
+from agent.boards.definition import (
+    Definition,
+    Members,
+    Order,
+    Rate,
+    Results,
+    Rule,
+    ScoreRange,
+    Ties,
+)
 from agent.boards.groupings import Grouping
 from agent.boards.rules.add_range import AddRange
 from agent.boards.score_format import Column
@@ -66,6 +75,7 @@ class FullDefinition(msgspec.Struct):
     add: AddRange | UnsetType = UNSET
     public: bool | UnsetType = UNSET
     review: str | UnsetType = UNSET
+    members: Members | UnsetType = UNSET
 
 
 class EffectiveRange(msgspec.Struct):
@@ -210,6 +220,7 @@ def full(definition: Definition) -> FullDefinition:
         add=definition.add or UNSET,
         public=definition.public or UNSET,
         review=definition.review or UNSET,
+        members=UNSET if definition.members == "players" else definition.members,
     )
 
 

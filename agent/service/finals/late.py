@@ -112,7 +112,7 @@ async def show_late(context: Context, request: ShowLate) -> LateAnswer:
                 live_groups=UNSET if member.groups is None else member.groups[1],
             )
             for member in shown[:LATE_SHOWN_MAX][offset:end]
-            if not state.erased.closed(member.member)
+            if not state.erased.in_space(held.space).closed(member.member)
         ],
         banned_entries=banned[offset:end],
     )

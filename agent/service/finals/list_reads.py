@@ -52,5 +52,7 @@ async def read_list(
 
 
 def _read(services: Services, held: Held, read: Callable[[ListReader], Result]) -> Result:
-    with services.async_store.store.lists.open(held, services.queue.state.erased.closed) as reader:
+    with services.async_store.store.lists.open(
+        held, services.queue.state.erased.in_space(held.space).closed
+    ) as reader:
         return read(reader)

@@ -10,10 +10,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from agent.boards.bans import window_scope
+from agent.boards.bans import board_scope, window_scope
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.finals.blockers import Lack, Stage
 from agent.boards.finals.protocol import Certificate, Final, certifiable
+from agent.crdt.space import holds_items
 from agent.entry import rfc3339
 from agent.errors import Changed, NotFound, Unavailable
 from agent.finals.parts import outdated_agents
@@ -64,7 +65,8 @@ class RequestedFinal:
     @property
     def scope(self) -> str:
         """Its scope for bans."""
-        return window_scope(self.board.name, self.generation, self.window.partition(SEPARATOR)[0])
+        board = board_scope(self.board.name, items=holds_items(self.space))
+        return window_scope(board, self.generation, self.window.partition(SEPARATOR)[0])
 
     def held(self, certificate: Certificate) -> Held:
         """The list of one of its certificates."""

@@ -73,7 +73,7 @@ async def revision_changes(
     if preview.result is None:
         return RevisionChanges(preview.id, False, 0, 0, 0, [], [], SHOWN_MAX)
     (counts, shown, nameless), kept_out, outcome = preview.result
-    is_erased = services.queue.state.erased.closed
+    is_erased = services.queue.state.erased.in_space(placed.space).closed
     return RevisionChanges(
         id=preview.id,
         ready=True,

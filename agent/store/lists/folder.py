@@ -1,6 +1,6 @@
 """The folder with an agent's lists of final standings, one file each (list_file.py).
 
-    WINDOW.HASH.ROWS.list   WINDOW is a hash of the window's space
+    WINDOW.HASH.ROWS.list   WINDOW is a hash of the window's space, after `items-` on an item board
     *.part                  a list that is being written
     members.db              members.py
 
@@ -22,6 +22,7 @@ from pathlib import Path
 
 from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import FinalRow, ListHeader, split_chunk
+from agent.crdt.space import holds_items
 from agent.errors import StoreError, words_of
 from agent.store.lists.connections import OpenLists
 from agent.store.lists.list_file import Held, IsErased, ListReader, Paced, write_list
@@ -32,7 +33,8 @@ FOLDER = "finals"
 UNFINISHED = "*.part"
 MEMBERS = "members.db"
 ROW_BYTES = 64  # a generous estimate, with the index
-FILE_NAME = re.compile(r"([0-9a-f]{16})\.([0-9a-f]{64})\.(\d+)\.list")
+_ITEMS = "items-"
+FILE_NAME = re.compile(r"((?:items-)?[0-9a-f]{16})\.([0-9a-f]{64})\.(\d+)\.list")
 _FIRST_SHARD = re.compile(r"shard-0-of-\d+")
 
 
@@ -48,7 +50,7 @@ def list_files(folder: Path) -> list[Path]:
 
 
 def _tag(space: bytes) -> str:
-    return blake2b(space, digest_size=8).hexdigest()
+    return (_ITEMS if holds_items(space) else "") + blake2b(space, digest_size=8).hexdigest()
 
 
 def _members_in(name: str) -> int:
@@ -191,7 +193,7 @@ class ListFolder:
             members: at least the number of rows, to check for disk space.
             expected: the hash that the rows must have.
         """
-        erased = erasures()
+        erased = erasures().in_space(space)
         if len(erased):
             rows = (
                 row.erased() if row.member is not None and erased.closed(row.member) else row
@@ -221,7 +223,7 @@ class ListFolder:
         self._cover(part.name, name, pace)
         # A purge that misses this list has taken the lock first, so its erasures are in `now`.
         with self._lock:
-            if len(now := erasures()) != len(erased):
+            if len(now := erasures()) != len(erased) and not name.startswith(_ITEMS):
                 names = [each.name or b"" for each in now.unfinished() if not erased.has(each.id)]
                 are_all = len(erased) + len(names) == len(now) and now.keys == erased.keys
                 self._erase(part.name, _members_in(name), now, names if are_all else None, pace)
@@ -260,7 +262,8 @@ class ListFolder:
     ) -> Iterator[None]:
         """Remove erased names from all lists, one list per step. Without `names`, read all rows."""
         with self._lock:
-            files, covered = self._files(), self._members.covered
+            files = {name for name in self._files() if not name.startswith(_ITEMS)}
+            covered = self._members.covered
             uncovered = files - covered
         listed = None if names is None else self._members.among(names)
         if covered is not self._members.covered:  # the set has just failed

@@ -45,7 +45,7 @@ FILTERING = {
     "show_token",
 }
 NOON, NEXT_DAY, DAY = "2040-01-01T12:00:00Z", "2040-01-02T12:00:00Z", "day:2040-01-01"
-(FAR,), (NEAR,) = members(0, 1), members(1, 1)  # shard 1 receives all requests
+(FAR, OTHER), (NEAR,) = members(0, 2), members(1, 1)  # shard 1 receives all requests
 CUP, DAILY = {"board": "cup"}, {"rule": "sum", "ties": "member", "windows": [{"name": "day"}]}
 
 
@@ -122,6 +122,12 @@ async def use_scores(call):
     assert (await call("add_to_counter", name=FAR, increment={"by": 2})).value == 2
     await call("add_to_counters", amounts={FAR: 3, NEAR: 1})
     assert (await call("read_counter", name=FAR)).value == 5
+    assert (await call("set_counter", name=OTHER, change={"value": 4})).value == 4
+    assert (await call("delete_counter", name=OTHER)).previous == 4
+    assert [row.name for row in (await call("list_counters")).counters] == sorted([FAR, NEAR])
+    assert len((await call("list_scores", board="counters")).scores) == 2
+    feed = await call("look_up_scores", board="counters", lookup={"members": [FAR, NEAR]})
+    assert [row.score for row in feed.scores] == [5, 1]
     await call("write_entries", **CUP, entries={"member": FAR, "add": 5})
     await call("write_entries_of_boards", entries=[CUP | {"member": NEAR, "add": 7}])
     assert (await call("remove_score", **CUP, member=FAR)).previous == {"all": 5}
@@ -211,6 +217,8 @@ async def use_finals(call):
     entries = [{"member": FAR, "add": 1}, {"member": NEAR, "add": 2}]
     await call("write_entries", board="daily", entries=entries)
     await call("set_clock", time={"now": NEXT_DAY})
+    history = await call("show_score_history", board="daily", member=FAR, limit=2)
+    assert [period.score for period in history.periods] == [1, 0]
     day = {"board": "daily", "window": DAY}
     await eventually(lambda: call.succeeds("show_final", **day))
     final = await call("show_final", **day)

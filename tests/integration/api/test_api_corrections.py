@@ -96,7 +96,6 @@ async def test_invalid_requests_change_nothing(api):
         ("b", "?window=day:2020-01-01", "window_closed"),
         ("kept", "", "malformed"),
         ("mean", "", "malformed"),
-        ("counters", "", "malformed"),
         ("missing", "", "unknown_board"),
     ):
         url = f"/v1/boards/{board}/entries/m{query}"

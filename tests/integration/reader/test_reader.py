@@ -56,6 +56,7 @@ READS = [
     (200, f"{BOARD}/groups/country"),
     (200, f"{BOARD}/rank?score=5"),
     (200, f"{BOARD}/among?profiles=true", {"members": ["m9", "m7", "banned", "nobody"]}),
+    (200, f"{BOARD}/lookup", {"members": ["m9", "m7", "banned", "nobody"]}),
     (200, "/v1/ranks", {"reads": BATCH}),
     (404, f"{BOARD}/entries/nobody?previous=true"),
     (404, f"{BOARD}/entries/banned"),
@@ -68,6 +69,9 @@ READS = [
     (200, "/v1/profiles/m7"),
     (200, f"{BOARD}/windows/{YESTERDAY}/final?limit=3"),
     (200, BOARD),
+    (200, f"{BOARD}/scores?prefix=m1&limit=5"),
+    (200, f"{BOARD}/history/m7"),
+    (200, "/v1/counters"),
     (404, "/v1/profiles/nobody"),
 ]
 
@@ -358,6 +362,7 @@ async def test_routes_that_readers_serve_themselves():
         ("GET", "/v1/boards/{board}/rank"),
         ("POST", "/v1/boards/{board}/among"),
         ("POST", "/v1/boards/{board}/live"),
+        ("POST", "/v1/boards/{board}/lookup"),
         ("POST", "/v1/ranks"),
         *((route.method, route.path) for route in ROUTES if route.scope == "submit"),
     }

@@ -1,0 +1,64 @@
+"""Reads a window's standings in name order, which writes never change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from agent.boards.catalog import BoardWindow
+from agent.boards.rules.base import Standing
+from agent.crdt.total import NEVER_MS
+from agent.projection.computed_windows import trend_members
+from agent.projection.expected import intact_after
+from agent.projection.sliding import SlidingScan
+from agent.store.snapshot import SqliteSnapshot
+
+STEP_CELLS = 500
+
+
+class Scanned(NamedTuple):
+    """A member, its standing if it has one, and the sort key of that standing."""
+
+    member: bytes
+    standing: Standing | None
+    composite: int = 0
+
+
+def scan_by_name(
+    snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, now_ms: int
+) -> Iterator[list[Scanned]]:
+    """Yield the members above a name, in non-empty steps of about STEP_CELLS cells."""
+    rule, space = placed.board.scoring, placed.space
+    if rule.sketched:
+        pairs = trend_members(snapshot, placed, now_ms).scores_and_members
+        rows = [
+            Scanned(member, Standing(placed.encoding.score_of(composite), NEVER_MS), composite)
+            for member, composite in sorted(zip(pairs[1::2], map(int, pairs[::2]), strict=True))
+            if member > after
+        ]
+        yield from [rows] if rows else ()
+        return
+    sliding = SlidingScan(placed, placed.spaces(now_ms), after)
+    standings: Sequence[tuple[bytes, Standing | None]]
+    while True:
+        if placed.slides:
+            standings = sliding.standings(snapshot, STEP_CELLS)
+        elif rule.many_cells:
+            totals = snapshot.totals_after(space, after, STEP_CELLS)
+            standings = [(member, rule.standing(total)) for member, total in totals]
+        else:
+            cells = intact_after(snapshot, space, after, STEP_CELLS)
+            standings = [(member, rule.standing_of(slots)) for member, slots in cells]
+        if not standings:
+            return
+        yield [_scanned(placed, *each) for each in standings]
+        after = standings[-1][0]
+
+
+def _scanned(placed: BoardWindow, member: bytes, standing: Standing | None) -> Scanned:
+    if standing is None:
+        return Scanned(member, None)
+    composite = placed.encoding.composite(standing.score, standing.reached_ms)
+    if placed.slides:  # as in its ranks, which have only the sort key
+        standing = Standing(standing.score, placed.encoding.reached_ms_of(composite) or NEVER_MS)
+    return Scanned(member, standing, composite)

@@ -1,0 +1,125 @@
+"""The action that lists a window's scores in name order, from the shards' databases."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any
+
+import msgspec
+
+from agent.boards.catalog import BoardWindow
+from agent.crdt import body
+from agent.entry import Score, name_bytes
+from agent.errors import Unavailable
+from agent.limits import PAGE_DEFAULT
+from agent.projection.name_scan import STEP_CELLS, Scanned, scan_by_name
+from agent.projection.policy import policy_of
+from agent.region.consistency import Freshness, least_fresh
+from agent.region.overload import Reads
+from agent.service.answers import WindowAnswer, about, time_text
+from agent.service.dispatch import Context, FreshRead, Merged, action
+from agent.service.paging import PAGE_CELLS_MAX, merge_by_member
+from agent.store.snapshot import SqliteSnapshot
+
+
+class ListedScore(msgspec.Struct):
+    """A member's score.
+
+    Sorting by the text `sort_key` and then by `member` gives the rank order: ascending if the
+    board's order is `low`, and otherwise descending.
+    """
+
+    member: str
+    score: Score
+    reached_at: str | None
+    data: Any
+    sort_key: str
+
+
+class ScoreList(WindowAnswer):
+    """A page sorted bytewise by member. Pass `next` as `cursor` until it is null.
+
+    A page may be short or empty before the last one.
+    """
+
+    scores: list[ListedScore]
+    next: str | None
+
+
+class NamePage(FreshRead, kw_only=True):
+    """A page of the names that begin with `prefix`."""
+
+    prefix: str | None = None
+    cursor: str | None = None
+    limit: int = PAGE_DEFAULT
+
+    def check_before_waiting(self) -> None:
+        """Reject an invalid prefix or cursor."""
+        self.bounds()
+
+    def bounds(self) -> tuple[bytes, bytes]:
+        """The prefix, and the name above which the page begins."""
+        prefix = name_bytes(self.prefix, "prefix") if self.prefix else b""
+        cursor = b"" if self.cursor is None else name_bytes(self.cursor, "cursor")
+        # UTF-8 has no byte 0xff, so no name lies between this and the prefix.
+        below = prefix and prefix[:-1] + bytes([prefix[-1] - 1, 0xFF])
+        return prefix, max(cursor, below)
+
+
+class ListScores(NamePage, kw_only=True):
+    """A page of a window's scores."""
+
+    board: str
+    window: str | None = None
+    with_banned: bool = False
+
+
+def _merge(_context: Context, request: ListScores, parts: Sequence[ScoreList]) -> ScoreList:
+    if len({part.window for part in parts}) > 1:
+        raise Unavailable("busy", "the window ended during the read", hint="retry")
+    scores, following = merge_by_member([(p.scores, p.next) for p in parts], request.limit)
+    fresh = least_fresh([Freshness(part.as_of, part.max_lag_ms) for part in parts])
+    return ScoreList(parts[0].board, parts[0].window, scores, following, **fresh._asdict())
+
+
+@action("read", load=Reads.RANKS, placement=Merged(_merge))
+async def list_scores(context: Context, request: ListScores) -> ScoreList:
+    """List a window's scores in name order.
+
+    Unlike pages of ranks, these pages neither skip nor repeat a member while scores change.
+    """
+    services, (prefix, after) = context.services, request.bounds()
+    placed, now_ms = services.window(request.board, request.window), services.board_now_ms()
+    fresh = services.freshness.of(services.queue.state)
+    # Names are spread by hash, so this share almost always fills the merged page.
+    limit = min(request.limit, 3 * request.limit // (2 * services.shards.count) + 20)
+
+    def read(snapshot: SqliteSnapshot) -> tuple[list[ListedScore], str | None]:
+        policy, scope, rows = policy_of(snapshot.state), placed.scope, list[ListedScore]()
+        hides = policy.erases if request.with_banned else policy.hides
+        steps, last = scan_by_name(snapshot, placed, after, now_ms), after
+        for step in islice(steps, PAGE_CELLS_MAX // STEP_CELLS):
+            for row in step:
+                if not (last := row.member).startswith(prefix):
+                    return rows, None
+                if row.standing is not None and not hides(last, scope):
+                    if len(rows) == limit:
+                        return rows, rows[-1].member
+                    rows.append(_listed(placed, row))
+        return rows, last.decode(errors="replace") if next(steps, None) else None
+
+    scores, following = await services.async_store.read(read)
+    return ScoreList(scores=scores, next=following, **about(placed, fresh))
+
+
+def _listed(placed: BoardWindow, row: Scanned) -> ListedScore:
+    assert row.standing is not None
+    score, reached_ms, data = row.standing
+    return ListedScore(
+        row.member.decode(errors="replace"),
+        placed.board.scoring.format.show(score),
+        time_text(reached_ms),
+        body.unpack(data) if data else None,
+        f"{row.composite + 2**63:016x}",
+    )
