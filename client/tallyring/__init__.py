@@ -31,6 +31,7 @@ from tallyring.answers import (
 from tallyring.batch_reads import ReadRequest, ReadResult
 from tallyring.blocking import Client
 from tallyring.client import AsyncClient
+from tallyring.counters import CounterChange, ListedScore, Lookup, MemberScore, PeriodScore
 from tallyring.entry import Entry, Score
 from tallyring.errors import (
     BadCertificate,
@@ -128,6 +129,7 @@ __all__ = [
     "Confirmation",
     "Corrected",
     "CountedKey",
+    "CounterChange",
     "CurrentWindow",
     "Definition",
     "Disqualification",
@@ -160,9 +162,12 @@ __all__ = [
     "LateEntry",
     "Leaving",
     "ListedDisqualification",
+    "ListedScore",
     "LiveUrl",
+    "Lookup",
     "Malformed",
     "MemberErased",
+    "MemberScore",
     "MemberTier",
     "NoKeys",
     "NotCertified",
@@ -174,6 +179,7 @@ __all__ = [
     "Outlier",
     "Outliers",
     "Page",
+    "PeriodScore",
     "PreviousRank",
     "Profile",
     "ProfileWritten",

@@ -416,6 +416,7 @@ class BoardOptions(TypedDict, total=False):
     bands: Sequence[Band] | None
     public: bool
     review: str | None
+    members: Literal["players", "items"]
 
 
 class Definition(BoardOptions):

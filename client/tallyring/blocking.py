@@ -211,6 +211,14 @@ class Client(Blocking[AsyncClient]):
     is_liked = waits(AsyncClient.is_liked)
     results = iterates(AsyncClient.results)
 
+    lookup = waits(AsyncClient.lookup)
+    history = waits(AsyncClient.history)
+    list_scores = iterates(AsyncClient.list_scores)
+    counters = waits(AsyncClient.counters)
+    list_counters = iterates(AsyncClient.list_counters)
+    set_counter = waits(AsyncClient.set_counter)
+    delete_counter = waits(AsyncClient.delete_counter)
+
     explain = waits(AsyncClient.explain)
     outliers = waits(AsyncClient.outliers)
     jumps = waits(AsyncClient.jumps)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tallyring.methods.boards import BoardMethods
 from tallyring.methods.corrections import CorrectionMethods
+from tallyring.methods.counters import CounterMethods
 from tallyring.methods.finals import FinalMethods
 from tallyring.methods.leagues import LeagueMethods
 from tallyring.methods.moderation import ModerationMethods
@@ -18,6 +19,7 @@ class AsyncClient(
     FinalMethods,
     ProfileMethods,
     LeagueMethods,
+    CounterMethods,
     CorrectionMethods,
     ModerationMethods,
     BoardMethods,

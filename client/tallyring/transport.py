@@ -130,7 +130,7 @@ class Transport:
         Raises:
             TooStale: it does not, and none else will do, or there is none.
         """
-        position, first = _sought(after)
+        position, first = sought(after)
         call = self.call(self._timeout_s, ranks=ranks, first=first)
         if after is None:
             return await self.answer(call, method, path, body, query), True
@@ -214,7 +214,7 @@ class Transport:
             Refused: for good.
         """
         newest, late_at = "", monotonic() + wait_s
-        position, first = _sought(after)
+        position, first = sought(after)
         call = self.call(inf, ranks=True, first=first)
         while True:
             region, pause_s = call.next(monotonic())
@@ -300,7 +300,7 @@ def _given(query: Query) -> dict[str, str | int]:
     return {name: value for name, value in query.items() if value is not None}
 
 
-def _sought(after: Written | str | None) -> tuple[str | None, str]:
+def sought(after: Written | str | None) -> tuple[str | None, str]:
     """The position of a write that a read is to include, and the region that took it."""
     return (after.position, after.region) if isinstance(after, Written) else (after, "")
 

@@ -23,6 +23,7 @@ SECTIONS = {
     "FinalMethods": "Final standings",
     "ProfileMethods": "Member profiles",
     "LeagueMethods": "Leagues",
+    "CounterMethods": "Counters and feeds",
     "CorrectionMethods": "Corrections and imports",
     "ModerationMethods": "Moderation",
     "BoardMethods": "Board definitions",

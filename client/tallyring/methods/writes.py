@@ -8,13 +8,14 @@ from datetime import datetime
 from math import inf
 from typing import Any
 
-from tallyring.answers import Written
-from tallyring.entry import COUNTERS, Entry, Score, apply_clock, entry_error
+from tallyring.answers import Written, answer
+from tallyring.entry import COUNTERS, Entry, Score, apply_clock, entry_error, unix_ms
 from tallyring.errors import TallyringError, Unavailable, Unreachable
 from tallyring.ids import Id, to_id
 from tallyring.methods.base import BaseClient, given
 from tallyring.sender import Ack, PendingWrite
 from tallyring.tally import Tally
+from tallyring.transport import Query, path_of, sought
 
 OUTBOX_AFTER_S = 1.0  # with an outbox a write waits no longer than this for a region to come back
 
@@ -76,10 +77,14 @@ class WriteMethods(BaseClient):
         *,
         at: datetime | int | None = None,
         ack: Ack = "local",
+        after: Written | str | None = None,
     ) -> Written:
-        """Record a like on a `distinct` board, or a visit on a `unique` board."""
+        """Record a like on a `distinct` board, or a visit on a `unique` board.
+
+        Pass the result of the actor's previous `unlike` as `after`; see that method.
+        """
         entry = Entry(board, member, actor=to_id("actor", actor), **given(at=at))
-        return await self.write(entry, ack=ack)
+        return await self._write_after(entry, after, ack)
 
     async def unlike(
         self,
@@ -89,10 +94,36 @@ class WriteMethods(BaseClient):
         *,
         at: datetime | int | None = None,
         ack: Ack = "local",
+        after: Written | str | None = None,
     ) -> Written:
-        """Remove a like."""
+        """Remove a like.
+
+        Args:
+            after: the result or position of that like, which may be from another region. The write
+                then waits for it and is never queued. It raises TooStale if no region has the like.
+        """
         entry = Entry(board, member, actor=to_id("actor", actor), present=False, **given(at=at))
-        return await self.write(entry, ack=ack)
+        return await self._write_after(entry, after, ack)
+
+    async def _write_after(self, entry: Entry, after: Written | str | None, ack: Ack) -> Written:
+        position, region = sought(after)
+        if position is None:  # if it was queued, the outbox keeps the order
+            return await self.write(entry, ack=ack)
+        self._started()
+        _require_entries(entry)
+        apply_clock(entry, self._clock)
+        path = path_of(
+            "boards",
+            entry.board,
+            "actors",
+            to_id("member", entry.member),
+            to_id("actor", entry.actor),
+        )
+        query: Query = {"at": unix_ms(entry.at), "ack": ack, "after": position}
+        method = "DELETE" if entry.present is False else "PUT"
+        call = self._transport.call(self._timeout_s, first=region)
+        response = await self._transport.answer(call, method, path, None, query)
+        return answer(Written, {**response, "region": call.region.url})
 
     async def count(
         self,

@@ -29,6 +29,7 @@ class BoardIndex(NamedTuple):
     bands: list[dict[str, Any]] | None
     group_bands: dict[str, list[dict[str, Any]]] | None
     leagues: dict[str, dict[str, Any]] | None
+    members: str | None
 
     def resolve(self, name: str, now_ms: int) -> str:
         """Convert a window name to the current ID. Any other text is assumed to be an ID."""

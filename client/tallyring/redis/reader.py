@@ -258,7 +258,7 @@ class AsyncReader:
                 in_league(row, league, read.target.group or "", read.total, read.holders)
                 for row in entries
             ]
-        if profiles:
+        if profiles and index.members != "items":
             entries = await with_profiles(self._connection, index.topology, entries)
         fields = {
             "board": board,

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 1260edce31a9b7d1
+// Made by `make typescript` from 698e382db6a2c3e9
 import { type Id, type WithIds } from "./ids.js";
 import { type Imported, type Rows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
@@ -41,6 +41,8 @@ export declare class CorrectionMethods extends LeagueMethods {
         dryRun?: boolean | undefined;
     }): Promise<Imported>;
     /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-    private identified;
+    protected identified(options: Correction): Correction & {
+        key: string;
+    };
     private importer;
 }

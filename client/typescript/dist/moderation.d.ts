@@ -1,5 +1,5 @@
-// Made by `make typescript` from 951707d3f6655be6
-import { CorrectionMethods } from "./corrections.js";
+// Made by `make typescript` from 8d74602e6b1efefb
+import { CounterMethods } from "./counters.js";
 import { type Id } from "./ids.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
@@ -20,7 +20,7 @@ export type Erasure = Schemas["ErasureAnswer"];
 type OnBoard = {
     board?: string;
 };
-export declare class ModerationMethods extends CorrectionMethods {
+export declare class ModerationMethods extends CounterMethods {
     /** What a member's score consists of, or why it is not ranked. */
     explain<S = number>(board: string, member: Id, given?: Reading): Promise<Explanation<S>>;
     /** A page of the scores that are far better than the rest, best first. */

@@ -1,10 +1,10 @@
-// Made by `make typescript` from 951707d3f6655be6
+// Made by `make typescript` from 8d74602e6b1efefb
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
-import { CorrectionMethods } from "./corrections.js";
+import { CounterMethods } from "./counters.js";
 import { toId } from "./ids.js";
 import { path } from "./transport.js";
-export class ModerationMethods extends CorrectionMethods {
+export class ModerationMethods extends CounterMethods {
     /** What a member's score consists of, or why it is not ranked. */
     async explain(board, member, given = {}) {
         const options = { query: { window: given.window } };

@@ -1,4 +1,4 @@
-// Made by `make typescript` from b80f7c583ab00b6b
+// Made by `make typescript` from a59ba129886d8bf6
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -11,6 +11,8 @@ export type { Settings } from "./base.js";
 export type { Board, BoardChanges, Definition, WindowState } from "./boards.js";
 export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Retracted } from "./corrections.js";
+export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counters.js";
+export type { PeriodScore, Periods } from "./counters.js";
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";

@@ -1,8 +1,8 @@
-// Made by `make typescript` from 5cedf4c95310b2a3
+// Made by `make typescript` from 98f06bc2a68bc78a
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { Call } from "./regions.js";
-import type { After, Reading } from "./types.js";
+import type { After, Reading, Written } from "./types.js";
 export type Query = Record<string, string | number | boolean | undefined>;
 export type Options = {
     body?: unknown;
@@ -27,8 +27,8 @@ export declare class Transport {
     constructor(urls: string[], settings: Settings, checkOpen: () => void);
     /** A transport with the same regions, whose requests name a player. */
     forPlayer(player: Id): Transport;
-    /** The attempts of a call that begins now. */
-    call({ timeoutMs, repeatable, waitMaxMs }?: Options): Call;
+    /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
+    call({ timeoutMs, repeatable, waitMaxMs }?: Options, first?: string): Call;
     /** Try until there is an answer; returns its JSON. */
     answer(call: Call, method: string, where: string, options: Options): Promise<any>;
     /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
@@ -38,4 +38,6 @@ export declare class Transport {
 }
 /** The path of a resource, with each part escaped. */
 export declare function path(...parts: string[]): string;
+/** The write that a read is to include, and the region that took it. */
+export declare function sought(after?: Reading["after"]): Pick<Written, "position" | "region">;
 export {};

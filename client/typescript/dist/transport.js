@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5cedf4c95310b2a3
+// Made by `make typescript` from 98f06bc2a68bc78a
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -49,9 +49,9 @@ export class Transport {
     #isPlayersLimit(error) {
         return PLAYER in this.#headers && error instanceof Refused && error.code === "rate_limited";
     }
-    /** The attempts of a call that begins now. */
-    call({ timeoutMs = this.#timeoutMs, repeatable, waitMaxMs } = {}) {
-        return new Call(this.#regions, nowMs() + timeoutMs, repeatable, waitMaxMs);
+    /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
+    call({ timeoutMs = this.#timeoutMs, repeatable, waitMaxMs } = {}, first) {
+        return new Call(this.#regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
     }
     /** Try until there is an answer; returns its JSON. */
     async answer(call, method, where, options) {
@@ -204,6 +204,6 @@ function search(query) {
     return given.length ? "?" + new URLSearchParams(given) : "";
 }
 /** The write that a read is to include, and the region that took it. */
-function sought(after = {}) {
+export function sought(after = {}) {
     return typeof after === "object" ? after : { position: after };
 }

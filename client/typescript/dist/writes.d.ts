@@ -1,16 +1,19 @@
-// Made by `make typescript` from a8ceb00d82b1972b
+// Made by `make typescript` from 440cd84bc14c6873
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";
 import { type Entry } from "./errors.js";
 import { type Id, type WithIds } from "./ids.js";
 import { type WrittenEntries } from "./sender.js";
-import type { Score, Written } from "./types.js";
+import type { After, Score, Written } from "./types.js";
 /** With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = {
     ack?: "local" | "replicated" | undefined;
 };
 type Timed = Writing & Pick<Entry, "at">;
+type Liking = Timed & {
+    after?: After["after"] | null;
+};
 export declare class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
     add<S = number>(board: string, member: Id, amount?: Score, { ack, ...given }?: Partial<WithIds<Entry>> & Writing): Promise<Written<S>>;
@@ -18,10 +21,14 @@ export declare class WriteMethods extends BaseClient {
     score<S = number>(board: string, member: Id, score: Score, { ack, ...given }?: Partial<WithIds<Entry>> & Writing): Promise<Written<S>>;
     /** Set a member's groups without giving it a score. */
     setGroups(board: string, member: Id, groups: Record<string, Id | null>, options?: Timed): Promise<Written>;
-    /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-    like(board: string, member: Id, actor: Id, options?: Timed): Promise<Written>;
-    /** Remove a like. */
-    unlike(board: string, member: Id, actor: Id, options?: Timed): Promise<Written>;
+    /** Record a like on a `distinct` board, or a visit on a `unique` board. See `unlike`. */
+    like(board: string, member: Id, actor: Id, options?: Liking): Promise<Written>;
+    /**
+     * Remove a like. Pass its result or position as `after`, since it may be from another region. The
+     * write then waits for it and is never queued. It throws `too_stale` if no region has the like.
+     */
+    unlike(board: string, member: Id, actor: Id, options?: Liking): Promise<Written>;
+    private writeAfter;
     /** Add to a counter. */
     count(counter: Id, amount?: number, options?: Timed & {
         key?: Id | null;

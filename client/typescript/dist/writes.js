@@ -1,10 +1,11 @@
-// Made by `make typescript` from a8ceb00d82b1972b
+// Made by `make typescript` from 440cd84bc14c6873
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
 import { TallyringError, Unreachable, passes } from "./errors.js";
 import { toId } from "./ids.js";
 import { PendingWrite } from "./sender.js";
+import { path, sought } from "./transport.js";
 const OUTBOX_AFTER_MS = 1_000; // with an outbox a write waits no longer for a region to come back
 export class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
@@ -19,15 +20,28 @@ export class WriteMethods extends BaseClient {
     setGroups(board, member, groups, options = {}) {
         return this.write({ board, member, groups, at: options.at ?? null }, options);
     }
-    /** Record a like on a `distinct` board, or a visit on a `unique` board. */
+    /** Record a like on a `distinct` board, or a visit on a `unique` board. See `unlike`. */
     async like(board, member, actor, options = {}) {
         actor = toId("actor", actor);
-        return this.write({ board, member, actor, at: options.at ?? null }, options);
+        return this.writeAfter({ board, member, actor, at: options.at ?? null }, options);
     }
-    /** Remove a like. */
+    /**
+     * Remove a like. Pass its result or position as `after`, since it may be from another region. The
+     * write then waits for it and is never queued. It throws `too_stale` if no region has the like.
+     */
     async unlike(board, member, actor, options = {}) {
         actor = toId("actor", actor);
-        return this.write({ board, member, actor, present: false, at: options.at ?? null }, options);
+        return this.writeAfter({ board, member, actor, present: false, at: options.at ?? null }, options);
+    }
+    async writeAfter(given, options) {
+        const { position, region } = sought(options.after ?? undefined);
+        if (position == null)
+            return this.write(given, options); // the outbox keeps a queued one's order
+        const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
+        const where = path("boards", board, "actors", member, actor);
+        const query = { at, ack: options.ack, after: position };
+        const [call, method] = [this.transport.call({}, region), present === false ? "DELETE" : "PUT"];
+        return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
     }
     /** Add to a counter. */
     async count(counter, amount = 1, options) {

@@ -69,7 +69,7 @@ export class CorrectionMethods extends LeagueMethods {
   }
 
   /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-  private identified(options: Correction): Correction & { key: string } {
+  protected identified(options: Correction): Correction & { key: string } {
     this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
     const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
     return { ...options, at: options.at ?? Date.now(), key: toId("key", key) };

@@ -1,6 +1,6 @@
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { nullIf } from "./base.js";
-import { CorrectionMethods } from "./corrections.js";
+import { CounterMethods } from "./counters.js";
 import { type Id, toId } from "./ids.js";
 import { path } from "./transport.js";
 import type { Read, Reading, Schemas, Scored } from "./types.js";
@@ -18,7 +18,7 @@ export type Erasure = Schemas["ErasureAnswer"];
 /** Selects the ban on one board; by default the global ban. */
 type OnBoard = { board?: string };
 
-export class ModerationMethods extends CorrectionMethods {
+export class ModerationMethods extends CounterMethods {
   /** What a member's score consists of, or why it is not ranked. */
   async explain<S = number>(
     board: string,

@@ -11,6 +11,8 @@ export type { Settings } from "./base.js";
 export type { Board, BoardChanges, Definition, WindowState } from "./boards.js";
 export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Retracted } from "./corrections.js";
+export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counters.js";
+export type { PeriodScore, Periods } from "./counters.js";
 export type { OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";

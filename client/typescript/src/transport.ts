@@ -71,9 +71,9 @@ export class Transport {
     return PLAYER in this.#headers && error instanceof Refused && error.code === "rate_limited";
   }
 
-  /** The attempts of a call that begins now. */
-  call({ timeoutMs = this.#timeoutMs, repeatable, waitMaxMs }: Options = {}): Call {
-    return new Call(this.#regions, nowMs() + timeoutMs, repeatable, waitMaxMs);
+  /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
+  call({ timeoutMs = this.#timeoutMs, repeatable, waitMaxMs }: Options = {}, first?: string): Call {
+    return new Call(this.#regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
   }
 
   /** Try until there is an answer; returns its JSON. */
@@ -223,6 +223,6 @@ function search(query: Query): string {
 }
 
 /** The write that a read is to include, and the region that took it. */
-function sought(after: Reading["after"] = {}): Pick<Written, "position" | "region"> {
+export function sought(after: Reading["after"] = {}): Pick<Written, "position" | "region"> {
   return typeof after === "object" ? after : { position: after };
 }

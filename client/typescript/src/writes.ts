@@ -4,11 +4,13 @@ import { type Tally, made } from "./delivery.js";
 import { type Entry, TallyringError, Unreachable, passes } from "./errors.js";
 import { type Id, type WithIds, toId } from "./ids.js";
 import { PendingWrite, type WrittenEntries } from "./sender.js";
-import type { Score, Written } from "./types.js";
+import { path, sought } from "./transport.js";
+import type { After, Score, Written } from "./types.js";
 
 /** With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = { ack?: "local" | "replicated" | undefined };
 type Timed = Writing & Pick<Entry, "at">;
+type Liking = Timed & { after?: After["after"] | null };
 
 const OUTBOX_AFTER_MS = 1_000; // with an outbox a write waits no longer for a region to come back
 
@@ -43,16 +45,29 @@ export class WriteMethods extends BaseClient {
     return this.write({ board, member, groups, at: options.at ?? null }, options);
   }
 
-  /** Record a like on a `distinct` board, or a visit on a `unique` board. */
-  async like(board: string, member: Id, actor: Id, options: Timed = {}): Promise<Written> {
+  /** Record a like on a `distinct` board, or a visit on a `unique` board. See `unlike`. */
+  async like(board: string, member: Id, actor: Id, options: Liking = {}): Promise<Written> {
     actor = toId("actor", actor);
-    return this.write({ board, member, actor, at: options.at ?? null }, options);
+    return this.writeAfter({ board, member, actor, at: options.at ?? null }, options);
   }
 
-  /** Remove a like. */
-  async unlike(board: string, member: Id, actor: Id, options: Timed = {}): Promise<Written> {
+  /**
+   * Remove a like. Pass its result or position as `after`, since it may be from another region. The
+   * write then waits for it and is never queued. It throws `too_stale` if no region has the like.
+   */
+  async unlike(board: string, member: Id, actor: Id, options: Liking = {}): Promise<Written> {
     actor = toId("actor", actor);
-    return this.write({ board, member, actor, present: false, at: options.at ?? null }, options);
+    return this.writeAfter({ board, member, actor, present: false, at: options.at ?? null }, options);
+  }
+
+  private async writeAfter(given: WithIds<Entry>, options: Liking): Promise<Written> {
+    const { position, region } = sought(options.after ?? undefined);
+    if (position == null) return this.write(given, options); // the outbox keeps a queued one's order
+    const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
+    const where = path("boards", board, "actors", member, actor);
+    const query = { at, ack: options.ack, after: position };
+    const [call, method] = [this.transport.call({}, region), present === false ? "DELETE" : "PUT"];
+    return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
   }
 
   /** Add to a counter. */

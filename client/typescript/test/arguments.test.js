@@ -9,7 +9,7 @@ const [url, folder] = process.argv.slice(2);
 const malformed = { code: "malformed" };
 // Every other method is called, and each of its parameters needs a sample.
 const SKIPPED = `constructor close flush request started requestWithRegion itemsByCursor itemsByOffset
-  sendOrQueue identified importer sendLater forPlayer define update finals finalPages finalResults
+  sendOrQueue writeAfter identified importer sendLater forPlayer define update finals finalPages finalResults
   finalTop revise approve lateChanges take restore`.split(/\s+/);
 
 function samples(id) {
@@ -20,6 +20,8 @@ function samples(id) {
     ...{ ...row, counter: id, name: id, members: [id], rows: [row], options, given: options },
     ...{ "write.given": row, "add.options": row, "score.options": row, "count.options": { key: id, at: 1 } },
     ...{ "setScore.options": { key: id, at: 1 }, "removeScore.options": { key: id, at: 1 } },
+    ...{ "setCounter.options": { key: id, at: 1 }, "deleteCounter.options": { key: id, at: 1 } },
+    ...{ names: [id], value: 1, prefix: "p" },
     reads: [{ board: "b", member: id, members: [id], group_of: id }],
   };
 }
@@ -53,7 +55,7 @@ test("every method sends an ID as its text", async () => {
       for (const form of [id, String(id)]) await assert.rejects(call(form), { code: "forbidden" }, method);
       assert.equal(requests.at(-1), requests.at(-2), method);
     }
-    if (names.some((name) => /^(members?|counter|name|rows|reads)$/.test(name)))
+    if (names.some((name) => /^(members?|counter|names?|rows|reads)$/.test(name)))
       for (const id of [NaN, 1.5, 2 ** 53, true, {}]) await assert.rejects(call(id), malformed, method);
   }
 });

@@ -180,3 +180,21 @@ test("leagues", async () => {
   const page = await game.top("cup", { group: "country", groupOf: "bob", after });
   assert.deepEqual([page.group, page.total], ["country:DE", 0]);
 });
+
+test("counters and feeds", async () => {
+  const rows = Array.from({ length: 1100 }, (_, n) => ({ member: `page:${1000 + n}`, score: n }));
+  await game.importScores("counters", rows);
+  const reset = await game.setCounter("page:1007", 0);
+  assert.deepEqual([reset.previous, (await game.deleteCounter("page:1008")).value], [7, 0]);
+  const listed = await all(game.listCounters("page:", { after: reset }));
+  assert.deepEqual([listed.length, listed[7]], [1099, { name: "page:1007", value: 0 }]);
+  assert.deepEqual(await game.counters(["page:1009", 5]), { "page:1009": 9, 5: 0 });
+  await game.define("hearts", { rule: "distinct", members: "items", windows: [{ name: "day" }] });
+  const unliked = await game.unlike("hearts", 1, 1, { after: await game.like("hearts", 1, 1) });
+  const after = await game.like("hearts", 2, 1, { after: unliked.position, at: new Date(now) });
+  const { scores } = await game.lookup("hearts", [1, 2, 3], { actor: 1, after });
+  assert.deepEqual(scores.map((row) => [row.score, row.present]), [[0, false], [1, true], [0, false]]);
+  assert.deepEqual((await all(game.listScores("hearts"))).map((row) => row.score), [0, 1]);
+  const periods = await game.history("hearts", 2, { start: "2026-11-30", end: new Date(MIDNIGHT) });
+  assert.deepEqual(periods.map((period) => period.score), [0, 1]);
+});

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 IDS = (0, 2**64, UUID(int=7))
 # Parameters that are not IDs. Any other that can hold text must be in `id_arguments`.
 TEXT = {"board", "window", "group", "grouping", "league", "compare", "after", "reason", "cursor"}
-TEXT |= {"without", "expect", "reviewed_hash", "method", "path", "prefix"}
+TEXT |= {"without", "expect", "reviewed_hash", "method", "path", "prefix", "start", "end"}
 TEXT |= {"set_profile.name", "final_results.name"}
 
 
@@ -36,6 +36,7 @@ def id_arguments(value):
     names = ("member", "actor", "counter", "name", "key", "group_of", "tier", "player")
     return dict.fromkeys(names, value) | {
         "members": [value],
+        "names": [value],
         "groups": {"clan": value},
         "import_scores.groups": {value: {"clan": value}},
         "scores": {value: 1},

@@ -7,11 +7,11 @@ serves. A new route fails these tests until `call_methods` and test/routes.test.
 import asyncio
 import json
 import re
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from urllib.request import urlopen
 
 import pytest
-from tallyring import AsyncClient, Client, Entry, NotRanked, PreviousRank, Profile
+from tallyring import AsyncClient, Client, Entry, Malformed, NotRanked, PreviousRank, Profile
 
 from agent.api.http.route import Route
 from agent.api.routes import ROUTES
@@ -29,8 +29,6 @@ OPERATOR_ROUTES = {
 SHORTHANDS = {
     "POST /v1/counters/{name}",
     "POST /v1/counters",
-    "PUT /v1/boards/{board}/actors/{member}/{actor}",
-    "DELETE /v1/boards/{board}/actors/{member}/{actor}",
 }
 TODAY = "day:2026-12-01"
 NOW_MS = ms(CLOSED)
@@ -69,6 +67,26 @@ async def agent(tmp_path, monkeypatch):
 def call_methods(game):
     for step in (write_and_rank, likes_and_results, profiles, finals, moderation, boards, leagues):
         step(game)
+    counters_and_feeds(game)
+
+
+def counters_and_feeds(game):
+    game.import_scores("counters", {f"page:{n:04}": n for n in range(1100)})
+    reset = game.set_counter("page:0007", 0)
+    assert (reset.previous, game.delete_counter("page:0008").value) == (7, 0)
+    expected = {f"page:{n:04}": 0 if n == 7 else n for n in range(1100) if n != 8}
+    assert [*game.list_counters("page:", after=reset)] == [*expected.items()]
+    assert game.counters(["page:0009", 5]) == {"page:0009": 9, "5": 0}
+    with pytest.raises(Malformed, match="names: expected a list"):
+        game.counters("page:")
+    game.define("hearts", rule="distinct", members="items", windows=["all", "day"])
+    unliked = game.unlike("hearts", 1, 1, after=game.like("hearts", 1, 1))
+    liked = game.like("hearts", 2, 1, after=unliked.position)
+    feed = game.lookup("hearts", range(1, 4), actor=1, after=liked)
+    assert [(row.score, row.present) for row in feed] == [(0, False), (1, True), (0, False)]
+    assert [(row.member, row.score) for row in game.list_scores("hearts")] == [("1", 0), ("2", 1)]
+    _, today = game.history("hearts", 2, start=date(2026, 11, 30), end=MIDNIGHT)
+    assert (today.window, today.end, today.score) == (TODAY, MIDNIGHT, 1)
 
 
 def write_and_rank(game):
