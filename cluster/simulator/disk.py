@@ -149,7 +149,7 @@ class Disk(MemoryStore):
         self.token, self.clean = token, False
 
     def keep_shard(self, parent: Cursor, shard: int, shards: int) -> None:
-        """Keep one shard's part of a restored backup that has no keys, sketches or profiles."""
+        """Keep one shard's part of a restored backup that has no sketches or profiles."""
         state, rows = self._state, self.rows()
         ends = {Checkpoint.PARENT_LOG: parent.log, Checkpoint.PARENT_LSN: parent.lsn}
         cursors = {log: at for log, at in state.cursors.items() if log not in ends}
@@ -165,6 +165,8 @@ class Disk(MemoryStore):
                 kept = row._replace(slot=kind + row.slot[1:])
                 self._rows[kept.key], self._lsns[kept.key] = kept, lsn
                 self._prints[kept.key] = fingerprint(kept)
+        records = [key[2][0] for key in self._rows].count(Kind.RECORD)
+        self._state = replace(self._state, records=records)
         owners = {key[:2] for key in self._rows}
         self._totals = {owner: total for owner, total in self._totals.items() if owner in owners}
         self.flush()

@@ -79,7 +79,8 @@ class Judge:
 
     def problems(self, node: Node, own: list[Row]) -> Iterator[str]:
         """What is wrong after a node has changed. `own` are the rows that it has written."""
-        collected = max((row.body for row in own if row.slot[:1] == b"g"), default=b"").decode()
+        marks = (row.body for row in own if row.slot[:1] == b"g" and row.member.endswith(b"hour"))
+        collected = max(marks, default=b"").decode()
         for space in sorted(self._oracle.results):
             name, window, problems = plain.split(space)[1], self._windows[space], list[str]()
             if not node.shard and end_ms(space) <= self._ring.now_ms:
