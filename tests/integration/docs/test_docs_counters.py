@@ -1,0 +1,41 @@
+"""The guide to counters and likes runs as written, through a reader."""
+
+import asyncio
+from datetime import datetime
+
+import pytest
+from tallyring import Client
+
+from cluster.local_ring.reader import LocalReader
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.projection_rig import valkey
+from tests.unit.documents import fences, page
+
+NOON = "2040-01-02T12:00:00Z"
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_daily_puzzle_prints_what_the_guide_shows(shards, capsys, tmp_path):
+    blocks = fences(page("docs/guides/counters-and-likes.md"))
+
+    def text(language):
+        return "".join(block.body for block in blocks if block.info == language)
+
+    def run(url):
+        clock = datetime.fromisoformat(NOON).timestamp
+        with Client(url, timeout_s=60, after_s=30, clock=clock) as game:
+            game.request("POST", "/v1/clock", {"now": NOON})
+            exec(text("python"), names := {"game": game})  # noqa: S102
+            before = names["page"]([42], user=7)
+            game.erase(42)
+            assert names["page"]([42], user=7) == before
+
+    settings = {"ring": {"shards": shards}, "agent": {"clock": "manual"}}
+    async with (
+        valkey(tmp_path) as redis,
+        LocalRing(("eu",), settings=settings, redis_urls={"eu": redis.url}) as ring,
+        LocalReader(ring["eu"]) as reader,
+    ):
+        capsys.readouterr()
+        await asyncio.to_thread(run, reader.url)
+        assert capsys.readouterr().out == text("text")
