@@ -2,6 +2,7 @@
 import { forgetToken, get, hasToken, keepToken, useChange } from "./api.js";
 import { Board } from "./board.js";
 import { Boards } from "./boards.js";
+import { Counters } from "./counters.js";
 import { Feed } from "./feed.js";
 import { Graphs } from "./graphs.js";
 import { html, render, useEffect, useLayoutEffect, useState } from "./html.js";
@@ -12,6 +13,7 @@ import { Ring } from "./ring.js";
 const VIEWS = {
   ring: { title: "Ring", view: Ring, ofAllBoards: true },
   boards: { title: "Boards", view: Boards },
+  counters: { title: "Counters", view: Counters },
   player: { title: "Player", view: Player },
   finals: { title: "Finals", view: Feed },
   graphs: { title: "Graphs", view: Graphs, ofAllBoards: true },

@@ -11,12 +11,12 @@ import { html, useRef, useState } from "./html.js";
 import { Jumps } from "./jumps.js";
 import { Tiers, leaguesOf } from "./league.js";
 import { Outliers } from "./outliers.js";
-import { Card, ForGood, PlayerSearch, ProblemBox, Time, openCard } from "./parts.js";
+import { Card, ForGood, MemberLinks, PlayerSearch, ProblemBox, Time, openCard } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
 import { Around, Current } from "./ranking.js";
 import { Review } from "./review.js";
 import {
-  COUNTERS, boardLink, capitalized, definitionWords, groupingsIn, isWindowOf, nounOf, plural, windowWords,
+  COUNTERS, boardLink, capitalized, definitionWords, groupingsIn, isWindowOf, linksOf, nounOf, plural, windowWords,
 } from "./words.js";
 
 const everyMs = (data) => (data?.windows.some((its) => its.waits_for) ? 2_000 : 10_000);
@@ -95,7 +95,7 @@ export function Board({ name, options, caller }) {
       title=${final ? "Revise the final standings" : "Certify without a region"}>
       <${Certification} view=${view} isFinal=${Boolean(final)} isPending=${Boolean(waitsFor)} stamp=${stamp}
         changed=${started} /><//>`}`;
-  return html`
+  return html`<${MemberLinks.Provider} value=${linksOf(board)}>
     <p class="back"><a href="#/boards">← all boards</a></p>
     <h1>${name}</h1>
     <p>${name === COUNTERS ? "This built-in board lists all counters, largest first." : definitionWords(definition)}</p>
@@ -137,7 +137,7 @@ export function Board({ name, options, caller }) {
       <${Card} title="Change or reset this board">
         <${DefinitionForm} key=${tag} board=${board} tag=${tag} changed=${reload} /><//>
       <${Card} title="Retire this board">
-        <${Retirement} key=${tag} board=${board} tag=${tag} noun=${noun} /><//>`}`;
+        <${Retirement} key=${tag} board=${board} tag=${tag} noun=${noun} /><//>`}<//>`;
 }
 
 function Retirement({ board: { board, windows }, tag, noun }) {

@@ -1,5 +1,5 @@
 // Downloads a ranking as CSV, in a format that `tallyring board import` reads.
-import { get, readAll, useChange } from "./api.js";
+import { get, pathOf, readAll, useChange } from "./api.js";
 import { html } from "./html.js";
 import { nextQuery } from "./paging.js";
 import { ProblemBox } from "./parts.js";
@@ -57,8 +57,26 @@ async function addGroups({ board, window, definition }, rows) {
   }
 }
 
+// The rows of members that overtook the cursor, which only the list by name has.
+async function skippedRows(view, rows, profiles) {
+  const [{ board, window }, skipped] = [view, []];
+  for (let cursor = ""; cursor !== null; ) {
+    const query = new URLSearchParams({ window, limit: DOWNLOAD_PAGE, ...(cursor && { cursor }) });
+    const page = await get(`${pathOf("boards", board, "scores")}?${query}`);
+    const missing = page.scores.filter(({ member }) => !rows.has(member));
+    for (const row of await readAll(missing.map(({ member }) => ({ board, window, member, profiles })))) {
+      if (!row.problem) skipped.push(row);
+      else if (row.code !== "not_ranked") throw row.problem;
+    }
+    cursor = page.next;
+  }
+  await addGroups(view, skipped);
+  return skipped;
+}
+
 async function loadRows(url, view) {
   const rows = new Map(); // a member whose score falls meanwhile is returned again
+  let maySkip = false;
   for (let query = "offset=0"; query; ) {
     const page = await get(`${url}&limit=${DOWNLOAD_PAGE}&${query}`);
     const added = page.entries.filter(({ member }) => member !== null && !rows.has(member)); // null: erased
@@ -67,8 +85,11 @@ async function loadRows(url, view) {
     else if (!page.certificate) await addGroups(view, added);
     for (const row of added) rows.set(row.member, row);
     query = nextQuery(page);
+    maySkip ||= Boolean(query) && !group && !page.certificate;
   }
-  return [...rows.values()];
+  if (!maySkip) return [...rows.values()];
+  const skipped = await skippedRows(view, rows, url.includes("profiles=true"));
+  return [...skipped, ...rows.values()].sort((one, two) => one.rank - two.rank);
 }
 
 // The first column holds what an entry would send, which for a division is its tier.

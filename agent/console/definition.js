@@ -85,7 +85,7 @@ function fitsControls(definition) {
 }
 
 function Options({ definition, board, fixed, change }) {
-  const { rule, order, ties, windows, score, add, bands, groups, review, ...others } = definition;
+  const { rule, order, ties, windows, score, add, bands, groups, review, members, ...others } = definition;
   const setRule = (value) => {
     const defaults = Object.keys(RULE_DEFAULTS).filter((field) => others[field] === RULE_DEFAULTS[field]);
     change({
@@ -104,7 +104,12 @@ function Options({ definition, board, fixed, change }) {
       <${Choice} label="Tie-breaking" value=${ties ?? ""}
         options=${[["", "default for this rule"], ...Object.entries(TIES)]}
         set=${(value) => change({ ties: value || undefined })} />
+      <${Choice} label="Members are" value=${members ?? "players"} disabled=${Boolean(board)}
+        options=${[["players", "people"], ["items", "items, such as posts"]]}
+        set=${(value) => change({ members: value === "items" ? value : undefined })} />
     </div>
+    ${!board && members !== "items" && UNTIMED.includes(rule) && html`<p class="note">For posts or pages, choose items.
+      ${" "}Otherwise erasing a user also deletes the item with the same ID. This cannot be changed later.</p>`}
     <div class="fields">
       ${(score || !(others.columns || UNTIMED.includes(rule))) && html`<${ScoreRange} range=${score}
         defaults=${fixed && !board.definition.score ? board.score : null}

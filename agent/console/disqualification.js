@@ -47,9 +47,9 @@ export function Disqualification({ view, member, changed, openRevision }) {
     <${ProblemBox} problem=${change.problem ?? problem} />`;
 }
 
-export function MemberDisqualifications({ member }) {
+export function MemberDisqualifications({ member, isOwn }) {
   const { data, problem } = usePolled(() => get(`v1/disqualifications?${new URLSearchParams({ member })}`), EVERY_MS, member);
-  const rows = data?.disqualifications ?? [];
+  const rows = data?.disqualifications.filter(isOwn) ?? [];
   if (!rows.length && !problem) return null;
   const columns = [
     ["board", (row) => row.board, "name"],

@@ -42,13 +42,16 @@ export function Graphs() {
       <${Graph} key=${graph.title} ...${graph} history=${history} />`)}</div>`}`;
 }
 
-function Graph({ title, of, show, lines, history }) {
+// `history` has a list of values per line, and either their times `at` or their `labels`.
+export function Graph({ title, of, show, lines, history }) {
   const place = useRef();
   const chart = useRef();
   const [pointed, point] = useState(null); // the index of the sample under the pointer
+  const labels = useRef();
+  labels.current = history.labels;
   const names = Object.keys(lines);
   useEffect(() => {
-    chart.current = new uPlot(optionsOf(show, names, point), null, place.current);
+    chart.current = new uPlot(optionsOf(show, names, point, labels), null, place.current);
     const sized = new ResizeObserver(([{ contentRect: { width } }]) =>
       chart.current.setSize({ width, height: HEIGHT }));
     sized.observe(place.current);
@@ -58,17 +61,19 @@ function Graph({ title, of, show, lines, history }) {
     };
   }, []);
   useEffect(() => {
-    const seconds = history.at.map((at) => Date.parse(at) / 1000);
-    chart.current.setData([seconds, ...names.map((name) => history[lines[name]])]);
+    const places = history.labels ? [...history.labels.keys()] : history.at.map((at) => Date.parse(at) / 1000);
+    chart.current.setData([places, ...names.map((name) => history[lines[name]])]);
   }, [history]);
-  const index = pointed ?? history.at.length - 1;
+  const index = Math.min(pointed ?? Infinity, (history.labels ?? history.at).length - 1);
   return html`<article>
     <h2>${title} <small>${of}</small></h2>
     <p class="now">
       ${names.map((name, line) => html`<span key=${name}>
         ${names.length > 1 && html`<i class=${`line-${line + 1}`}></i><small>${name}</small> `}
         ${shown(history[lines[name]][index], show)}</span>`)}
-      ${pointed !== null && html`<small>at ${time(history.at[index])}</small>`}
+      ${history.labels
+        ? html`<small>${history.labels[index]}</small>`
+        : pointed !== null && html`<small>at ${time(history.at[index])}</small>`}
     </p>
     <div ref=${place} aria-hidden="true"></div>
   </article>`;
@@ -76,7 +81,7 @@ function Graph({ title, of, show, lines, history }) {
 
 const shown = (value, show) => (value === null ? "–" : show(value));
 
-function optionsOf(show, names, point) {
+function optionsOf(show, names, point, labels) {
   const style = getComputedStyle(document.documentElement);
   const colour = (name) => style.getPropertyValue(name).trim();
   const axis = {
@@ -84,18 +89,21 @@ function optionsOf(show, names, point) {
     grid: { stroke: colour("--pico-muted-border-color"), width: 1 },
     ticks: { show: false },
   };
+  const isLabeled = Boolean(labels.current);
+  const tickText = (at) => (isLabeled ? labels.current[at] ?? "" : time(1000 * at));
   return {
     width: 0, // until it is observed
     height: HEIGHT,
+    ...(isLabeled && { padding: [null, 45, null, null] }), // room for the last label
     legend: { show: false },
     hooks: { setCursor: [(chart) => point(chart.cursor.idx ?? null)] },
     cursor: { y: false },
     scales: {
-      x: { range: (_, first, last) => [Math.min(first, last - SHOWN_MIN_S), last] },
-      y: { range: (_, low, high) => [0, Math.max(high * 1.1, 1)] },
+      x: { time: !isLabeled, range: (_, first, last) => [Math.min(first, last - (isLabeled ? 1 : SHOWN_MIN_S)), last] },
+      y: { range: (_, low, high) => [Math.min(low * 1.1, 0), Math.max(high * 1.1, 1)] },
     },
     axes: [
-      { ...axis, size: 30, values: (_, ticks) => ticks.map((at) => time(1000 * at)) },
+      { ...axis, size: 30, space: isLabeled ? 110 : 50, values: (_, ticks) => ticks.map(tickText) },
       { ...axis, size: 70, values: (_, ticks) => ticks.map(show) },
     ],
     series: [

@@ -2,6 +2,6 @@
 import htm from "./htm.js";
 import { h } from "./preact.js";
 
-export { render } from "./preact.js";
+export { createContext, render } from "./preact.js";
 export * from "./preact-hooks.js";
 export const html = htm.bind(h);

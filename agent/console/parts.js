@@ -1,6 +1,6 @@
 // What several views show: problems, tables, sections to open, players, and times.
 import { useChange } from "./api.js";
-import { html, useId, useState } from "./html.js";
+import { createContext, html, useContext, useId, useState } from "./html.js";
 import { playerLink, time } from "./words.js";
 
 export function ProblemBox({ problem }) {
@@ -69,9 +69,12 @@ export function ForGood({ button, look, change }) {
     <${ProblemBox} problem=${changing.problem ?? looking.problem} />`;
 }
 
+// Where `PlayerLink` leads. The views of a board of counters or items replace it.
+export const MemberLinks = createContext(playerLink);
+
 // Anyone may choose any display name, so the member's ID is always shown too.
 export const PlayerLink = ({ name, profile }) => html`
-  <a href=${playerLink(name)}><bdi>${profile?.name ?? name}</bdi></a>${profile && html`${" "}
+  <a href=${useContext(MemberLinks)(name)}><bdi>${profile?.name ?? name}</bdi></a>${profile && html`${" "}
   <small><bdi>${name}</bdi></small>`}`;
 
 // The API finds players by their whole ID: `find` gets what was typed.

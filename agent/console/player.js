@@ -32,16 +32,27 @@ export function Player({ name, caller }) {
     ${!name && isAdmin && html`<${Banned} />`}`;
 }
 
-function Banned() {
-  const { data, problem } = usePolled(() => get(`v1/bans?limit=${LISTED}`), EVERY_MS);
+// Returns a test for boards, bans and disqualifications: an item with a player's ID is not that player.
+function ofPlayers(boards) {
+  const ofItems = new Set(boards.filter((its) => its.definition.members === "items").map((its) => its.board));
+  return ({ board }) => !ofItems.has(board);
+}
+
+// The bans of players, or those of an item `board`.
+export function Banned({ board }) {
+  const load = async () => {
+    const page = await get(`v1/bans?${new URLSearchParams({ limit: LISTED, ...(board && { board }) })}`);
+    return board ? page : { ...page, bans: page.bans.filter(ofPlayers(await allBoards())) };
+  };
+  const { data, problem } = usePolled(load, EVERY_MS);
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
   return html`<${ProblemBox} problem=${problem} />
     <article>
-      <h2>Banned players</h2>
+      <h2>Banned ${board ? "items" : "players"}</h2>
       <ul>${data.bans.map((ban) => html`<li key=${`${ban.member} ${ban.board}`}>
         <${PlayerLink} name=${ban.member} />: <${BanWords} ...${ban} /></li>`)}
       </ul>
-      ${!data.bans.length && html`<p>No active bans.</p>`}
+      ${!data.bans.length && !data.next && html`<p>No active bans.</p>`}
       ${data.next && html`<p>List truncated. Use <code>tallyring bans</code> to see more.</p>`}
     </article>`;
 }
@@ -56,14 +67,16 @@ function BanWords({ board, until, reason, by, at }) {
 // What is known of a player. `position` is that of the console's own last change: the ranks
 // include it.
 async function loadProfile(member, isAdmin, position) {
-  const boards = await allBoards();
+  const all = await allBoards();
+  const isOwn = ofPlayers(all);
+  const boards = all.filter(isOwn);
   const places = await loadPlaces(member, boards, position);
-  const bans = isAdmin ? await loadBans(member, places.ranks) : { standing: [], history: [] };
-  return { boards, places, bans };
+  const bans = isAdmin ? await loadBans(member, places.ranks, isOwn) : { standing: [], history: [] };
+  return { boards, places, bans, isOwn };
 }
 
-async function loadBans(member, ranks) {
-  const { bans: standing } = await get(`v1/bans?member=${encodeURIComponent(member)}`);
+async function loadBans(member, ranks, isOwn) {
+  const standing = (await get(`v1/bans?member=${encodeURIComponent(member)}`)).bans.filter(isOwn);
   const boards = new Set([...standing, ...ranks].map((its) => its.board));
   boards.delete(null);
   const looked = [null, ...boards].slice(0, HISTORIES_MAX);
@@ -111,7 +124,7 @@ function Erased({ name, mayReadReceipt }) {
     </article>`;
 }
 
-function Overview({ name, boards, places, bans, profile, problem, change, isAdmin, boardsOf, mayWrite }) {
+function Overview({ name, boards, places, bans, isOwn, profile, problem, change, isAdmin, boardsOf, mayWrite }) {
   const { ranks } = places;
   const isRanked = ({ board }) => ranks.some((rank) => rank.board === board);
   const ranked = boards.filter(isRanked);
@@ -121,8 +134,8 @@ function Overview({ name, boards, places, bans, profile, problem, change, isAdmi
   const isComplete = !places.problem && !places.isTruncated;
   const past = usePast(name, [...ranked, ...others]);
   const isUnseen = !ranks.length && !past.rows?.length && !profile.data && !bans.history.length;
-  const row = (board) => html`<${OnBoard} key=${board.board} board=${board} name=${name}
-    ranks=${ranks} change=${isAdmin && change} />`;
+  const row = (board) => html`<${Card} key=${board.board} title=${html`Details on <strong>${board.board}</strong>`}>
+    <${Details} board=${board} name=${name} ranks=${ranks} change=${isAdmin && change} /><//>`;
   return html`
     <h1><bdi>${name}</bdi></h1>
     <${DisplayName} profile=${profile.data} />
@@ -138,7 +151,7 @@ function Overview({ name, boards, places, bans, profile, problem, change, isAdmi
       ${isUnseen && html`<p class="note">${BY_ID}</p>`}
       ${ranks.length > 0 && html`<${Places} member=${name} rows=${ranks} />`}
     </article>
-    ${isAdmin && html`<${MemberDisqualifications} member=${name} />`}
+    ${isAdmin && html`<${MemberDisqualifications} member=${name} isOwn=${isOwn} />`}
     <${MemberTiers} member=${name} boards=${[...ranked, ...others]}
       played=${[...ranks, ...(past.rows ?? [])].map(({ board }) => board)} />
     <${PastResults} member=${name} past=${past} />
@@ -159,7 +172,7 @@ function Overview({ name, boards, places, bans, profile, problem, change, isAdmi
     ${bans.history.length > 0 && html`<${History} history=${bans.history} />`}`;
 }
 
-function Standing({ ban, change }) {
+export function Standing({ ban, change }) {
   const lift = useChange(() => change("DELETE", banPath(ban.board, ban.member)));
   return html`<article class="problem">
     <strong>Banned</strong>: <${BanWords} ...${ban} />
@@ -169,7 +182,7 @@ function Standing({ ban, change }) {
   </article>`;
 }
 
-function BanForm({ name, noun, boards, everywhere, change }) {
+export function BanForm({ name, noun, boards, everywhere, change }) {
   const ban = useChange(async (form) => {
     const days = Number(form.days.value);
     const until = days ? Date.now() + days * DAY_MS : null;
@@ -206,7 +219,7 @@ function BanForm({ name, noun, boards, everywhere, change }) {
     <${ProblemBox} problem=${ban.problem} />`;
 }
 
-function Erasure({ name, noun }) {
+export function Erasure({ name, noun }) {
   const path = pathOf("members", name);
   const look = async () => {
     const { cells } = await (await call("DELETE", `${path}?dry_run=true`)).json();
@@ -235,13 +248,12 @@ function History({ history }) {
   </article>`;
 }
 
-function OnBoard({ board, name, ranks, change }) {
+export function Details({ board, name, ranks, change }) {
   const keepsResults = board.definition.results === "keep";
-  return html`<${Card} title=${html`Details on <strong>${board.board}</strong>`}>
+  return html`
     <${Breakdown} board=${board} member=${name} ranks=${ranks} />
     ${keepsResults && html`<${Results} board=${board.board} name=${name} change=${change} />`}
-    ${change && html`<${Correction} board=${board} name=${name} change=${change} />`}
-  <//>`;
+    ${change && html`<${Correction} board=${board} name=${name} change=${change} />`}`;
 }
 
 function Results({ board, name, change }) {

@@ -37,10 +37,18 @@ export function boardLink(board, options = {}) {
 export const COUNTERS = "counters"; // the built-in board
 
 // What a board's members are. Likes, visitors and trends are counted for items, not for players.
-export function nounOf({ board, definition: { rule } }) {
+export function nounOf({ board, definition: { rule, members } }) {
   if (board === COUNTERS) return "counter";
-  return ["distinct", "unique", "trend"].includes(rule) ? "item" : "player";
+  return members === "items" || ["distinct", "unique", "trend"].includes(rule) ? "item" : "player";
 }
+
+// Without a name, the list of the board's items.
+export const itemLink = (board, name) => `#/counters/${encodeURIComponent(name)}?${new URLSearchParams({ board })}`;
+
+// The function from the name of a board's member to its page.
+export const linksOf = (board) => (nounOf(board) === "player" ? playerLink : (name) => itemLink(board.board, name));
+
+export const repeats = ({ name, every }) => every || ["hour", "day", "week", "month", "year"].includes(name);
 
 export const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 
@@ -50,8 +58,7 @@ export const groupValue = (group) => group.slice(group.indexOf(":") + 1);
 export const isWindowOf = (id, name) => `${id}:`.startsWith(`${name}:`);
 
 // The name of a league's window. Unless the league names one, the board has only one that repeats.
-export const leagueWindow = ({ windows }, league) => league.window
-  ?? windows.find(({ name, every }) => every || ["hour", "day", "week", "month", "year"].includes(name)).name;
+export const leagueWindow = ({ windows }, league) => league.window ?? windows.find(repeats).name;
 
 // The groupings that rank members in a window. A league is played in only one.
 export const groupingsIn = (definition, window) => (definition.groups ?? [])
