@@ -117,7 +117,7 @@ class Delivery:
         with suppress(TallyringError):
             await self.put_tallies(tally)
         await self._remove_done()
-        for entry in await self._in_thread(self.release) + tally.take():
+        for entry in await self._in_thread(self.release) + tally.take(closing=True):
             await self._hand_back(entry, Unreachable("client closed before the entry was sent"))
         self._thread.shutdown()
 

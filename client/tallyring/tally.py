@@ -9,7 +9,7 @@ from operator import index
 from threading import Lock
 
 from tallyring.entry import COUNTERS, Entry
-from tallyring.errors import OutboxFull, invalid
+from tallyring.errors import OutboxFull, TallyringError, invalid
 from tallyring.ids import Id, to_id
 
 NAMES_MAX = 10_000  # tallied at a time, as in typescript/src/delivery.ts
@@ -26,6 +26,7 @@ class Tally:
     def __init__(self) -> None:
         self._lock = Lock()
         self._noted: dict[tuple[str, str, str | None], int | Decimal] = {}
+        self._is_closed = False
 
     def __len__(self) -> int:
         """Return the number of pending entries."""
@@ -51,9 +52,10 @@ class Tally:
         """Remove a like."""
         self._note((board, to_id("member", member), to_id("actor", actor)), 0)
 
-    def take(self) -> list[Entry]:
-        """Remove and return all pending entries."""
+    def take(self, *, closing: bool = False) -> list[Entry]:
+        """Remove and return all pending entries. With `closing`, reject any later ones."""
         with self._lock:
+            self._is_closed |= closing
             noted, self._noted = self._noted, {}
         return [
             Entry(board, member, add=amount)
@@ -77,6 +79,8 @@ class Tally:
         if not isinstance(name[0], str):
             raise invalid("board", "a string", name[0])
         with self._lock:
+            if self._is_closed:
+                raise TallyringError("this client is closed")
             pending = self._noted.get(name)
             if pending is None and len(self._noted) >= NAMES_MAX:
                 raise OutboxFull(f"tally is full: limit {NAMES_MAX} pending entries")

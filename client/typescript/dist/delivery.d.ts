@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3b39b2dcc0b2b5f1
+// Made by `make typescript` from a6db42651052f14f
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -62,8 +62,9 @@ export declare function made(given: WithIds<Entry>): Entry;
 export declare class Tally {
     #private;
     readonly began: () => void;
+    readonly isClosed: () => boolean;
     /** `began` is called when the first name waits. */
-    constructor(began: () => void);
+    constructor(began: () => void, isClosed?: () => boolean);
     /** The number of pending entries. */
     get size(): number;
     /** Add to a member's score on a `sum` or `trend` board. */

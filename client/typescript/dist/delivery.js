@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3b39b2dcc0b2b5f1
+// Made by `make typescript` from a6db42651052f14f
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -82,10 +82,12 @@ export function made(given) {
  */
 export class Tally {
     began;
+    isClosed;
     #noted = new Map();
     /** `began` is called when the first name waits. */
-    constructor(began) {
+    constructor(began, isClosed = () => false) {
         this.began = began;
+        this.isClosed = isClosed;
     }
     /** The number of pending entries. */
     get size() {
@@ -128,6 +130,8 @@ export class Tally {
         }
     }
     #note(entry, isBounded = true) {
+        if (isBounded && this.isClosed())
+            throw new TallyringError("this client is closed");
         entry.board = toId("board", entry.board);
         const name = nameOf(entry);
         const before = this.#noted.get(name);
@@ -173,7 +177,7 @@ export class Delivery {
     outbox;
     send;
     onRefused;
-    tally = new Tally(() => this.#tallyLater());
+    tally = new Tally(() => this.#tallyLater(), () => this.closed);
     closed = false;
     #running;
     #wanted = false;

@@ -107,7 +107,10 @@ export class Tally {
   #noted = new Map<string, Entry>();
 
   /** `began` is called when the first name waits. */
-  constructor(readonly began: () => void) {}
+  constructor(
+    readonly began: () => void,
+    readonly isClosed: () => boolean = () => false,
+  ) {}
 
   /** The number of pending entries. */
   get size(): number {
@@ -155,6 +158,7 @@ export class Tally {
   }
 
   #note(entry: Entry, isBounded = true): void {
+    if (isBounded && this.isClosed()) throw new TallyringError("this client is closed");
     entry.board = toId("board", entry.board);
     const name = nameOf(entry);
     const before = this.#noted.get(name);
@@ -197,7 +201,7 @@ function* parts(rows: [number, Entry][]): Generator<[number, Entry][]> {
  * it, or when `onRefused` has returned.
  */
 export class Delivery {
-  readonly tally = new Tally(() => this.#tallyLater());
+  readonly tally: Tally = new Tally(() => this.#tallyLater(), () => this.closed);
   closed = false;
   #running: Promise<void> | undefined;
   #wanted = false;

@@ -100,3 +100,10 @@ test("an outbox that begins with an entry without a member recovers", async () =
   assert.deepEqual([refused, await game.counter("node")], [["guest"], 5]);
   await game.close();
 });
+
+test("a kept tally rejects increments after close", async () => {
+  const game = new Client(url);
+  const { tally } = game;
+  await game.close();
+  assert.throws(() => tally.count("late"), /closed/);
+});

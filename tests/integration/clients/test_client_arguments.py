@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 from aiohttp.test_utils import TestServer
-from tallyring import AsyncClient, Entry, Forbidden, Malformed, Tally
+from tallyring import AsyncClient, Entry, Forbidden, Malformed, Tally, TallyringError
 from tallyring.outbox import Outbox
 from tallyring.redis import AsyncReader
 
@@ -182,3 +182,10 @@ async def test_typescript(ring, tmp_path):
     node = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
     output, _ = await node.communicate()
     assert node.returncode == 0, output.decode()
+
+
+async def test_kept_tally_rejects_increments_after_close(ring):
+    async with AsyncClient(ring["eu"].url) as game:
+        tally = game.tally
+    with pytest.raises(TallyringError, match="closed"):
+        tally.count("late")
