@@ -1,9 +1,10 @@
-// One counter or item on one board: its history, its breakdown, corrections and bans.
+// One counter or item on one board: its ranks, history, breakdown, corrections and bans.
 import { call, get, pathOf, usePolled } from "./api.js";
 import { Choice } from "./fields.js";
 import { Graph } from "./graphs.js";
 import { html, useState } from "./html.js";
 import { Card, ProblemBox, Table } from "./parts.js";
+import { Places, loadPlaces } from "./places.js";
 import { BanForm, Details, Erasure, Standing } from "./player.js";
 import { itemLink, nounOf, number, repeats, scoreText, windowWords } from "./words.js";
 
@@ -16,6 +17,7 @@ export function Item({ board, name, caller }) {
   const [outcome, setOutcome] = useState(null); // of the last change
   const query = new URLSearchParams({ board: board.board, member: name });
   const bans = usePolled(async () => (isAdmin ? (await get(`v1/bans?${query}`)).bans : []), EVERY_MS);
+  const places = usePolled(() => loadPlaces(name, [board], outcome?.position), EVERY_MS, outcome?.position);
   const change = async (method, path, body) => {
     const result = await (await call(method, path, body)).json();
     setOutcome(result);
@@ -26,8 +28,9 @@ export function Item({ board, name, caller }) {
   return html`
     <p class="back"><a href=${itemLink(board.board, "")}>← ${board.board}</a></p>
     <h1><bdi>${name}</bdi></h1>
-    <${ProblemBox} problem=${bans.problem} />
+    <${ProblemBox} problem=${bans.problem ?? places.problem ?? places.data?.problem} />
     ${bans.data?.map((ban) => html`<${Standing} key=${ban.board ?? ""} ban=${ban} change=${change} />`)}
+    ${places.data?.ranks.length > 0 && html`<article><${Places} member=${name} rows=${places.data.ranks} /></article>`}
     ${windows.length > 0 && html`<${History} board=${board} name=${name} windows=${windows} stamp=${outcome?.position} />`}
     <article><${Details} board=${board} name=${name} ranks=${outcome} change=${isAdmin && change} /></article>
     ${isAdmin && html`<${Card} title=${`Ban this ${noun}`}>
