@@ -191,7 +191,11 @@ async def _certified(context: RankContext, read: Read) -> FinalMemberAnswer:
         if getattr(read, field) not in (None, 0):
             raise Malformed("cannot be combined with `final`", field=field)
     request = ShowFinalMember(
-        board=read.board, window=read.window, member=read.member, group=read.group
+        board=read.board,
+        window=read.window,
+        member=read.member,
+        group=read.group,
+        profiles=read.profiles,
     )
     return await run_in(context, 0, show_final_member, request)
 

@@ -16,6 +16,7 @@ from agent.boards.finals.rewards import GroupPlace, Rewards
 from agent.boards.finals.rows import FinalRow
 from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
+from agent.crdt.space import holds_items
 from agent.entry import Score, name_bytes
 from agent.errors import NotRanked
 from agent.finals.changes import Revision
@@ -175,6 +176,7 @@ async def show_final_member(context: Context, request: ShowFinalMember) -> Final
         band=(rewards and rewards.band(row, total)) or None,
         groups=places if rewards is not None and rewards.groups else UNSET,
         banned=services.queue.state.bans.hides(member, requested.scope) or UNSET,
+        profile=None if request.profiles and holds_items(requested.space) else UNSET,
         rank_uncertain=(row.part is not None and row.part.is_uncertain) or UNSET,
     )
     if grouping is not None:

@@ -12,6 +12,7 @@ from agent.boards.finals.rows import FinalRow
 from agent.boards.score_format import ScoreFormat
 from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
+from agent.crdt.space import holds_items
 from agent.entry import Score
 from agent.finals.export_lines import name_of_row
 from agent.limits import PAGE_DEFAULT
@@ -149,6 +150,8 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
         for number in reader.numbers(group, request.offset, request.limit or PAGE_DEFAULT):
             row = reader.row(number)
             entry = _entry(state, requested.scope, row, certificate.score_format)
+            if request.profiles and holds_items(requested.space):  # even if its board is retired
+                entry.profile = None
             if rewards is not None and group is not None:
                 entry.rank = reader.rank_in(group, row)
                 place = rewards.place(group, entry.rank, answer.total, row)

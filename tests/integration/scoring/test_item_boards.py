@@ -126,3 +126,15 @@ def test_members_is_fixed_at_creation(ring):
     assert eu.send("PATCH", "boards/xp", {"members": "items"}).code == "board_conflict"
     assert eu.send("PUT", "boards/likes", {"rule": "distinct"}).code == "board_conflict"
     assert eu.send("POST", "boards/likes/reset", {"rule": "distinct"}).code == "board_conflict"
+
+
+async def test_final_standings_of_a_retired_item_board_have_no_profiles(ring):
+    eu, path = ring.both[0], f"boards/old/windows/day:{ring.now.date()}/final"
+    ring.define("old", rule="sum", members="items", windows=[DAY])
+    eu("POST", "boards/old/entries", {"member": "48", "add": 1})
+    eu("PUT", "profiles/48", {"name": "Ann"})
+    ring.advance(days=1)
+    await eventually(lambda: eu.send("GET", path).status == 200)
+    eu("DELETE", "boards/old")
+    rows = *eu("GET", path, profiles="true")["entries"], eu("GET", f"{path}/48", profiles="true")
+    assert [row["profile"] for row in rows] == [None, None]
