@@ -13,6 +13,7 @@ COUNTERS = "counters"
 SUMS, BESTS, LATEST = "chaos-sum", "chaos-best", "chaos-latest"
 DECIMALS, COLUMNS, BEST_OF = "chaos-decimals", "chaos-columns", "chaos-best-of"
 CORRECTED = {rule: f"chaos-corrected-{rule}" for rule in ("sum", "best", "latest")}
+ITEMS = "chaos-items"
 COUNTED_RESULTS = 2
 COLUMN_MAX = 500_000
 # The documented width of a `sum` column: the bit length of its range, and 3 guard bits.
@@ -72,6 +73,14 @@ class BestOfBoard(BoardSpec):
         return super().document() | {"results": "keep", "best_of": COUNTED_RESULTS}
 
 
+class ItemBoard(BoardSpec):
+    """A board whose members outlive the erasure of their names."""
+
+    def document(self) -> dict[str, Any]:
+        """The body of the PUT that defines it."""
+        return super().document() | {"members": "items"}
+
+
 BOARDS = {
     spec.name: spec
     for spec in (
@@ -82,6 +91,7 @@ BOARDS = {
         DecimalBoard(DECIMALS, "sum", ties="member"),
         ColumnBoard(COLUMNS, "sum", ties="member"),
         BestOfBoard(BEST_OF, "sum", ties="member"),
+        ItemBoard(ITEMS, "sum", ties="member"),
         *(BoardSpec(name, rule, ties="member") for rule, name in CORRECTED.items()),
     )
 }

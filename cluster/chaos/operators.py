@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from cluster.chaos.boards import BEST_OF, CORRECTED
+from cluster.chaos.boards import BEST_OF, BOARDS, CORRECTED, COUNTERS, ITEMS
 from cluster.chaos.clients import REQUEST_S, entry_outcome, request
 from cluster.chaos.histories import Action, History, Operation, entry_amount
 from cluster.chaos.layout import Layout
@@ -25,7 +25,10 @@ WORKLOADS = (
     (CORRECTED["sum"], (Action.ENTRY, Action.ENTRY, Action.ENTRY, Action.IMPORT, Action.DISCOUNT)),
     (CORRECTED["sum"], (Action.ENTRY, Action.DISCOUNT, Action.DISCOUNT, Action.SET, Action.SET)),
     (BEST_OF, (Action.ENTRY, Action.ENTRY, Action.IMPORT, Action.RETRACT)),
+    (COUNTERS, _CORRECTING),
+    (ITEMS, _CORRECTING),
 )
+ERASED_SHARE = 0.1  # of the items, whose names are erased while they are written
 
 
 class Operator:
@@ -76,6 +79,9 @@ class Operator:
                 await asyncio.sleep(SETTLE_S if race else chance.uniform(*THINK_S))
             action = Action.ENTRY if race and index == 0 else chance.choice(actions)
             operation = self._draw(history, action, score, imported)
+            if history.board == ITEMS and index == 1 and chance.random() < ERASED_SHARE:
+                url = f"{self._urls[operation.agent]}/v1/members/{history.member}"
+                await request(self._session, "DELETE", url, None)
             method, path, body = self._request_of(history, operation)
             url = self._urls[operation.agent] + path
             outcome, document = await request(self._session, method, url, body)
@@ -98,7 +104,7 @@ class Operator:
         if action is Action.DISCOUNT:
             target = chance.choice(earlier).agent if earlier else agent
             return Operation(action, agent, target=target)
-        if action is Action.ENTRY and history.board == CORRECTED["sum"]:
+        if action is Action.ENTRY and BOARDS[history.board].rule == "sum":
             return Operation(action, agent, entry_amount(len(earlier)))
         return Operation(action, agent, imported if action is Action.IMPORT else score)
 
@@ -110,7 +116,7 @@ class Operator:
         entry = {"member": member, "at": at_ms, **({"key": str(number)} if keeps_results else {})}
         match operation.action:
             case Action.ENTRY:
-                name = "add" if history.board in (BEST_OF, CORRECTED["sum"]) else "score"
+                name = "add" if BOARDS[history.board].rule == "sum" else "score"
                 return "POST", f"{base}/entries", entry | {name: number}
             case Action.IMPORT:
                 kind = "results" if keeps_results else "scores"

@@ -69,6 +69,23 @@ def test_a_ring_with_an_agent_of_0_5_certifies_and_revises(tmp_path):
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
 
 
+def test_agent_of_0_5_follows_counter_resets_and_blocks_new_options(tmp_path):
+    with released_ring(tmp_path, "b6e4c489", shards=1) as (eu, us):
+        eu.api.send("POST", "/v1/counters", {"home": 2, "reset": 10, "deleted": 4})
+        upgrade(eu, MONDAY)
+        rows = {"entries": [{"member": "home", "score": 110}]}
+        eu.api.send("POST", "/v1/boards/counters/import/scores", rows)
+        eu.api.send("PUT", "/v1/counters/reset", {"value": 0})
+        eu.api.send("DELETE", "/v1/counters/deleted")
+        wait_for(lambda: dict(us.scores("counters")), {"home": 112, "reset": 0})
+        for change in (
+            ("PUT", "/v1/boards/likes", {"rule": "distinct", "members": "items"}),
+            ("PATCH", "/v1/boards/counters", {"key_retention": "1d"}),
+        ):
+            with pytest.raises(CommandError, match="feature_unsupported"):
+                eu.api.send(*change)
+
+
 def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
     with released_ring(tmp_path, "3387e5b", shards=1) as ring:
         eu, us = ring
