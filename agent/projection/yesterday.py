@@ -1,13 +1,14 @@
 """Keeps a copy of each window with `keep_yesterday`, as it was when the day began.
 
 A copy is filled like any window, but does not follow the log: only erasures change it. It cannot be
-made again, so a restart or a take-over adopts it, and a rebuild of a board leaves it alone.
+made again, so a restart or a take-over adopts it, and a rebuild of a board leaves it alone. It is
+taken only when this agent has the writes of all agents up to the time at which it became due.
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.windows.series import NEVER_MS, Window
@@ -21,9 +22,18 @@ from agent.ranks.keys import NO_TENURE, TENURE, fits, meta_of, texts
 from agent.ranks.scripts import Change
 
 PURGE_MEMBERS = 1_000  # checked for erased names in one slice
+ON_TIME_MS = 4_000  # with a manual clock; setting it waits longer than this for the copies
 
 Days: TypeAlias = dict[tuple[str, WindowSpec], Window]
 """The current day of each board's windows with `keep_yesterday`."""
+
+
+class _Due(NamedTuple):
+    """A copy that waits for replication, since a time on the system's clock."""
+
+    copy: MaterialisedWindow
+    since_ms: int
+    is_new_day: bool
 
 
 class YesterdayCopies:
@@ -34,6 +44,7 @@ class YesterdayCopies:
         self._windows, self._copies = windows, windows.copies
         self._updated_for: tuple[Catalog, bool] | None = None
         self._days: Days = {}
+        self._due: dict[WindowId, _Due] = {}
         self._next_day_ms = NEVER_MS
         self._purge_cursors: dict[WindowId, int] = {}
 
@@ -47,6 +58,18 @@ class YesterdayCopies:
 
     async def update(self) -> None:
         """Replace the copies after a day has begun or a definition has changed."""
+        await self._plan()
+        if self._due:
+            now_ms, state = self._parts.now_ms(), self._parts.state()
+            times = (state.times.get(peer.name, 0) for peer in state.ring.peers_of(state.agent))
+            replicated_ms = min(times, default=now_ms)
+            for id_, due in [*self._due.items()]:
+                if min(due.since_ms, now_ms) <= replicated_ms:
+                    del self._due[id_]
+                    is_prompt = now_ms - due.since_ms < ON_TIME_MS
+                    self._take(due.copy, is_new_day=due.is_new_day and is_prompt)
+
+    async def _plan(self) -> None:
         catalog, now_ms = self._parts.state().catalog, self._parts.clock.now_ms()
         is_rebuilding = self._writer.holding
         if self._updated_for == (catalog, is_rebuilding) and now_ms < self._next_day_ms:
@@ -63,6 +86,7 @@ class YesterdayCopies:
             for id_, placed in expected.items()
             if id_ not in self._copies
         ]
+        was_due, self._due = self._due, {}
         read_metas = partial(self._writer.client.hashes, [copy.meta for copy in new])
         for copy, fields in zip(new, await self._writer.keep(read_metas), strict=True):
             meta, placed = texts(fields), copy.placed
@@ -74,7 +98,8 @@ class YesterdayCopies:
                     self._purge_cursors[copy.id] = 0  # the other agent may have missed an erasure
             else:
                 await self._remove(copy)
-                self._take(copy, is_new_day=placed.board.name in new_day_boards)
+                due = _Due(copy, self._parts.now_ms(), placed.board.name in new_day_boards)
+                self._due[copy.id] = was_due.get(copy.id, due)._replace(copy=copy)
         self._updated_for, self._days = (catalog, is_rebuilding), days
         self._next_day_ms = min((day.end_ms for day in days.values()), default=NEVER_MS)
 

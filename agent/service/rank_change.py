@@ -34,14 +34,20 @@ async def compare_ranks(
     *,
     group: str | None = None,
     among: Sequence[str] | None = None,
+    is_exact: bool = True,
 ) -> ComparedWindow | UnsetType:
     """Set the rows' `compared_rank` if it is known, and return the response's `compared`.
 
     Args:
         group, among: the group or the friends list within which the rows are ranked.
+        is_exact: false for estimated ranks, whose error would look like a move.
     """
     if compare is None:
         return UNSET
+    if not is_exact:
+        compared = await compare_ranks(services, placed, compare, ())
+        assert compared is not UNSET
+        return ComparedWindow(compared.window, "unavailable", None)
     if compare == YESTERDAY:
         return await compare_with_yesterday(services, placed, rows, group, among)
     if (window := _window_id(placed, compare, services.board_now_ms())) is None:

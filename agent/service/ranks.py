@@ -257,7 +257,9 @@ async def member_answer(  # noqa: PLR0913 -- keyword-only options
         raise error
     around = await entries_of(services, placed, view, details=details)
     add_bands(placed, view, around)
-    compared = await compare_ranks(services, placed, compare, around, group=view.group)
+    compared = await compare_ranks(
+        services, placed, compare, around, group=view.group, is_exact=view.exact
+    )
     own = around.pop(view.member_at)
     answer = _answer(placed, own, view.total, around, services.freshness.shown(view.as_of))
     answer.exact = answer.exact and view.exact

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 import pytest_asyncio
 
+from agent.ranks.estimates import EXACT_RANKS
 from tests.integration.docs.test_docs_recipes import Terminal
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.history_rig import running_history
@@ -234,3 +235,19 @@ async def test_the_guide_and_the_command_line(region, tmp_path):
         output = await cli.says(command[0], "points", *command[1:])
         rows = [" ".join(line.split()[:-1]) for line in output.splitlines()[-4:]]
         assert rows == ["1 ann 100", "2 ▲1 cy 70", "3 ▼1 bob 50", "4 new zoe 5"], output
+
+
+async def test_an_estimated_rank_is_not_compared(tmp_path):
+    async with running_history(tmp_path, 2) as region:
+        await region.define("large", rule="sum", windows=[keeping("week")])
+        for start in range(0, 2 * EXACT_RANKS, 500):
+            await region.enter("large", {f"m{n}": n + 1 for n in range(start, start + 500)})
+        await region.next_day()
+
+        async def compared(exact):
+            path = f"/v1/boards/large/entries/m99?compare=yesterday&exact={exact}"
+            own = await region.send("a", "GET", path)
+            return own["exact"], own["compared"]["state"], own.get("compared_rank", ABSENT)
+
+        await eventually(lambda: compared("true"), equals=(True, "taken", 2 * EXACT_RANKS - 99))
+        await eventually(lambda: compared("false"), equals=(False, "unavailable", ABSENT))
