@@ -22,6 +22,7 @@ from agent.config import Config
 from agent.errors import Indefinite, Refused
 from agent.finals.changes import FinalChanges
 from agent.finals.conversion.converter import Converter
+from agent.finals.erased_bans import row_disqualifications
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.handover import Handover
 from agent.finals.late import LateChanges
@@ -30,6 +31,7 @@ from agent.finals.making import ListMaker
 from agent.finals.own_part import OwnPart
 from agent.finals.peer_calls import FinalCalls
 from agent.finals.previews import Previews
+from agent.finals.review_loop import ReviewLoop
 from agent.finals.supply import Supply
 from agent.gossip.bridge import Bridges
 from agent.gossip.client import Client
@@ -207,6 +209,7 @@ def assemble(
     leagues = Leagues(
         queue, league_reads, shards, supply, board_now_ms, peers, calls.unreachable, late.counts
     )
+    previews = Previews(queue, shards, maker, lists, expired_bans, leagues.has_seated)
     collector = Collector(
         queue=queue,
         async_store=_open_readers(stack, store),
@@ -219,6 +222,7 @@ def assemble(
         needs_names=converter.needs_names,
         shared_expiry=certifying.certifier.expiry,
         awaited_seeds=peers.awaited_seeds,
+        replacing_bans=partial(row_disqualifications, lists),
     )
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)
     exchange_server, snapshots = _build_exchange_server(peers, limits, ranges, calls, bridges)
@@ -243,7 +247,8 @@ def assemble(
         late_changes=late,
         supply=supply,
         converter=converter,
-        previews=Previews(queue, shards, maker, lists, expired_bans, leagues.has_seated),
+        previews=previews,
+        reviews=ReviewLoop(certifying, shards, lists, previews, peers.now_ms),
         leagues=leagues,
         redis_scrubber=redis_scrubber,
         backups=BackupSchedule(
@@ -287,6 +292,7 @@ def assemble(
         "certifier": certifying.run,
         "final_scans": scans.watch,
         "previews": services.previews.loop.run,
+        "reviews": services.reviews.loop.run,
         "leagues": leagues.run,
         "policy": services.policy.run,
         "overload": services.overload.run,

@@ -443,7 +443,7 @@ _FINALS = (
         "/v1/boards/{board}/windows/{window}/certify",
         override.certify_window,
         body="options",
-        query=(DRY_RUN, COMPARISON),
+        query=(DRY_RUN, COMPARISON, PROFILES),
         codes=(
             "unknown_board",
             "unknown_window",

@@ -6,6 +6,7 @@ import { SmallButton } from "./fields.js";
 import { html, useRef, useState } from "./html.js";
 import { PlayerLink, ProblemBox, Table } from "./parts.js";
 import { Band, GroupPlace } from "./table.js";
+import { prizesOf } from "./winners.js";
 import { capitalized, number, scoreText } from "./words.js";
 
 const EVERY_MS = 600_000; // a preview compares the whole window
@@ -33,7 +34,7 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
   const [without, setWithout] = useState([]);
   const [currentRules, setCurrentRules] = useState(false);
   const options = { without, revise: isFinal, current_rules: currentRules };
-  const { data: preview, problem, reload } = usePolled(() => certifyCompared(view, options, { dry_run: true }), EVERY_MS, `${stamp} ${without} ${currentRules}`);
+  const { data: preview, problem, reload } = usePolled(() => certifyCompared(view, options, { dry_run: true, profiles: true }), EVERY_MS, `${stamp} ${without} ${currentRules}`);
   const agents = useRef([]); // stay visible while the next preview loads
   if (preview) agents.current = preview.agents;
   const start = useChange(async (reason) => {
@@ -85,14 +86,12 @@ export function Certification({ view, isFinal, isPending, stamp, changed }) {
     ${isFinal && html`<details open=${isPending}><summary>More options</summary>${rareOptions}</details>`}`;
 }
 
-const prizesOf = (result) => (result ? [result, ...Object.values(result.groups)] : [])
-  .flatMap(({ band, move }) => [band, move === "up" && "promotion"]).filter(Boolean);
 const newPrizes = (result, other) => prizesOf(result).filter((prize) => !prizesOf(other).includes(prize));
 
 // Names the best members that leave, and those that gain or lose a band or a promotion.
 function Outcome({ members }) {
   const line = (title, rows, prizes) => rows.length > 0 && html`<p><strong>${title}:</strong>
-    ${rows.slice(0, NAMED_MAX).map((row, at) => html`${at ? ", " : " "}<${PlayerLink} name=${row.member} />${
+    ${rows.slice(0, NAMED_MAX).map((row, at) => html`${at ? ", " : " "}<${PlayerLink} name=${row.member} profile=${row.profile} />${
       prizes(row).length > 0 && html` (<bdi>${prizes(row).join(", ")}</bdi>)`}`)}${rows.length > NAMED_MAX && " and more"}</p>`;
   const falls = ({ before, after }) => before && after && after.rank > before.rank;
   const gains = (row) => (falls(row) ? [] : newPrizes(row.after, row.before));
@@ -113,7 +112,7 @@ function Changes({ changes, noun, reinstate }) {
   if (!changes) return html`<p>The current rows are lost, so they cannot be compared.</p>`;
   const { enters, leaves, changes: changed, members, erased, kept_out: keptOut } = changes;
   const columns = [
-    [noun, (row) => html`<${PlayerLink} name=${row.member} />`, "name"],
+    [noun, (row) => html`<${PlayerLink} name=${row.member} profile=${row.profile} />`, "name"],
     ["change", (row) => row.change],
     ["before", (row) => html`<${Result} result=${row.before} />`, "detail"],
     ["after", (row) => (row.banned_until ? "not listed, because of a temporary ban" : html`<${Result} result=${row.after} />`), "detail"],

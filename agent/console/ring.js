@@ -3,20 +3,23 @@ import { get, usePolled } from "./api.js";
 import { html } from "./html.js";
 import { ProblemBox, Time } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
+import { listReviews } from "./review.js";
 import { isBehind, isSplitting, lagOf, notesOf, summaryOf } from "./summary.js";
-import { span } from "./words.js";
+import { plural, span } from "./words.js";
 
 const EVERY_MS = 2_000;
+const REVIEWS_EVERY_MS = 10_000;
 const MAP_REGIONS_MAX = 5; // with more, the lines' labels cover each other: the table has them all
 
 export function Ring({ caller }) {
   const { data: ring, problem, loadedAt } = usePolled(() => get("v1/ring"), EVERY_MS);
+  const reviews = usePolled(async () => (caller.boards === "*" ? listReviews() : null), REVIEWS_EVERY_MS);
   if (!ring) return html`<${ProblemBox} problem=${problem} />`;
   const { problems, pending } = ring;
   const listsPending = mayListPending(caller);
   const notes = notesOf(ring, listsPending);
   return html`
-    <${Verdict} sentence=${summaryOf(ring)} good=${!problems.length} pending=${pending}
+    <${Verdict} sentence=${summaryOf(ring)} good=${!problems.length} pending=${pending} reviews=${reviews}
       splitting=${isSplitting(ring)} seenFrom=${ring.agent} problem=${problem} loadedAt=${loadedAt} />
     ${problems.map(({ what, do: advice }) => html`<article class="problem" key=${what}>
       <strong>${what}</strong>
@@ -33,9 +36,9 @@ export function Ring({ caller }) {
     </article>`}`;
 }
 
-function Verdict({ sentence, good, pending, splitting, seenFrom, problem, loadedAt }) {
+function Verdict({ sentence, good, pending, reviews, splitting, seenFrom, problem, loadedAt }) {
   const progress = pending.length ? `In progress: ${pending.join("; ")}.` : "";
-  let advice = progress || "No action needed.";
+  let advice = progress || (reviews.data?.length === 0 && !reviews.problem ? "No action needed." : "");
   if (!good) advice = `See the problems and suggested fixes below. ${splitting ? progress : ""}`.trim();
   const isGood = good && !pending.length && !problem;
   return html`<section class=${`verdict ${isGood ? "good" : "bad"}`} aria-live="polite">
@@ -46,6 +49,8 @@ function Verdict({ sentence, good, pending, splitting, seenFrom, problem, loaded
         ? html`<p>${problem.hint}</p>
             <p>Last known state, at <${Time} at=${new Date(loadedAt).toISOString()} />: ${sentence}</p>`
         : html`<p>${advice} Reported by agent ${seenFrom}.</p>`}
+      ${reviews.data?.length > 0 && html`<p><a href="#/finals">${plural(reviews.data.length, "window")} to review</a>
+        ${reviews.data.some((row) => row.held) && ": prizes are held"}.</p>`}
     </div>
   </section>`;
 }

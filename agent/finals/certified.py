@@ -6,7 +6,6 @@ from collections.abc import Collection, Sequence
 
 from structlog.typing import FilteringBoundLogger
 
-from agent.boards.bans import Bans, space_scope
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key, Value
@@ -25,7 +24,7 @@ class CertifiedWindows:
     """What the certifier has last seen of the windows with certificates.
 
     Attributes:
-        in_review: the held windows, each with its `Final.release_ms`.
+        in_review: the held windows.
     """
 
     def __init__(self, log: FilteringBoundLogger) -> None:
@@ -33,7 +32,7 @@ class CertifiedWindows:
         self._current: dict[bytes, Held] = {}
         self._excluding: dict[bytes, int] = {}  # the versions that await a return
         self.conflicts: set[bytes] = set()
-        self.in_review: dict[bytes, int | None] = {}
+        self.in_review: set[bytes] = set()
 
     def note(self, space: bytes, final: Final, held: Collection[bytes], state: State) -> None:
         """Record a window's certificates, given the hashes of its lists that are here."""
@@ -45,9 +44,9 @@ class CertifiedWindows:
         else:
             self._excluding.pop(space, None)
         if final.is_held:
-            self.in_review[space] = final.release_ms
+            self.in_review.add(space)
         else:
-            self.in_review.pop(space, None)
+            self.in_review.discard(space)
         if not final.conflict:
             self.conflicts.discard(space)
         elif space not in self.conflicts:
@@ -66,11 +65,6 @@ class CertifiedWindows:
             for space, version in self._excluding.items()
             if has_returned(space, reports)
         ]
-
-
-def disqualified_from(space: bytes, bans: Bans) -> list[bytes]:
-    """The members that are disqualified from the window in a space."""
-    return bans.disqualified(scope) if (scope := space_scope(space)) else []
 
 
 def omission_marks(

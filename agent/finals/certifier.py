@@ -27,11 +27,12 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals import obstacles
-from agent.finals.certified import CertifiedWindows, disqualified_from, omission_marks
+from agent.finals.certified import CertifiedWindows, omission_marks
 from agent.finals.changes import final_marks_in
 from agent.finals.deadline import with_deadline
 from agent.finals.expiry import collected_of, shared_expiry
 from agent.finals.parts import Part
+from agent.finals.removed import scope_of
 from agent.finals.shard_calls import LateCount, PartQuery, Report, Survey
 from agent.finals.steps import (
     Action,
@@ -54,7 +55,7 @@ from agent.finals.steps import (
     waits,
 )
 from agent.finals.supply import Need
-from agent.replica.final_marks import AddMarks, MakeHashKey, approval_cell
+from agent.replica.final_marks import AddMarks, MakeHashKey
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
@@ -186,9 +187,6 @@ class Host(Protocol):
     async def keep_out(self, placed: BoardWindow, final: Final) -> None:
         """Disqualify the members without a row whose ban has expired."""
 
-    async def lists_any(self, held: Held, members: Sequence[bytes]) -> bool:
-        """Whether a list has a row of one of these members; true if it cannot be read."""
-
     async def make_list(self, copy: CopyStandings) -> Copied | None:
         """Store the list of all shards; None if the standings no longer have the digest."""
 
@@ -274,11 +272,15 @@ class Certifier:
         """The current lists of the windows that have not expired."""
         return self._certified.current_lists(self._host.state())
 
+    def held_windows(self) -> list[bytes]:
+        """The windows that were held for review at their last step."""
+        return sorted(self._certified.in_review)
+
     def windows_to_review(self) -> set[bytes]:
         """The windows that may be held, or may have a disqualified member in their list."""
         bans, current = self._host.state().bans, (held.space for held in self.current_lists())
         unsettled = {*self._certified.in_review, *self._attend, *self.pending}
-        return unsettled.union(space for space in current if disqualified_from(space, bans))
+        return unsettled.union(space for space in current if bans.disqualified(scope_of(space)))
 
     def expiry(self) -> SharedExpiry | None:
         """Which windows may expire as far as the other shards are concerned; None without any."""
@@ -326,24 +328,7 @@ class Certifier:
             except TallyringError:
                 self._attend.update(attend[start:])
                 raise
-        await self._release_reviewed()
         return bool(attend)
-
-    async def _release_reviewed(self) -> None:
-        """Release the windows whose review has ended, unless a revision is needed or pending."""
-        now_ms = self._host.confirmed_ms()
-        if now_ms is None or not self._host.state().caught_up:
-            return
-        due = [space for space, ms in self._certified.in_review.items() if ms and ms <= now_ms]
-        for space, final in (await self._finals(due) if due else {}).items():
-            state, current = self._host.state(), final.in_force
-            if current is None or final.conflict or is_undecided(space, final, state):
-                continue
-            members = disqualified_from(space, state.bans)
-            if not members or not await self._host.lists_any(_held(space, current), members):
-                mark = approval_cell(state.shard, space, current.version, now_ms)
-                if await self._host.submit(AddMarks((mark,))):
-                    self._host.log.info("final_released", **window_fields(space))
 
     async def _find_windows(self) -> None:
         """Look at all closed windows that are not done, and once at all with a certificate."""

@@ -9,12 +9,12 @@ import heapq
 import sqlite3
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from agent.boards.finals.rewards import GroupPlace, GroupRanks
+from agent.boards.finals.rewards import OVERALL, GroupPlace, GroupRanks
 from agent.boards.finals.rows import FinalRow
 from agent.finals.drafting import Listed
 from agent.store.lists.list_file import Paced
@@ -48,6 +48,13 @@ class Result(NamedTuple):
             for place in self.groups.values()
         ]
         return self.score, self.band, places
+
+    def prizes(self) -> dict[str, object]:
+        """Its bands and moves, by grouping or OVERALL."""
+        places = {name: (its.band or None, its.move or None) for name, its in self.groups.items()}
+        return {
+            name: its for name, its in {OVERALL: (self.band, None), **places}.items() if any(its)
+        }
 
 
 class Difference(NamedTuple):
@@ -109,23 +116,36 @@ class _Side:
         return Result(row.rank, row.score, rewards.band(row, self._total) or None, places)
 
 
-def compare(before: Listed, after: Listed, pace: Paced) -> Compared:
-    """Compare two lists. Rows without a name are counted as leaving."""
-    counts = Counter[Change]()
+@contextmanager
+def paired(
+    before: Listed, after: Listed, pace: Paced
+) -> Iterator[tuple[Iterator[Difference], int]]:
+    """Every member of either list, and the number of rows without a name in the first."""
     with closing(sqlite3.connect("", isolation_level=None)) as db:
         db.execute("CREATE TABLE rows (member, side, row)")
         db.execute("BEGIN")
         old, new = _Side(db, 0, before, pace), _Side(db, 1, after, pace)
 
-        def differences() -> Iterator[Difference]:
+        def members() -> Iterator[Difference]:
             for member, old_row, new_row in db.execute(_JOINED):
-                was, now = old.result(old_row), new.result(new_row)
-                if was is None or now is None or was.without_ranks() != now.without_ranks():
-                    difference = Difference(member, was, now)
-                    counts[difference.change] += 1
-                    yield difference
+                yield Difference(member, old.result(old_row), new.result(new_row))
                 pace()
 
+        yield members(), old.nameless
+
+
+def compare(before: Listed, after: Listed, pace: Paced) -> Compared:
+    """Compare two lists. Rows without a name are counted as leaving."""
+    counts = Counter[Change]()
+    with paired(before, after, pace) as (members, nameless):
+
+        def differences() -> Iterator[Difference]:
+            for each in members:
+                _, was, now = each
+                if was is None or now is None or was.without_ranks() != now.without_ranks():
+                    counts[each.change] += 1
+                    yield each
+
         shown = heapq.nsmallest(SHOWN_MAX, differences(), key=lambda each: each.best_rank)
-    counts.update(["leaves"] * old.nameless)
-    return Compared(counts, shown, old.nameless)
+    counts.update(["leaves"] * nameless)
+    return Compared(counts, shown, nameless)

@@ -58,6 +58,7 @@ class Draft(NamedTuple):
     key: bytes
     base: ListReader | None
     current_rules: bool
+    is_erased: Callable[[bytes], bool] = lambda _member: False
 
     @property
     def order(self) -> Order:
@@ -71,7 +72,8 @@ def draft_of(
 ) -> Draft:
     """A draft with the bans and the key of a state."""
     hides = partial(state.bans.hides, scope=placed.scope)
-    return Draft(placed, hides, state.erased.key or b"", base, current_rules)
+    is_erased = state.erased.in_space(placed.space).closed
+    return Draft(placed, hides, state.erased.key or b"", base, current_rules, is_erased)
 
 
 def merged_list(

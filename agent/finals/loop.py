@@ -6,7 +6,6 @@ import asyncio
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
 from functools import partial
 
 import structlog
@@ -140,16 +139,6 @@ class CertifierLoop:
         self._supply.keep_only(space, hashes)
         if self._lists.of(space).keys() - {*hashes}:
             await asyncio.to_thread(self._lists.keep_only, space, hashes)
-
-    async def lists_any(self, held: Held, members: Sequence[bytes]) -> bool:
-        """See `Host`."""
-
-        def read() -> bool:
-            with suppress(ValueError), self._lists.open(held) as reader:
-                return any(reader.find_all(members))
-            return True
-
-        return await asyncio.to_thread(read)
 
     async def submit(self, operation: Operation) -> bool:
         """See `Host`."""

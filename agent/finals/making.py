@@ -67,14 +67,19 @@ class ListMaker:
         return None if made is None else Copied(made.hash, sorts[0].lsn)
 
     async def read(
-        self, placed: BoardWindow, use: Callable[[list[Iterator[Ranked]], Job], Result]
+        self,
+        placed: BoardWindow,
+        use: Callable[[list[Iterator[Ranked]], Job], Result],
+        purpose: str,
     ) -> Result:
-        """Run a job over the sorted members of every shard, concurrently with `make`.
+        """Run a job over the sorted members of every shard, one at a time for each purpose.
 
         Raises:
             Unavailable: a shard did not respond, or has another definition of the board.
         """
-        sorting = Sorting(f"{self._queue.state.agent} reads", secrets.randbits(63), placed.space, 0)
+        sorting = Sorting(
+            f"{self._queue.state.agent} {purpose}", secrets.randbits(63), placed.space, 0
+        )
         try:
             if any(each.basis != basis_of(placed) for each in await self._sort_all(sorting)):
                 raise Unavailable("busy", "the board's definition is being changed")

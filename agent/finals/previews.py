@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
@@ -21,12 +21,15 @@ from agent.finals.comparison import SHOWN_MAX, Compared, compare
 from agent.finals.drafting import Draft, draft_of, drafted
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.making import ListMaker
+from agent.finals.removed import changes_prizes
 from agent.finals.shard_calls import SHARD_SEATED
 from agent.job import Job
 from agent.region.shard_client import Shards
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import Held, Paced
+
+Result = TypeVar("Result")
 
 WAIT_S = 3.0  # below the timeout of calls between shards
 KEPT_S = 60.0  # without a request
@@ -139,27 +142,47 @@ class Previews:
                 self._previews.pop(preview.id, None)
             elif not preview.ended.is_set():
                 try:
-                    preview.result = await self._compare(preview)
+                    preview.result = await self._dry_run(
+                        preview.placed,
+                        preview.final,
+                        "reads",
+                        previewed,
+                        current_rules=preview.current_rules,
+                    )
                 except TallyringError as error:
                     preview.error = words_of(error)
-                except (ValueError, sqlite3.Error) as error:
-                    preview.error = str(error)
                 preview.ended.set()
         return KEPT_S if self._previews else None
 
-    async def _compare(self, preview: Preview) -> Previewed:
-        placed, current = preview.placed, preview.final.in_force
+    async def changes_prizes(self, placed: BoardWindow, final: Final) -> bool:
+        """Whether a revision would change a band or a move. Call it for one window at a time."""
+        return await self._dry_run(placed, final, "reviews", changes_prizes, current_rules=False)
+
+    async def _dry_run(
+        self,
+        placed: BoardWindow,
+        final: Final,
+        purpose: str,
+        use: Callable[[Draft, Collection[bytes], list[Iterator[Ranked]], Paced], Result],
+        *,
+        current_rules: bool,
+    ) -> Result:
+        current = final.in_force
         assert current is not None
         if any(placed.space.startswith(league.prefix) for league in leagues_of(placed.board)):
             await self._await_seats(placed.space)
-        expired, state = await self._expired_bans.find(placed, preview.final), self._queue.state
+        expired = await self._expired_bans.find(placed, final)
 
-        def run(shards: list[Iterator[Ranked]], job: Job) -> Previewed:
+        def run(shards: list[Iterator[Ranked]], job: Job) -> Result:
             with self._lists.open(Held(placed.space, current.hash, current.members)) as base:
-                draft = draft_of(placed, state, base, current_rules=preview.current_rules)
-                return previewed(draft, expired, shards, job.rest)
+                # This state has every erasure that the list and the sorted members reflect.
+                draft = draft_of(placed, self._queue.state, base, current_rules=current_rules)
+                return use(draft, expired, shards, job.rest)
 
-        return await self._maker.read(placed, run)
+        try:
+            return await self._maker.read(placed, run, purpose)
+        except (ValueError, sqlite3.Error) as error:
+            raise Unavailable("busy", str(error)) from error
 
     async def _await_seats(self, space: bytes) -> None:
         deadline_s = time.monotonic() + SEATING_S

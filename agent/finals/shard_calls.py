@@ -86,6 +86,21 @@ class Release(NamedTuple):
     hidden_sum: str
 
 
+class Progress(NamedTuple):
+    """How far a shard has replicated, and when some closed windows last changed in it.
+
+    heard: by agent, the time up to which the shard has its writes, in ms.
+    changed: by window, an lsn.
+    epoch: differs after a restart or an erasure.
+    """
+
+    heard: dict[str, int]
+    changed: dict[bytes, int]
+    epoch: tuple[int, int]
+
+
+SHARD_PROGRESS: ShardCall[list[bytes], Progress]
+SHARD_PROGRESS = ShardCall("final_progress", list[bytes], Progress)
 SHARD_SURVEY: ShardCall[Survey, Report] = ShardCall("final_survey", Survey, Report)
 SHARD_PARTS: ShardCall[list[PartQuery], list[Part]]
 SHARD_PARTS = ShardCall("final_parts", list[PartQuery], list[Part])

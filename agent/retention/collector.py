@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -18,9 +19,11 @@ import structlog
 from agent.background_loop import BackgroundLoop
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
-from agent.errors import TallyringError
+from agent.crdt.space import BANS_SPACE
+from agent.errors import Conflict, TallyringError, TooLarge
 from agent.pace import Pace, ScanTimer
 from agent.replica.collection import DeleteCells, SetRetentionMarks
+from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import Look, SharedExpiry, look, removal
@@ -29,6 +32,7 @@ from agent.retention.heard_time import HeardTime
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
+from agent.store.reads import Snapshot
 from agent.store.repeated_read import RepeatedRead
 
 logger = structlog.get_logger()
@@ -83,6 +87,7 @@ class Collector:
         wall_ms: the clock by which agents report how far they have replicated.
         cutoff, needs_names: see `Eraser`.
         shared_expiry: returns what the other shards let expire; None without shards.
+        replacing_bans: returns what to commit before the bans of erased members are deleted.
     """
 
     def __init__(  # noqa: PLR0913
@@ -99,12 +104,14 @@ class Collector:
         needs_names: Callable[[bytes], bool],
         shared_expiry: Callable[[], SharedExpiry | None],
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
+        replacing_bans: Callable[[set[bytes], Snapshot], Sequence[Operation]] = lambda *_: (),
     ) -> None:
         self._queue = queue
         self._async_store = async_store
         self._confirmed_ms = confirmed_ms
         self._heard, self._wall_ms = HeardTime(), wall_ms
         self._shared_expiry, self._awaited_seeds = shared_expiry, awaited_seeds
+        self._replacing_bans = replacing_bans
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._inputs = Watch(queue.state, lambda its: (its.marks, its.bans, its.erased, its.ring))
         self._looks = ScanTimer(interval_s)
@@ -219,6 +226,10 @@ class Collector:
         keys = tuple(key for key in cells if key not in self._damaged)
         if not keys:
             return False
+        if members := {member for space, member, _ in keys if space == BANS_SPACE}:
+            for operation in await self._async_store.read(partial(self._replacing_bans, members)):
+                with suppress(Conflict, TooLarge):  # no limit on bans may block an erasure
+                    await self._queue.submit(operation)
         pace = Pace()
         changed = bool((await self._queue.submit(DeleteCells(keys))).changed)
         self._rest_s = max(self._rest_s, pace.due_s())

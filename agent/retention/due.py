@@ -160,13 +160,17 @@ def has_expired(placed: BoardWindow, final: Final, state: State, now_ms: int) ->
     """Whether all agents have certified a window, and it can no longer be revised.
 
     `keep` starts again when an excluded agent returns, so that a revision can include its entries.
+    A held window does not expire, and `keep` also starts again if it is released overdue.
     An agent begins no revision after this time, and deletes the window only when it has all
     agents' writes up to this time. A revision that was committed by then keeps its cells.
     """
     keep_ms = placed.counted.series.keep_ms
     if keep_ms is None or awaits_return(final, state) or not final.certified_by(state.ring.names()):
         return False
-    return max(placed.closes_ms, final.returned_ms) + keep_ms <= now_ms
+    ends_ms = max(placed.closes_ms, final.returned_ms) + keep_ms
+    if (released_ms := max(final.approvals.values(), default=0)) >= ends_ms:
+        ends_ms = released_ms + keep_ms
+    return not final.is_held and ends_ms <= now_ms
 
 
 def awaits_return(final: Final, state: State) -> bool:

@@ -45,7 +45,7 @@ class ComparedWindow(msgspec.Struct):
     state: rows have `compared_rank` if it is `certified`, `taken` or `late`. `not_certified`: the
         window has no final standings, or none with the requested grouping. For `yesterday`, the
         ranks were `taken` when today began, or over five minutes `late`, or are `not_taken`.
-        `unavailable`: they cannot be read at the moment.
+        `unavailable`: they cannot be read at the moment, or the current rank is an estimate.
     version: of the final standings, if they were read.
     taken_at: when yesterday's ranks were taken, if they were read.
     """

@@ -19,6 +19,7 @@ from agent.finals.conversion.converter import Converter
 from agent.finals.late import LateChanges
 from agent.finals.own_part import OwnPart
 from agent.finals.previews import Previews
+from agent.finals.review_loop import ReviewLoop
 from agent.finals.supply import Supply
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
@@ -88,6 +89,7 @@ class Services(RankServices, Region):
     supply: Supply
     converter: Converter
     previews: Previews
+    reviews: ReviewLoop
     leagues: Leagues
     redis_scrubber: RedisScrubber
     backups: BackupSchedule

@@ -140,7 +140,9 @@ class Review:
     """The review of a certified window, whose current standings have `version` and `hash`.
 
     held: the feed omits it. release_at: when it is released without an approval.
-    needs_revision: a disqualified member still has a row.
+    needs_revision: a disqualified member still has a row, or a held window's prizes would change.
+    blocked_by: why it cannot be released now. waits_for: the agents that `release_at` waits for.
+    overdue: it is held beyond its `keep`.
     """
 
     board: str
@@ -151,6 +153,9 @@ class Review:
     held: bool
     release_at: datetime | None
     needs_revision: bool
+    blocked_by: str | None = None
+    waits_for: list[str] = field(default_factory=list)
+    overdue: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

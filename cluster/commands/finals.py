@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -190,6 +191,9 @@ def _export(
         raise _wrong(output, error.strerror or str(error), "") from None
     answer = _verified(output, None)
     api.show(answer, lambda: f"{_is_right(answer)}\nwritten to {output}")
+    with suppress(CommandError):  # the file is complete, which alone decides the exit code
+        if api.get(path, generation=query["generation"], limit=1).get("held"):
+            say("warning: the window is held for review; pay no prizes from this file", err=True)
 
 
 def _go_on(output: Path, expected: dict[str, Any]) -> tuple[int | None, str | None]:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import click
 
 from cluster.commands.api import Api, api_options, segment
-from cluster.commands.terminal import CommandError, safe, say
+from cluster.commands.terminal import CommandError, confirm, is_interactive, safe, say
+from cluster.commands.winners import REVIEWED_MAX, winner_lines, winners_of
+
+CHECK_WAIT_S = 900.0
 
 
 @click.command(epilog="Example: tallyring approve trophies previous:week")
@@ -19,19 +23,47 @@ from cluster.commands.terminal import CommandError, safe, say
 @click.option(
     "--generation", type=click.IntRange(0), help="Generation, for a window before a reset."
 )
+@click.option(
+    "--as-is", is_flag=True, help="Release it even if it needs a revision or cannot be checked."
+)
 @api_options
-def approve(api: Api, board: str, window: str, hash_: str | None, generation: int | None) -> None:
+def approve(
+    api: Api, board: str, window: str, hash_: str | None, generation: int | None, as_is: bool
+) -> None:
     """Release a held WINDOW of BOARD to payout jobs in all regions. This cannot be undone.
 
     Pass the --hash that 'tallyring final' showed, to be rejected if that version was replaced.
+    Without it, the command asks first in a terminal if a winner is banned, new or a jump.
     """
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}"
-    if hash_ is None:
-        hash_ = api.get(f"{path}/final", limit=1, generation=generation)["certificate"]["hash"]
+    page = api.get(f"{path}/final", limit=REVIEWED_MAX, generation=generation, profiles="true")
+    current = page["certificate"]["hash"]
+    if not api.as_json and hash_ in (None, current):
+        winners = winners_of(api, page)
+        click.echo("\n".join(("winners:", *winner_lines(winners))))
+        would_release = page.get("held") and (as_is or not page.get("needs_revision"))
+        is_flagged = any(each.is_flagged for each in winners)
+        if would_release and is_flagged and hash_ is None and is_interactive(api.as_json):
+            confirm("A flagged winner would be paid. This cannot be undone.")
+    body = {"hash": current if hash_ is None else hash_, **({"as_is": True} if as_is else {})}
     query = {} if generation is None else {"generation": str(generation)}
-    answer = api.send("POST", f"{path}/approve", {"hash": hash_}, query)
+    answer = _send_approval(api, f"{path}/approve", body, query)
     text = "{board} {window}: version {version} is released, with the hash {hash}"
     api.show(answer, lambda: safe(text.format_map(answer)))
+
+
+def _send_approval(api: Api, path: str, body: object, query: dict[str, str]) -> dict[str, Any]:
+    """Repeat the request while the agent checks the window."""
+    deadline_s, message = time.monotonic() + CHECK_WAIT_S, ""
+    while True:
+        try:
+            return api.send("POST", path, body, query)
+        except CommandError as error:
+            if "is being checked" not in error.message or time.monotonic() > deadline_s:
+                raise
+            if error.message != message:
+                say(f"waiting: {(message := error.message)}", err=True)
+        time.sleep(1)
 
 
 def reviews_of(api: Api, board: str | None = None) -> list[dict[str, Any]]:
@@ -47,13 +79,25 @@ def reviews_of(api: Api, board: str | None = None) -> list[dict[str, Any]]:
 def review_line(window: dict[str, Any]) -> str:
     """The state and next step of a listed window or of a page; empty if it needs nothing."""
     where = safe(f"{window['board']} {window['window']}")
-    if window.get("needs_revision"):
-        state = "is held and needs" if window.get("held") else "needs"
-        command = f"tallyring certify {where} --revise --dry-run"
-        return f"{where} {state} a revision for a disqualified member: '{command}'"
-    until = f" until {window['release_at']}" if window.get("release_at") else ""
-    return (
-        f"{where} is held for review{until}: 'tallyring approve {where}'"
-        if window.get("held")
-        else ""
+    revise, blocker = f"'tallyring certify {where} --revise --dry-run'", window.get("blocked_by")
+    if not window.get("held"):
+        line = f"{where} needs a revision for a disqualified member: {revise}"
+        return line if window.get("needs_revision") else ""
+    held = (
+        f"{where} is overdue (past its keep); it is held"
+        if window.get("overdue")
+        else f"{where} is held"
     )
+    if blocker == "unrevisable":
+        command = f"tallyring approve {where} --generation {window['generation']} --as-is"
+        return f"{held} and can no longer be revised; to pay it unchecked: '{command}'"
+    if blocker == "revising":
+        return f"{held} and is being revised"
+    if window.get("needs_revision") or blocker == "conflict":
+        return f"{held} and needs a revision: {revise}"
+    state = f"for review until {window['release_at']}" if window.get("release_at") else "for review"
+    if window.get("waits_for"):
+        state = f"and waits to hear from {safe(', '.join(window['waits_for']))}; to stop waiting"
+    elif blocker == "unchecked":
+        state += ", and its latest changes are not checked yet"
+    return f"{held} {state}: 'tallyring approve {where}'"

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import structlog
 
+from agent.boards.bans import Ban
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import KEY_BYTES
 from agent.boards.finals.protocol import APPROVED, Final
@@ -34,10 +35,12 @@ from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable
 from agent.finals.certifier import Certifier, closed_in
 from agent.finals.changes import FinalChanges, Revision
-from agent.finals.drafting import merged_list
+from agent.finals.drafting import draft_of, merged_list
 from agent.finals.expired_bans import expired_bans_in
 from agent.finals.expiry import report_in
 from agent.finals.parts import Part, basis_of, part_of
+from agent.finals.removed import changes_prizes
+from agent.finals.reviews import Reviews, progress_of
 from agent.finals.shard_calls import LateCount, PartQuery, Report, Survey
 from agent.finals.standings import Ordered, Summed, summed
 from agent.finals.steps import Copied, CopyStandings, PendingWindow
@@ -48,7 +51,7 @@ from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.cutoff import GRID_MAX_S, Cutoff
 from agent.store.committer import Commit
-from agent.store.lists.list_file import Held, chunk_count, rows_in, unpaced
+from agent.store.lists.list_file import Held, ListReader, chunk_count, rows_in, unpaced
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 from cluster.simulator import lists
@@ -139,6 +142,7 @@ class Certifying:
         self.feed_revision: Revision | None = None
         self.cutoff = Cutoff(self.state, self.confirmed_ms, self.steady_s, ATTEMPTS_MAX)
         self.certifier = Certifier(self, self.cutoff)
+        self._reviews = Reviews(self)
         self.listeners: list[Callable[[Commit], object]] = [
             self.cutoff.committed,
             self.changes.committed,
@@ -167,9 +171,17 @@ class Certifying:
                 self._is_unconfirmed = self._random.random() < BLOCKED_SHARE
                 self._is_paused = self._random.random() < BLOCKED_SHARE
                 self._has_changed = self._is_unconfirmed or self._is_paused
-            self._turn = resume(self._turn or self.certifier.turn())
+            self._turn = resume(self._turn or self._certify_and_review())
             self._fetch = resume(self._fetch or self._fetch_wanted())
             yield
+
+    async def _certify_and_review(self) -> None:
+        await self.certifier.turn()
+        for space in self.certifier.held_windows():
+            shards = [self, *dict(self._other_shards())]
+            await self._reviews.advance(
+                space, [progress_of(e.state(), (), [space]) for e in shards]
+            )
 
     def run_survey(self, around: Surroundings) -> None:
         """Survey the other shards, without interruption."""
@@ -227,6 +239,9 @@ class Certifying:
 
     def confirmed_ms(self) -> int | None:
         return None if self._is_unconfirmed else self.around.now_ms
+
+    def wall_ms(self) -> int:
+        return self.around.now_ms
 
     def steady_s(self) -> float:
         return self._steady_s
@@ -302,7 +317,7 @@ class Certifying:
         digest_sum.read(total, lsn)
         self.followed.add(space)
 
-    async def keep_out(self, placed: BoardWindow, final: Final) -> None:
+    def _kept_out(self, placed: BoardWindow, final: Final) -> dict[bytes, Ban]:
         expired = dict(expired_bans_in(self._disk.snapshot(), placed, final, unpaced))
         for each in final.lists if expired else ():
             if database := self._disk.list_of(placed.space, each.hash):
@@ -310,14 +325,29 @@ class Certifying:
                     expired.pop(row.member or b"", None)
             elif not self.has_failed(Held(placed.space, each.hash, each.members)):
                 raise Unavailable("busy", "the list is being fetched")
-        if expired:
+        return expired
+
+    async def keep_out(self, placed: BoardWindow, final: Final) -> None:
+        if expired := self._kept_out(placed, final):
             bans = ContinueBans(placed.scope, tuple(expired.items()), placed.expires_ms)
             is_continued = await self.submit(bans)
             self._seen["expired ban continued"] += is_continued
 
-    async def lists_any(self, held: Held, members: Sequence[bytes]) -> bool:
-        database = self._disk.list_of(*held[:2])
-        return not database or any(row.member in members for row in lists.content_of(database)[1])
+    async def read_list(self, held: Held, function: Callable[[ListReader], bool]) -> bool | None:
+        if not (database := self._disk.list_of(*held[:2])):
+            return None
+        with lists.opened(database) as reader:
+            return function(reader)
+
+    async def changes_prizes(self, placed: BoardWindow, final: Final) -> bool:
+        assert final.in_force is not None
+        if not (database := self._disk.list_of(placed.space, final.in_force.hash)):
+            raise Unavailable("busy", "the list is being fetched")
+        shards = [self, *dict(self._other_shards())]
+        members = [sorted_shard(each._disk, placed, each.state())[1] for each in shards]
+        with lists.opened(database) as base:
+            draft = draft_of(placed, self.state(), base, current_rules=False)
+            return changes_prizes(draft, self._kept_out(placed, final), members, unpaced)
 
     async def make_list(self, copy: CopyStandings) -> Copied | None:
         space, scope = copy.window.space, copy.window.scope

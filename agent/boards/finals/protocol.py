@@ -237,7 +237,7 @@ class Final:
     overrides, certificates: by (version, agent); a certificate comes with its agent's time in ms.
     omissions: (version, agent) for each agent with entries that a version omits.
     returns: by version, since when all shards have the entries of the agents that it excludes.
-    approvals: the versions that were approved, or released by time.
+    approvals: by version, when it was approved or released by time.
     absent: the agents that this agent leaves out because the deadline has passed; not replicated.
     """
 
@@ -247,7 +247,7 @@ class Final:
     certificates: dict[tuple[int, str], tuple[int, Certificate]] = field(default_factory=dict)
     omissions: set[tuple[int, str]] = field(default_factory=set)
     returns: dict[int, int] = field(default_factory=dict)
-    approvals: set[int] = field(default_factory=set)
+    approvals: dict[int, int] = field(default_factory=dict)
     absent: tuple[str, ...] = ()
 
     def take(self, slot: bytes, value: Value) -> None:
@@ -274,7 +274,7 @@ class Final:
         elif name.startswith(OMITTED):
             self.omissions.add((version, name.removeprefix(OMITTED)))
         elif name == APPROVED:
-            self.approvals.add(version)
+            self.approvals[version] = minor
         elif name == RETURNED:
             self.returns[version] = minor
         elif (certificate := _certificate_in(version, content)) is not None:

@@ -13,6 +13,7 @@ from agent.errors import Conflict, Malformed
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Define, Reset, Retire, keys_are_shut
 from agent.service.boards.descriptions import BoardAnswer, describe, full
+from agent.service.boards.held_windows import held_warnings
 from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import field_changes, preview
 from agent.service.boards.score_limits import check_scores_fit
@@ -120,6 +121,7 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
         proposed, _ = preview(services, change)
         await check_scores_fit(services, current, proposed.board(change.board))
         await check_seasons_are_new(services, current, proposed.board(change.board))
+    replaced = services.queue.state.catalog
     if is_preview:
         catalog, changed = preview(services, change)
     else:
@@ -132,6 +134,8 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
     if current is not None and (is_preview or isinstance(change, Define)):  # a reset deletes them
         dropped = await dropped_tiers(services, current, catalog.board(change.board))
         answer.dropped_tiers = dropped or msgspec.UNSET
+    if held := held_warnings(services, replaced, catalog):
+        answer.warnings = [*held, *(answer.warnings or ())]
     answer.preview = is_preview
     return answer
 

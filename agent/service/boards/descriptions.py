@@ -137,7 +137,8 @@ class BoardAnswer(msgspec.Struct):
 
     Reading a single board also returns `overruled`. Defining or resetting one also returns
     `changed`, `created` and `preview` (true if nothing was stored), and `changes` if an existing
-    definition was modified. `warnings` names bands that never match, or are in a divided tier.
+    definition was modified. `warnings` names bands that never match, or are in a divided tier,
+    and held windows that the change removes.
 
     `dropped_tiers` is present if a definition removes tiers, and when a league's reset is
     previewed.

@@ -110,6 +110,7 @@ class CertifyWindow(FinalRequest):
     options: OverrideRequest = msgspec.field(default_factory=OverrideRequest)
     dry_run: bool = False
     comparison: str | None = None
+    profiles: bool = False
 
 
 @action("admin", writes=True, placement="policy")

@@ -10,13 +10,11 @@ import structlog
 from agent.boards.finals.protocol import Certificate
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.space import decode_space
-from agent.errors import Changed, Conflict
-from agent.finals.certified import disqualified_from
-from agent.finals.steps import gets_final, is_undecided
+from agent.errors import Changed, Conflict, Unavailable
+from agent.finals.reviews import Blocker, Review
 from agent.replica.final_marks import AddMarks, approval_cell
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Request, action
-from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import (
     FinalRequest,
     RequestedFinal,
@@ -30,6 +28,17 @@ from agent.service.services import Services
 from agent.store.lists.marks import final_in
 from agent.store.snapshot import SqliteSnapshot
 
+_AS_IS = "set `as_is` (--as-is) to pay it as it is"
+_REJECTIONS: dict[Blocker, tuple[str, str]] = {
+    "unrevisable": ("can no longer be checked or revised", f"review its winners, and {_AS_IS}"),
+    "revising": ("is being revised", "review the new version"),
+    "conflict": ("has conflicting certificates", "revise it"),
+    "needs_revision": (
+        "needs a revision",
+        f"revise it ('tallyring certify --revise'), or {_AS_IS}",
+    ),
+}
+
 
 class ReviewAnswer(msgspec.Struct):
     """The review of a certified window.
@@ -37,7 +46,12 @@ class ReviewAnswer(msgspec.Struct):
     version, hash: of its current final standings.
     held: the feed omits it until it is released.
     release_at: when it is released without an approval, unless it needs a revision; or null.
-    needs_revision: its final standings have a disqualified member, and can still be revised.
+    needs_revision: it can still be revised, and has a disqualified member; or it is held, and a
+        revision would change a band or a move for another reason than an erasure.
+    blocked_by: why a held window cannot be released now, or null. `unrevisable`: its scores are
+        gone, as after a reset. `unchecked`: its dry run is outdated, or a shard did not respond.
+    waits_for: the agents not heard from since `release_at`. An approval does not wait for them.
+    overdue: it is held beyond its `keep`, which also delays the deletion of later windows.
     """
 
     board: str
@@ -48,6 +62,9 @@ class ReviewAnswer(msgspec.Struct):
     held: bool
     release_at: str | None
     needs_revision: bool
+    blocked_by: Blocker | None = None
+    waits_for: list[str] = []
+    overdue: bool = False
 
 
 class ReviewsAnswer(msgspec.Struct):
@@ -63,9 +80,13 @@ class ListReviews(Request):
 
 
 class Approval(msgspec.Struct, forbid_unknown_fields=True):
-    """The `hash` of the final standings that were reviewed."""
+    """The `hash` of the final standings that were reviewed.
+
+    as_is: release them even if they need a revision, or cannot be checked.
+    """
 
     hash: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
+    as_is: bool = False
 
 
 class ApproveFinal(FinalRequest, kw_only=True):
@@ -74,20 +95,11 @@ class ApproveFinal(FinalRequest, kw_only=True):
     approval: Approval
 
 
-async def needs_revision(services: Services, requested: RequestedFinal) -> bool:
-    """Whether the current list has a disqualified member, and the window has not expired."""
-    state, current = services.queue.state, requested.final.in_force
-    if current is None or not gets_final(requested.space, state):
-        return False
-    members = disqualified_from(requested.space, state.bans)
-    return bool(members) and await read_list(
-        services, requested, current, lambda reader: any(reader.find_all(members))
-    )
-
-
-async def _review(
-    services: Services, requested: RequestedFinal, current: Certificate
+def _answer(
+    services: Services, requested: RequestedFinal, current: Certificate, review: Review
 ) -> ReviewAnswer:
+    placed = services.queue.state.catalog.placed(requested.space)
+    expires_ms = placed.expires_ms if placed and requested.final.is_held else None
     return ReviewAnswer(
         board=requested.board.name,
         generation=requested.generation,
@@ -96,7 +108,10 @@ async def _review(
         hash=current.hash.hex(),
         held=requested.final.is_held,
         release_at=time_text(requested.final.release_ms),
-        needs_revision=await needs_revision(services, requested),
+        needs_revision=review.needs_revision,
+        blocked_by=review.blocked_by,
+        waits_for=[*review.waits_for],
+        overdue=expires_ms is not None and expires_ms <= services.board_now_ms(),
     )
 
 
@@ -124,9 +139,11 @@ async def list_reviews(context: Context, request: ListReviews) -> ReviewsAnswer:
             if (board := catalog.find(at.board)) and (final := final_in(snapshot, space)).in_force
         ]
 
+    windows = await services.async_store.read(read)
+    by_space = await services.reviews.current({each.space: each.final for each in windows})
     reviews = [
-        await _review(services, each, current)
-        for each in await services.async_store.read(read)
+        _answer(services, each, current, by_space[each.space])
+        for each in windows
         if (current := each.final.in_force)
     ]
     due = (each for each in reviews if each.held or each.needs_revision)
@@ -135,12 +152,16 @@ async def list_reviews(context: Context, request: ListReviews) -> ReviewsAnswer:
 
 @action("admin", writes=True, placement="policy")
 async def approve_final(context: Context, request: ApproveFinal) -> ReviewAnswer:
-    """Release a held window to the feed in all regions. Repeating this changes nothing."""
+    """Release a held window to the feed in all regions. Repeating this changes nothing.
+
+    Retry on `busy`: the window is checked by a dry run, which takes longer for a large one.
+    """
     services = context.services
     requested = await find_final(services, request)
     check_converted(services, requested.space)
     current = await certificate_of(services, requested, None)
-    review, state = await _review(services, requested, current), services.queue.state
+    check = services.reviews.last_known if request.approval.as_is else services.reviews.for_approval
+    review = _answer(services, requested, current, await check(requested.space, requested.final))
     if request.approval.hash != review.hash:
         raise Changed(
             "final_changed",
@@ -149,23 +170,19 @@ async def approve_final(context: Context, request: ApproveFinal) -> ReviewAnswer
         )
     if not review.held:
         return review
-    for is_blocked, why, hint in (
-        (
-            is_undecided(requested.space, requested.final, state),
-            "is being revised",
-            "review the new version",
-        ),
-        (
-            requested.final.conflict and gets_final(requested.space, state),
-            "has conflicting certificates",
-            "revise it",
-        ),
-        (review.needs_revision, "has a disqualified member", "revise it, or reinstate the member"),
-    ):
-        if is_blocked:
-            raise Conflict("final_conflict", f"{review.window} {why}", hint=hint)
-    mark = approval_cell(state.shard, requested.space, current.version, services.board_now_ms())
+    blocker, as_is = review.blocked_by, request.approval.as_is
+    if blocker == "unchecked" and not as_is:
+        cause = services.reviews.errors.get(requested.space) or services.reviews.loop.error
+        detail = f"cannot be checked: {cause}" if cause else "is being checked by a dry run"
+        raise Unavailable("busy", f"{review.window} {detail}", hint=f"retry, or {_AS_IS}")
+    if blocker is not None and (blocker in ("revising", "conflict") or not as_is):
+        why, hint = _REJECTIONS[blocker]
+        raise Conflict("final_conflict", f"{review.window} {why}", hint=hint)
+    shard = services.queue.state.shard
+    mark = approval_cell(shard, requested.space, current.version, services.board_now_ms())
     await services.queue.submit(AddMarks((mark,)))
     fields = {**window_fields(requested.space), "hash": review.hash, "by": context.caller.name}
-    structlog.get_logger().info("final_approved", **fields)
-    return msgspec.structs.replace(review, held=False, release_at=None)
+    structlog.get_logger().info("final_approved", **fields, as_is=as_is)
+    return msgspec.structs.replace(
+        review, held=False, release_at=None, blocked_by=None, waits_for=[], overdue=False
+    )

@@ -8,6 +8,7 @@ from msgspec import UNSET, UnsetType
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.rewards import GroupPlace
 from agent.boards.score_format import ScoreFormat
+from agent.crdt.profile import Profile
 from agent.entry import Score, rfc3339
 from agent.finals.comparison import SHOWN_MAX, Change, Result
 from agent.service.finals.lookup import RequestedFinal
@@ -34,6 +35,7 @@ class RevisedMember(msgspec.Struct):
     before: RevisedResult | None
     after: RevisedResult | None
     banned_until: str | UnsetType = UNSET
+    profile: Profile | UnsetType | None = UNSET
 
 
 class RevisionChanges(msgspec.Struct):

@@ -9,6 +9,7 @@ from agent.finals.conversion import converter
 from agent.finals.conversion.certificates import OldWindow
 from agent.finals.conversion.rows import OldRows
 from agent.finals.parts import Part
+from agent.finals.reviews import progress_of
 from agent.finals.standings import Late
 from agent.service.services import Services
 from agent.store.lists.list_file import Held
@@ -20,6 +21,11 @@ async def _survey(services: Services, survey: calls.Survey) -> calls.Report:
     services.certifier.granted = survey.collected
     services.late_changes.expect(survey.lists)
     return await services.own_part.report(survey, services.late_changes.counts())
+
+
+@calls.SHARD_PROGRESS
+async def _progress(services: Services, spaces: list[bytes]) -> calls.Progress:
+    return progress_of(services.queue.state, services.peers.awaited_seeds(), spaces)
 
 
 @calls.SHARD_PARTS

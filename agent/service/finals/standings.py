@@ -29,7 +29,6 @@ from agent.service.finals.certificates import (
 from agent.service.finals.groups import requested_group
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import TAG_SEPARATOR, VersionRequest, find_version, is_cached
-from agent.service.finals.review import needs_revision
 from agent.store.lists.list_file import ListReader
 
 
@@ -72,7 +71,8 @@ class FinalAnswer(msgspec.Struct):
     rewards: present if the board had bands or groupings.
     held: present and true while the window waits for its review. Pay no prizes yet.
     release_at: present if a held window is released at that time, unless it needs a revision.
-    needs_revision: present and true if the current version has a disqualified member.
+    needs_revision: present and true if the current version has a disqualified member, or if it is
+        held and its last dry run changed a band or a move.
     """
 
     board: str
@@ -120,6 +120,7 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
     services = context.services
     requested, certificate = await find_version(services, request)
     state, final = services.queue.state, requested.final
+    review = await services.reviews.last_known(requested.space, final)
     answer = FinalAnswer(
         board=requested.board.name,
         generation=requested.generation,
@@ -135,7 +136,7 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
         group=request.group or UNSET,
         held=final.is_held or UNSET,
         release_at=time_text(final.release_ms) or UNSET,
-        needs_revision=await needs_revision(services, requested) or UNSET,
+        needs_revision=review.needs_revision or UNSET,
     )
 
     def read(reader: ListReader) -> None:

@@ -156,10 +156,20 @@ class FinalMethods(BaseClient):
         return [answer(Review, each) for each in response["windows"]]
 
     async def approve(
-        self, board: str, window: str, reviewed_hash: str, *, generation: int | None = None
+        self,
+        board: str,
+        window: str,
+        reviewed_hash: str,
+        *,
+        generation: int | None = None,
+        as_is: bool = False,
     ) -> Review:
-        """Release a held window, or raise FinalChanged. It needs the admin scope."""
-        path, body = path_of("boards", board, "windows", window, "approve"), {"hash": reviewed_hash}
+        """Release a held window, or raise FinalChanged. It needs the admin scope.
+
+        With `as_is`, it is released even if it needs a revision or cannot be checked.
+        """
+        path = path_of("boards", board, "windows", window, "approve")
+        body = {"hash": reviewed_hash, **({"as_is": True} if as_is else {})}
         query = {"generation": generation}
         return answer(Review, await self.request("POST", path, body, query, repeatable=True))
 

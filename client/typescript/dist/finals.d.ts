@@ -1,4 +1,4 @@
-// Made by `make typescript` from 21b893b2b7f742f8
+// Made by `make typescript` from 03b5aa887e575417
 import { type FinalResult, type Store } from "./consumer.js";
 import { type Id } from "./ids.js";
 import { ReadMethods } from "./reads.js";
@@ -64,8 +64,9 @@ export declare class FinalMethods extends ReadMethods {
         board?: string;
     }): Promise<Review[]>;
     /** Release a held window, or throw `final_changed` if `hash` is outdated. It needs the admin scope. */
-    approve(board: string, window: string, hash: string, query?: {
+    approve(board: string, window: string, hash: string, options?: {
         generation?: number;
+        as_is?: boolean;
     }): Promise<Review>;
     /** The members whose score changed after certification, and those who are banned now. */
     lateChanges<S = number>(board: string, window: string, query?: {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 21b893b2b7f742f8
+// Made by `make typescript` from 03b5aa887e575417
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
@@ -68,9 +68,10 @@ export class FinalMethods extends ReadMethods {
         return (await this.request("GET", path("finals", "review"), { query })).windows;
     }
     /** Release a held window, or throw `final_changed` if `hash` is outdated. It needs the admin scope. */
-    async approve(board, window, hash, query = {}) {
+    async approve(board, window, hash, options = {}) {
+        const { as_is, ...query } = options;
         const where = path("boards", board, "windows", window, "approve");
-        return this.request("POST", where, { body: { hash }, query, repeatable: true });
+        return this.request("POST", where, { body: { hash, as_is }, query, repeatable: true });
     }
     /** The members whose score changed after certification, and those who are banned now. */
     async lateChanges(board, window, query = {}) {

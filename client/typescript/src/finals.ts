@@ -116,10 +116,11 @@ export class FinalMethods extends ReadMethods {
     board: string,
     window: string,
     hash: string,
-    query: { generation?: number } = {},
+    options: { generation?: number; as_is?: boolean } = {},
   ): Promise<Review> {
+    const { as_is, ...query } = options;
     const where = path("boards", board, "windows", window, "approve");
-    return this.request("POST", where, { body: { hash }, query, repeatable: true });
+    return this.request("POST", where, { body: { hash, as_is }, query, repeatable: true });
   }
 
   /** The members whose score changed after certification, and those who are banned now. */

@@ -84,6 +84,7 @@ async def test_review_from_a_held_week_to_its_payment(tmp_path, page, width, sha
         await job.run()
         assert job.payments() == []
         await press("Approve version 1")
+        await press("Confirm: pay these winners")
         await expect(review.get_by_text("Released for payment")).to_be_in_viewport()
         assert await page.evaluate(TABLES_FIT)
         await job.run()
@@ -92,4 +93,36 @@ async def test_review_from_a_held_week_to_its_payment(tmp_path, page, width, sha
         await press("Reinstate eve")
         await expect(page.get_by_text("Gains: eve (winner)")).to_be_in_viewport()
         await expect(page.get_by_text("Loses: ann (winner), cy (podium)")).to_be_visible()
+        await page.goto("about:blank")
+
+
+async def test_winners_of_an_overdue_week_are_named_and_flagged(tmp_path, page):  # noqa: F811
+    async with running_history(tmp_path, 1) as region:
+        cli, url = Cli(region.ring["a"]), region.urls[0]
+        windows = [{"name": "week", "keep": "8d"}]
+        await region.define("xp", "a", rule="sum", windows=windows, bands=BANDS)
+        await close_week(region, HONEST)
+        await cli.says(*HOLD)
+        await region.send("a", "PUT", "/v1/profiles/eve", {"name": "Evelyn"})
+        await close_week(region, HONEST | {"eve": 90_000})
+        await region.next_day(21)
+
+        await page.goto(f"{url}/#/")
+        await expect(page.locator(".verdict")).to_contain_text("prizes are held")
+        await expect(page.locator(".verdict")).not_to_contain_text("No action needed")
+        await page.get_by_role("link", name="1 window to review").click()
+        await page.locator("tbody tr", has_text="overdue").get_by_role("link").click()
+        review = page.get_by_role("article", name="Review")
+        winner = review.get_by_role("listitem").first
+        await expect(review).to_contain_text("1 flagged winner to review")
+        await expect(winner).to_have_text("Evelyn eve: 90,000, winner new")
+        await review.get_by_role("button", name="Approve version 0").click()
+        await review.get_by_role("button", name="Cancel").click()
+
+        await region.send("a", "PUT", "/v1/bans/eve", {})
+        await page.reload()
+        await expect(review).to_contain_text("Revision needed")
+        await expect(winner).to_contain_text("banned")
+        await review.get_by_role("button", name="Preview the revision").click()
+        await expect(page.get_by_text("Leaves: Evelyn eve (winner)")).to_be_visible()
         await page.goto("about:blank")

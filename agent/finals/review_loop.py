@@ -1,0 +1,123 @@
+"""Runs the reviews of held windows in an agent, and lets requests wait briefly for them."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+
+from cachetools import TTLCache
+
+from agent.background_loop import BackgroundLoop, is_set_within
+from agent.boards.finals.protocol import Final
+from agent.errors import TallyringError, words_of
+from agent.finals.loop import CertifierLoop
+from agent.finals.previews import Previews
+from agent.finals.reviews import Review, Reviews, progress_of
+from agent.finals.shard_calls import SHARD_PROGRESS, Progress
+from agent.finals.supply import Need
+from agent.pace import rest_after
+from agent.region.shard_client import Shards
+from agent.store.lists.folder import ListFolder
+from agent.store.lists.list_file import Held, ListReader
+
+WAIT_S = 2.0  # of a request; `status` waits longer than this
+RETRY_S = 10.0  # an approval that is repeated within this time continues its wait
+APPROVALS_MAX = 1_000
+REST_MAX_S = 600.0
+
+
+class ReviewLoop:
+    """The `Host` of `Reviews` in an agent.
+
+    Attributes:
+        errors: by window, why its last dry run or release failed.
+    """
+
+    def __init__(
+        self,
+        host: CertifierLoop,
+        shards: Shards,
+        lists: ListFolder,
+        previews: Previews,
+        wall_ms: Callable[[], int],
+    ) -> None:
+        self._host, self._shards, self._lists = host, shards, lists
+        self.log, self.state, self.confirmed_ms = host.log, host.state, host.confirmed_ms
+        self.read, self.submit = host.read, host.submit
+        self.wall_ms, self.changes_prizes = wall_ms, previews.changes_prizes
+        self._approving: TTLCache[bytes, int] = TTLCache(APPROVALS_MAX, RETRY_S)
+        self._rests_until_s: dict[bytes, float] = {}
+        self._turn_ended = asyncio.Event()
+        self.errors: dict[bytes, str] = {}
+        self.loop = BackgroundLoop("reviewing", self._turn, retry_s=host.interval_s)
+        self._reviews = Reviews(self)
+        self.last_known = self._reviews.review
+
+    async def current(
+        self, finals: Mapping[bytes, Final], since: int | None = None
+    ) -> dict[bytes, Review]:
+        """The reviews of certified windows. Waits briefly for dry runs that are outdated."""
+        deadline_s, shards = time.monotonic() + WAIT_S, list[Progress]()
+        since = self._reviews.dry_runs if since is None else since
+        if any(final.is_held for final in finals.values()):
+            with suppress(TallyringError, TimeoutError):
+                shards = await asyncio.wait_for(self._progress([*finals]), WAIT_S)
+        reviews, unchecked = dict[bytes, Review](), [*finals]
+        while True:
+            turn_ended = self._turn_ended
+            for space in unchecked:
+                reviews[space] = await self._reviews.review(space, finals[space], shards, since)
+            unchecked = [space for space in unchecked if reviews[space].blocked_by == "unchecked"]
+            if not shards or all(map(self._is_resting, unchecked)) or time.monotonic() > deadline_s:
+                return reviews
+            self.loop.wake()
+            await is_set_within(turn_ended, deadline_s - time.monotonic())
+
+    async def for_approval(self, space: bytes, final: Final) -> Review:
+        """A window's review, by a dry run that includes every act before the first attempt."""
+        since = self._approving[space] = self._approving.get(space, self._reviews.dry_runs)
+        review = (await self.current({space: final}, since))[space]
+        if review.blocked_by != "unchecked":
+            self._approving.pop(space, None)
+        return review
+
+    async def read_list(self, held: Held, function: Callable[[ListReader], bool]) -> bool | None:
+        """See `Host`."""
+
+        def read() -> bool:
+            with self._lists.open(held) as reader:
+                return function(reader)
+
+        try:
+            return await asyncio.to_thread(read)
+        except ValueError:
+            self._host.request(held, Need.CURRENT)
+            return None
+
+    def _is_resting(self, space: bytes) -> bool:
+        return space not in self._approving and time.monotonic() < self._rests_until_s.get(space, 0)
+
+    async def _progress(self, spaces: Sequence[bytes]) -> list[Progress]:
+        others = await SHARD_PROGRESS.ask_others(self._shards, [*spaces])
+        return [progress_of(self.state(), self._host.awaited_seeds(), spaces), *others]
+
+    async def _turn(self) -> float:
+        spaces, began_s = self._host.certifier.held_windows(), time.monotonic()
+        self._reviews.keep_only(spaces)
+        self._rests_until_s = {s: at_s for s, at_s in self._rests_until_s.items() if at_s > began_s}
+        shards, errors = await self._progress(spaces) if spaces else [], {}
+        for space in sorted(spaces, key=lambda space: space not in self._approving):
+            if self._is_resting(space):
+                continue
+            started_s = time.monotonic()
+            try:
+                await self._reviews.advance(space, shards)
+            except TallyringError as error:
+                errors[space] = words_of(error)
+            if (took_s := time.monotonic() - started_s) > WAIT_S:
+                self._rests_until_s[space] = time.monotonic() + rest_after(took_s, REST_MAX_S)
+        self._turn_ended.set()
+        self._turn_ended, self.errors = asyncio.Event(), errors
+        return max(self._host.interval_s, rest_after(time.monotonic() - began_s))
