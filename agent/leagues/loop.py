@@ -97,8 +97,12 @@ class Leagues:
             self._loop.wake()
 
     def surveyed(self, survey: Survey) -> None:
-        """Wake the loop if shard 0 has begun or finished certifying a window."""
-        if self._surveyed != (now := (survey.pending, survey.lists)) and self._keeper.has_leagues:
+        """Wake the loop while shard 0 is certifying a window, and when it has finished.
+
+        The end of one version and the start of the next can give equal surveys.
+        """
+        now = survey.pending, survey.lists
+        if (survey.pending or self._surveyed != now) and self._keeper.has_leagues:
             self._surveyed, self._keeper.is_due = now, True
             self._loop.wake()
 
