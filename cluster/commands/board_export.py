@@ -42,8 +42,9 @@ def export_board(
 ) -> None:
     """Export a window of BOARD as CSV or JSON Lines, with its groups and bands.
 
-    A window that receives writes is read page by page, not as a snapshot. Exits with 1 if members
-    are known to be missing from the file.
+    A window that receives writes is not a snapshot, but every member that existed before the
+    export appears once. Exits with 1 if members are missing, which requires an older agent or a
+    shard that is down.
     """
     from cluster.commands.final_export import ExportError
     from cluster.commands.transfer.exporting import default_window, export_final, export_live

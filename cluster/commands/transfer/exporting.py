@@ -6,11 +6,12 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from agent.boards.bands import Band
+from agent.crdt.space import holds_items
 from agent.entry import rfc3339
 from agent.limits import PAGE_MEMBERS_MAX
 from agent.score_text import to_text
@@ -23,12 +24,16 @@ from cluster.commands.transfer.group_columns import (
     live_columns,
     with_groups,
 )
+from cluster.commands.transfer.live_rows import window_pages, with_names, with_ranks
 from cluster.commands.transfer.profile_export import with_profiles
-from cluster.commands.transfer.retries import Progress, with_retries
+from cluster.commands.transfer.retries import Progress
 from cluster.commands.transfer.spool import temporary_database
 from cluster.tables.text import csv_line, escape, json_cell
 
-PASSES_MAX = 3
+_SORTED = {  # a row has either a rank or a sort key
+    "low": "SELECT entry FROM entries ORDER BY rank, sort_key, member",
+    "high": "SELECT entry FROM entries ORDER BY rank, sort_key DESC, member DESC",
+}
 _FIELDS = ("rank", "member", "score", "reached_at")
 
 
@@ -58,33 +63,30 @@ def default_window(api: Api, board: str, *, final: bool) -> str:
 def export_live(
     api: Api, board: str, window: str, output: Path, progress: Progress, profiles: str | None = None
 ) -> Exported:
-    """Export each ranked member once.
+    """Export once each member that is ranked throughout the export.
 
-    A member that overtakes the cursor is on no page, so the window is reread if any are missing.
+    Only pages of ranks, the fallback of `window_pages`, can miss a member that moves.
     """
     definition = api.get(f"/v1/boards/{segment(board)}")["definition"]
-    summary, has_data = Exported(board, window), False
+    summary, has_data, offset, total = Exported(board, window), False, 0, 0
     with closing(temporary_database()) as database:
-        database.execute("CREATE TABLE entries (member PRIMARY KEY, rank, entry)")
-        for _ in range(PASSES_MAX):
-            offset = total = 0
-            for page in _pages(api, board, summary.window, profiles):
-                entries, total, summary.window = page["entries"], page["total"], page["window"]
-                summary.moved |= page["offset"] != offset
-                has_data |= any(entry["data"] is not None for entry in entries)
-                database.executemany(
-                    "REPLACE INTO entries VALUES (?, ?, ?)",
-                    [(entry["member"], entry["rank"], json.dumps(entry)) for entry in entries],
-                )
-                offset += len(entries)
-                progress("Exporting", offset, total)
-            (summary.rows,) = database.execute("SELECT count(*) FROM entries").fetchone()
-            summary.missing = max(0, total - summary.rows)
-            if not summary.missing:
-                break
+        database.execute("CREATE TABLE entries (member PRIMARY KEY, rank, sort_key, entry)")
+        for page in window_pages(api, board, window):
+            entries = page["scores"] if "scores" in page else page["entries"]
+            total, summary.window = page.get("total", 0), page["window"]
+            summary.moved |= page.get("offset", offset) != offset
+            has_data |= any(entry["data"] is not None for entry in entries)
+            database.executemany(
+                "REPLACE INTO entries VALUES (?, ?, ?, ?)",
+                [(e["member"], e.get("rank"), e.get("sort_key"), json.dumps(e)) for e in entries],
+            )
+            offset += len(entries)
+            progress("Exporting", offset, total)
+        (summary.rows,) = database.execute("SELECT count(*) FROM entries").fetchone()
+        summary.missing = max(0, total - summary.rows)
 
         def stored() -> Iterator[dict[str, Any]]:
-            texts = database.execute("SELECT entry FROM entries ORDER BY rank, rowid")
+            texts = database.execute(_SORTED[definition["order"]])
             for number, (text,) in enumerate(texts):
                 if number % PAGE_MEMBERS_MAX == 0:
                     progress("Writing", number, summary.rows)
@@ -92,7 +94,11 @@ def export_live(
                 summary.clamped += "clamped" in entry
                 yield entry
 
-        rows, grouped = stored(), live_columns(definition)
+        bands = [Band(**band) for band in definition.get("bands") or ()]
+        rows = with_ranks(stored(), summary.rows, bands, shared=definition["ties"] == "shared")
+        if profiles and definition.get("members") != "items":
+            rows = with_names(api, board, summary.window, rows)
+        grouped = live_columns(definition)
         if grouped.groups:
             rows = with_groups(api, board, summary.window, grouped.groups, rows)
         columns = [column["name"] for column in definition.get("columns") or ()]
@@ -134,19 +140,10 @@ def export_final(
     if header.rewards:
         grouped = final_columns(api, board, header.generation, header.rewards, signed_rows())
     columns = header.score_format.names if header.score_format else ()
-    rows = with_profiles(api, entries()) if profiles else entries()
+    has_names = profiles and not holds_items(bytes.fromhex(header.space))
+    rows = with_profiles(api, entries()) if has_names else entries()
     _write(output, rows, columns, ["name"] * bool(profiles), grouped)
     return summary
-
-
-def _pages(api: Api, board: str, window: str, profiles: str | None) -> Iterator[dict[str, Any]]:
-    path = f"/v1/boards/{segment(board)}/entries"
-    read = partial(api.get, path, limit=PAGE_MEMBERS_MAX, profiles=profiles)
-    page = with_retries(partial(read, window=window))
-    yield page
-    while page["next"] is not None:
-        page = with_retries(partial(read, window=page["window"], cursor=page["next"]))
-        yield page
 
 
 def _write(

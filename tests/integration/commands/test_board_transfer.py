@@ -18,7 +18,7 @@ from redis.asyncio import Redis
 
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError
-from cluster.commands.transfer import exporting, group_columns, importing, retries
+from cluster.commands.transfer import group_columns, importing, live_rows, retries
 from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
@@ -416,15 +416,15 @@ async def test_export_finds_a_member_that_overtakes_the_cursor(regions, cli, fil
     get = Api.get
 
     def overtake(api, url, **query):
-        if "cursor" in query:
-            query["after"] = api.send("POST", url, {"member": "m0", "score": 9})["position"]
+        if query.get("cursor"):
+            api.send("POST", "/v1/boards/moving/entries", {"member": "m3", "score": 9})
         return get(api, url, **query)
 
-    monkeypatch.setattr(exporting, "PAGE_MEMBERS_MAX", 2)
+    monkeypatch.setattr(live_rows, "PAGE_MEMBERS_MAX", 2)
     monkeypatch.setattr(Api, "get", overtake)
-    assert (await cli.answers("board", "export", "moving", "--output", file))["moved"]
+    await cli.says("board", "export", "moving", "--output", file)
     rows = csv.DictReader(file.read_text().splitlines())
-    assert [row["member"] for row in rows] == ["m0", "m4", "m3", "m2", "m1"]
+    assert [row["member"] for row in rows] == ["m3", "m4", "m2", "m1", "m0"]
 
 
 ENDS = [{"name": "=up", "top": 1}, {"name": "down", "bottom": 1}]
