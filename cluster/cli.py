@@ -21,13 +21,18 @@ COMMANDS = {
         "rank": ("scores.rank", "Show a member's rank and neighbors."),
         "explain": ("explain.explain", "Explain a member's score and rank."),
     },
-    "Players and counters": {
+    "Members and groups": {
         "among": ("scores.among", "Rank some members relative to each other."),
         "profile": ("profiles.profile", "Set, show, import and export display names."),
         "assign": ("scores.assign", "Set a member's groups without a score."),
         "groups": ("groups.groups", "List a grouping's groups and their sizes."),
         "tier": ("tiers.tier", "Show, set, import and export a league's tiers."),
-        "counter": ("scores.counter", "Read or increment a counter."),
+    },
+    "Counters and likes": {
+        "counter": ("counters.counter", "Read or increment a counter."),
+        "counters": ("counters.counters", "List, read, set, delete and import counters."),
+        "lookup": ("lookup.lookup", "Show several members' scores, and an actor's likes."),
+        "history": ("lookup.history", "Show a member's score per hour, day or week."),
     },
     "Final standings": {
         "final": ("finals.final", "Show, export and verify final standings."),

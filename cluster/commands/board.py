@@ -39,6 +39,11 @@ from cluster.commands.tier_option import TIER_OPTION, add_tiers
 RULES = ("sum", "mean", "best", "latest", "distinct", "unique", "trend")
 ORDERS = ("high", "low")
 TIES = ("first", "last", "shared", "member")
+ITEM_RULES = ("distinct", "unique", "trend")
+ITEMS_HINT = (
+    "hint: for posts or other items, create a board with --members items; otherwise erasing or"
+    " banning user 42 also affects item 42. The option cannot be changed later"
+)
 
 
 @click.group()
@@ -107,6 +112,11 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
                 " 'season:cup,start=2027-03-06T00:00:00Z,every=7d,duration=2d';"
                 " can be repeated.",
             ),
+            click.option(
+                "--members",
+                type=click.Choice(("players", "items")),
+                help="Erasures, global bans and profiles do not apply to items. Fixed at creation.",
+            ),
             click.option("--ties", type=click.Choice(TIES), help="Tie-breaking policy."),
             click.option("--grow-only", is_flag=True, help="For 'sum': reject negative amounts."),
             click.option("--order", type=click.Choice(ORDERS), help="Which scores rank first."),
@@ -118,6 +128,13 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
         return command
 
     return decorate
+
+
+def _keeping_members(
+    definition: dict[str, Any] | None, current: dict[str, Any]
+) -> dict[str, Any] | None:
+    """`members` cannot change, so omitting it does not restore the default."""
+    return definition and _given({"members": current.get("members")}) | definition
 
 
 def _definition(**options: Any) -> dict[str, Any] | None:
@@ -236,7 +253,9 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     change single options.
     """
     definition = _definition(**options)
-    before = _windows_of(api, name)
+    current = _current_definition(api, name)
+    definition = _keeping_members(definition, current)
+    before = [window["name"] for window in current["windows"]]
     query = {"preview": "true"} if dry_run else {}
     answer = api.send("PUT", f"/v1/boards/{segment(name)}", definition, query)
     warning = _left_out(before, answer, dry_run)
@@ -247,6 +266,8 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
             f"\n'define' resets omitted options; 'tallyring board update {name}' changes only"
             " those that you name"
         )
+    if not before and not options["members"] and options["rule"] in ITEM_RULES:
+        say(ITEMS_HINT, err=True)
     _warn(answer)
     api.show(answer, lambda: _changed(answer, dry_run) + warning + _coarse_ties(answer))
 
@@ -319,7 +340,8 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
     Existing scores are no longer shown. Closed windows that are not yet certified get no final
     standings. In a terminal, the command asks first.
     """
-    definition = _definition(**options)
+    if definition := _definition(**options):
+        definition = _keeping_members(definition, _current_definition(api, name))
     path = f"/v1/boards/{segment(name)}/reset"
     if dry_run or (not yes and is_interactive(api.as_json)):
         planned = api.send("POST", path, definition, {"preview": "true"})
@@ -419,7 +441,7 @@ def _would(api: Api, name: str, what: str, planned: dict[str, Any]) -> None:
 def _sizes(api: Api, name: str) -> str:
     """The member count of each window, in parentheses; empty if none can be read."""
     sizes = []
-    for window in _windows_of(api, name):
+    for window in map(itemgetter("name"), _current_definition(api, name)["windows"]):
         with suppress(CommandError):  # an unavailable Redis must not prevent the change
             page = api.get(f"/v1/boards/{segment(name)}/entries", window=window, limit=1)
             sizes.append(f"{plural(page['total'], 'member')} in {page['window']}")
@@ -431,6 +453,7 @@ def _boards(boards: list[dict[str, Any]]) -> Table:
     for one in boards:
         definition = one["definition"]
         rule = definition["rule"]
+        rule += ", items" if definition.get("members") == "items" else ""
         rule += ", low" if definition["order"] == "low" else ""
         rule += ", grow-only" if definition["grow_only"] else ""
         rule += ", public" if definition.get("public") else ""
@@ -494,13 +517,12 @@ def _window_text(defined: dict[str, Any], now: dict[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def _windows_of(api: Api, name: str) -> list[str]:
-    """The names of a board's windows before a change; none for a new board."""
+def _current_definition(api: Api, name: str) -> dict[str, Any]:
+    """A board's definition before a change. A new board has no windows."""
     try:
-        answer = api.get(f"/v1/boards/{segment(name)}")
+        return dict(api.get(f"/v1/boards/{segment(name)}")["definition"])
     except CommandError:
-        return []
-    return [window["name"] for window in answer["definition"]["windows"]]
+        return {"windows": []}
 
 
 def _left_out(before: list[str], answer: dict[str, Any], dry_run: bool) -> str:

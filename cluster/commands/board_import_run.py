@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import click
 import msgspec
 
-from agent.boards.definition import Definition
+from agent.boards.definition import COUNTERS, Definition
 from agent.boards.groupings import find_grouping
 from agent.errors import Malformed
 from cluster.commands.api import Api, segment
@@ -22,6 +22,7 @@ from cluster.commands.terminal import CommandError, plural, progress_bar, safe, 
 from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.places import PLACE, PLACE_FIELD, Places
+from cluster.commands.transfer.redis_counters import RedisCounters, Selection
 from cluster.commands.transfer.sources import (
     RESULT_TIMES,
     FileSource,
@@ -36,6 +37,7 @@ from cluster.tables.records import NULLS, InputError, rereadable
 from cluster.tables.table import Conventions, Table
 
 CLOSED_SHOWN_MAX = 10
+COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "count")}
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +67,9 @@ class _FileOptions:
     sum_rows: bool
 
 
-def run_import(
+def run_import(  # noqa: PLR0913 -- one per option
     api: Api,
+    *,
     board: str,
     source: str,
     redis_key: str | None,
@@ -74,9 +77,10 @@ def run_import(
     dry_run: bool,
     replace: bool,
     rounding: bool,
+    selection: Selection | None = None,
     **file_options: Any,
 ) -> None:
-    """Run the command."""
+    """Run the command. With a `selection`, `redis_key` names counters instead of a sorted set."""
     options = _FileOptions(**file_options)
     _check_usage(source, redis_key, window, options)
     if replace and options.results:
@@ -95,7 +99,9 @@ def run_import(
         with ExitStack() as stack:
             reader: Source
             if redis_key is None:
-                reader = _file_source(stack, Path(source), options, validator)
+                reader = _file_source(stack, Path(source), options, validator, board)
+            elif selection is not None:
+                reader = RedisCounters(source, redis_key, validator, selection)
             else:
                 reader = RedisSource(source, redis_key, validator)
             spool = stack.enter_context(closing(Spool(content_keys=content_keys)))
@@ -116,9 +122,12 @@ def run_import(
 
 
 def _file_source(
-    stack: ExitStack, path: Path, options: _FileOptions, validator: Validator
+    stack: ExitStack, path: Path, options: _FileOptions, validator: Validator, board: str
 ) -> FileSource:
     fields, zone = _fields(options, validator.format.names), _zone(options, validator.definition)
+    for name, chosen in (("member", options.member_column), ("score", options.score_column)):
+        if board == COUNTERS and not chosen:
+            fields[name] = fields[name]._replace(headers=(name, *COUNTER_HEADERS[name]))
     if not options.no_groups:
         fields |= _group_fields(options.group_column, validator.definition)
     conventions = Conventions(

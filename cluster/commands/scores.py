@@ -1,4 +1,4 @@
-"""`tallyring add`, `score`, `assign`, `top`, `rank`, `among` and `counter` write and read."""
+"""`tallyring add`, `score`, `assign`, `top`, `rank` and `among` write and read."""
 
 from __future__ import annotations
 
@@ -252,17 +252,6 @@ def among(
     if answer["missing"]:
         title += f"; not ranked: {', '.join(map(safe, answer['missing']))}"
     api.show(answer, lambda: _ranked(answer["entries"], title + since(answer)))
-
-
-@click.command(epilog="Example: tallyring counter visits --by 2")
-@click.argument("name")
-@click.option("--by", type=int, help="Amount to add; may be negative.")
-@api_options
-def counter(api: Api, name: str, by: int | None) -> None:
-    """Read counter NAME, or increment it with --by."""
-    path = f"/v1/counters/{segment(name)}"
-    answer = api.get(path) if by is None else api.send("POST", path, {"by": by})
-    api.show(answer, lambda: f"{safe(answer['name'])}: {answer['value']}")
 
 
 def _rank_of_score(api: Api, board: str, text: str, window: str | None) -> None:

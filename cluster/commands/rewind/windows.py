@@ -28,7 +28,7 @@ def check_rule(board: str, definition: dict[str, Any]) -> None:
     """Reject a board that takes no corrections."""
     rule, remedy = definition["rule"], "ban the affected members, or use 'tallyring board reset'"
     if board == COUNTERS:
-        cause, remedy = "is built in", "subtract the bad amounts with 'tallyring counter'"
+        cause, remedy = "is built in", "set the right values with 'tallyring counters set'"
     elif definition.get("results"):
         cause, remedy = "keeps its results", "remove the bad ones with 'tallyring retract'"
     elif rule not in ("sum", "best", "latest"):

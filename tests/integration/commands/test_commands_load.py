@@ -10,7 +10,16 @@ from tests.integration.fixtures.regions_rig import at, path, three_regions
 from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
 from tests.waiting import eventually
 
-LONG_RUNNING = {"agent", "board export", "board import", "chaos", "demo", "simulate", "try"}
+LONG_RUNNING = {
+    "agent",
+    "board export",
+    "board import",
+    "counters import",
+    "chaos",
+    "demo",
+    "simulate",
+    "try",
+}
 LONG_RUNNING |= {"profile export", "profile import", "reader", "backups verify", "board rewind"}
 DAY = "day:2026-11-30"
 FINAL = path("boards", "laps", "windows", DAY, "final")
@@ -45,6 +54,12 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["profile", "delete", "ann"],
             ["score", "laps", "ann", "7", "--key=k2", f"--at={at(hours=13)}"],
             ["counter", "matches", "--by=1"],
+            ["counters", "set", "matches", "2"],
+            ["counters", "get", "matches"],
+            ["counters", "list"],
+            ["counters", "delete", "matches"],
+            ["lookup", "laps", "ann"],
+            ["history", "laps", "ann"],
             ["top", "laps"],
             ["rank", "laps", "ann", f"--window={DAY}"],
             ["explain", "laps", "ann"],

@@ -1,6 +1,9 @@
 """The guide to counters and likes runs as written, through a reader."""
 
 import asyncio
+import os
+import subprocess
+import sys
 from datetime import datetime
 
 import pytest
@@ -26,6 +29,10 @@ async def test_daily_puzzle_prints_what_the_guide_shows(shards, capsys, tmp_path
         with Client(url, timeout_s=60, after_s=30, clock=clock) as game:
             game.request("POST", "/v1/clock", {"now": NOON})
             exec(text("python"), names := {"game": game})  # noqa: S102
+            script = f'tallyring() {{ "$0" -m cluster.cli "$@"; }}\n{text("sh")}'
+            command = ["bash", "-euc", script, sys.executable]
+            environment = os.environ | {"TALLYRING_URL": url}
+            sys.stdout.write(subprocess.check_output(command, env=environment, text=True))
             before = names["page"]([42], user=7)
             game.erase(42)
             assert names["page"]([42], user=7) == before
