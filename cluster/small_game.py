@@ -1,4 +1,4 @@
-"""A small living game in two regions, for `tallyring try`: players win matches and like clips.
+"""A small living game in two regions, for `tallyring try`: players win matches and like puzzles.
 
 It writes as a game's backend should. Each result has a key and the time of its match, so it counts
 once, also where it is sent again to the other region because its own did not answer.
@@ -17,28 +17,18 @@ from typing import Any
 import aiohttp
 
 from agent.errors import first_error
-from cluster.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
 from cluster.sample_league import TROPHY_BOARD, start_league, until_complete, win
 from cluster.sample_profiles import add_profiles
+from cluster.sample_puzzles import PUZZLES, add_puzzles, like
 
 PORTS = {"eu": 7401, "us": 7402}  # of the regions' agents, where they are free
-BOARDS = (
-    TROPHY_BOARD,
-    BoardSpec("likes", "distinct", ties="member"),
-)
+BOARDS = (TROPHY_BOARD,)
 PLAYERS = (
     *("ada", "ben", "chloe", "dan", "emma", "finn", "gina", "hugo", "ines", "jack", "kira", "leo"),
     *("mia", "noah", "olga", "paul", "quinn", "rosa", "sam", "tina", "uma", "vera", "will", "zoe"),
 )
-CLIPS = {  # the part of all players that likes each in the long run
-    "last-second-goal": 0.9,
-    "triple-jump": 0.7,
-    "own-goal": 0.5,
-    "first-win": 0.3,
-    "tutorial": 0.1,
-}
 PAUSE_S = 0.25  # after each write
 ANSWER_S = 5.0
 AWAY_S = 20.0  # after which a region that has died is started again
@@ -75,7 +65,7 @@ async def run(
             regions = list(ring.agents.values())
             await ring.define(BOARDS)
             finished = await start_league(regions[0].url, PLAYERS)
-            await _write_past(regions)
+            await add_puzzles(regions[0].url, PLAYERS)
             await add_profiles(regions[0].url, PLAYERS)
             for agent in regions:  # each finds the ring by the other one, also with an empty disk
                 others = [other.advertise for other in regions if other is not agent]
@@ -114,29 +104,17 @@ async def _keep_up(ring: LocalRing, name: str, tell: Callable[[str], None]) -> N
         await asyncio.sleep(LOOK_S)
 
 
-async def _write_past(regions: Sequence[LocalAgent]) -> None:
-    """Give every clip its likes."""
-    liked = [_tap(clip, player) for clip in CLIPS for player in PLAYERS]
-    async with aiohttp.ClientSession() as session:
-        await _write(session, regions, "likes", liked)
-
-
 async def _play(regions: Sequence[LocalAgent]) -> None:
     """Play for ever: four writes a second in all."""
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(ANSWER_S)) as session:
         while True:
             now_ms = time.time_ns() // 1_000_000
             match = win(PLAYERS, random.choice(PLAYERS), now_ms) | {"key": f"match-{now_ms}"}
-            tap = _tap(random.choice(list(CLIPS)), random.choice(PLAYERS))
+            tap = like(random.choice(list(PUZZLES)), random.choice(PLAYERS))
             for board, entry in (("trophies", match), ("likes", tap)):
                 nearest_first = random.sample(regions, len(regions))
                 await _write(session, nearest_first, board, [entry])
                 await asyncio.sleep(PAUSE_S)
-
-
-def _tap(clip: str, player: str) -> dict[str, Any]:
-    """The entry of a player who likes a clip, or does not any more."""
-    return {"member": clip, "actor": player, "present": random.random() < CLIPS[clip]}
 
 
 async def _write(

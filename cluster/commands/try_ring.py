@@ -86,7 +86,7 @@ def _first_steps(ring: LocalRing, folder: Path | None, finished: str) -> str:
     taken = [str(port) for name, port in PORTS.items() if ring[name].port != port]
     others = f"Another program is using port {' and '.join(taken)}.\n" if taken else ""
     return f"""
-{others}Two regions are running, eu and us. Players win matches and like clips in both.
+{others}Two regions are running, eu and us. Players win matches and like puzzles.
 Open the console:
 
   {eu}/
@@ -107,6 +107,12 @@ See names, a country, Ada's league, and yesterday's certified rewards and moves:
   {tallyring} final trophies {finished} --profiles
 
 Yesterday's winner cheated, so look under Finals in the console before you pay.
+
+See the puzzles' solves, Ada's likes, and a week of views:
+
+  {tallyring} counters list --prefix solves:
+  {tallyring} lookup likes 1 2 3 --actor ada
+  {tallyring} history views 1 --limit 7
 
 To crash region us (it restarts automatically):  kill -9 {process.pid if process else ""}
 Ctrl-C stops both regions and {rest} their files."""

@@ -135,7 +135,7 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         text = terminal.until("Ctrl-C stops both regions and removes their files.")
         assert max(map(len, text.splitlines())) <= 80
         assert re.search(r"region us.*kill -9 \d+$", text, re.MULTILINE)
-        console, commands, league = re.findall(r"(?:^  .*\n)+", text, re.MULTILINE)
+        console, commands, league, puzzles = re.findall(r"(?:^  .*\n)+", text, re.MULTILINE)
         write, read, client = commands.split("\n", 2)
         eu, us = console.strip().rstrip("/"), read.rpartition(" ")[2].strip()
         # These are not repeated: the banner means that both regions have all sample data.
@@ -158,6 +158,10 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         shell(f"{export}; {rewards}", "is held for review")
         jumps = rewards.replace("final trophies", "jumps trophies --window")
         shell(f"{export}; {jumps.removesuffix(' --profiles')}", ": 1 jump of")
+        solves, likes, views = puzzles.splitlines()
+        shell(f"{export}; {solves}", "5 counters")
+        shell(f"{export}; {likes}", "actor ada")
+        assert len(re.findall(r"day:\S+ +\d{3}\n", shell(f"{export}; {views}", "day:"))) >= 6
         ranks = rows(shell(top, "day:"))
         while rows(shell(top, "day:")) == ranks:  # somebody wins the next match
             time.sleep(POLL_S)
