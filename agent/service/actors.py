@@ -202,5 +202,5 @@ def check_distinct(board: Board) -> None:
     if not rule.keeps_actors:
         raise Malformed(
             f"board: {board.name!r} uses rule {rule.name!r}; only 'distinct' boards store actors",
-            hint="write to this board with POST .../entries",
+            hint="write to this board with POST .../entries, and read it without an actor",
         )

@@ -107,7 +107,7 @@ class WriteMethods(BaseClient):
 
     async def _write_after(self, entry: Entry, after: Written | str | None, ack: Ack) -> Written:
         position, region = sought(after)
-        if position is None:  # if it was queued, the outbox keeps the order
+        if not position:  # if it was queued, the outbox keeps the order
             return await self.write(entry, ack=ack)
         self._started()
         _require_entries(entry)

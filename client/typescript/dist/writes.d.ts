@@ -1,4 +1,4 @@
-// Made by `make typescript` from 440cd84bc14c6873
+// Made by `make typescript` from 0ebcbf7363ce7560
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 440cd84bc14c6873
+// Made by `make typescript` from 0ebcbf7363ce7560
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
@@ -35,7 +35,7 @@ export class WriteMethods extends BaseClient {
     }
     async writeAfter(given, options) {
         const { position, region } = sought(options.after ?? undefined);
-        if (position == null)
+        if (!position)
             return this.write(given, options); // the outbox keeps a queued one's order
         const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
         const where = path("boards", board, "actors", member, actor);

@@ -62,7 +62,7 @@ export class WriteMethods extends BaseClient {
 
   private async writeAfter(given: WithIds<Entry>, options: Liking): Promise<Written> {
     const { position, region } = sought(options.after ?? undefined);
-    if (position == null) return this.write(given, options); // the outbox keeps a queued one's order
+    if (!position) return this.write(given, options); // the outbox keeps a queued one's order
     const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
     const where = path("boards", board, "actors", member, actor);
     const query = { at, ack: options.ack, after: position };

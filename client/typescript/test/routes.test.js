@@ -190,7 +190,7 @@ test("counters and feeds", async () => {
   assert.deepEqual([listed.length, listed[7]], [1099, { name: "page:1007", value: 0 }]);
   assert.deepEqual(await game.counters(["page:1009", 5]), { "page:1009": 9, 5: 0 });
   await game.define("hearts", { rule: "distinct", members: "items", windows: [{ name: "day" }] });
-  const unliked = await game.unlike("hearts", 1, 1, { after: await game.like("hearts", 1, 1) });
+  const unliked = await game.unlike("hearts", 1, 1, { after: await game.like("hearts", 1, 1, { after: "" }) });
   const after = await game.like("hearts", 2, 1, { after: unliked.position, at: new Date(now) });
   const { scores } = await game.lookup("hearts", [1, 2, 3], { actor: 1, after });
   assert.deepEqual(scores.map((row) => [row.score, row.present]), [[0, false], [1, true], [0, false]]);

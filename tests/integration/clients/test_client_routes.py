@@ -80,7 +80,7 @@ def counters_and_feeds(game):
     with pytest.raises(Malformed, match="names: expected a list"):
         game.counters("page:")
     game.define("hearts", rule="distinct", members="items", windows=["all", "day"])
-    unliked = game.unlike("hearts", 1, 1, after=game.like("hearts", 1, 1))
+    unliked = game.unlike("hearts", 1, 1, after=game.like("hearts", 1, 1, after=""))
     liked = game.like("hearts", 2, 1, after=unliked.position)
     feed = game.lookup("hearts", range(1, 4), actor=1, after=liked)
     assert [(row.score, row.present) for row in feed] == [(0, False), (1, True), (0, False)]
