@@ -29,6 +29,14 @@ def alias_of(row: FinalRow) -> bytes:
     return ERASED_ACTOR + row.member_digest.hex().encode()
 
 
+def has_prize(reader: ListReader, row: FinalRow) -> bool:
+    """Whether a row has a band or a move."""
+    if (rewards := reader.summary.header.rewards) is None:
+        return False
+    band = rewards.band(row, reader.summary.members) or None
+    return bool(Result(row.rank, row.score, band, reader.places(row, rewards)).prizes())
+
+
 def lists_removed(reader: ListReader, space: bytes, bans: Bans, *, is_held: bool) -> bool:
     """What shows without a dry run: a disqualified row, or a held list's banned top winner."""
     scope, rewards = scope_of(space), reader.summary.header.rewards
@@ -36,11 +44,8 @@ def lists_removed(reader: ListReader, space: bytes, bans: Bans, *, is_held: bool
         return True
     if rewards is None or not is_held or not bans:
         return False
-    total = reader.summary.members
     return any(
-        Result(
-            row.rank, row.score, rewards.band(row, total) or None, reader.places(row, rewards)
-        ).prizes()
+        has_prize(reader, row)
         for row in map(reader.row, reader.numbers(None, 0, TOP_ROWS))
         if row.member and bans.hides(row.member, scope)
     )

@@ -15,8 +15,9 @@ from agent.errors import TallyringError, words_of
 from agent.finals.loop import CertifierLoop
 from agent.finals.previews import Previews
 from agent.finals.reviews import Review, Reviews, progress_of
-from agent.finals.shard_calls import SHARD_PROGRESS, Progress
+from agent.finals.shard_calls import SHARD_MODERATED, SHARD_PROGRESS, Moderated, Progress
 from agent.finals.supply import Need
+from agent.finals.unrevisable import moderated_after
 from agent.pace import rest_after
 from agent.region.shard_client import Shards
 from agent.store.lists.folder import ListFolder
@@ -95,6 +96,12 @@ class ReviewLoop:
         except ValueError:
             self._host.request(held, Need.CURRENT)
             return None
+
+    async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
+        """See `Host`."""
+        if shard:
+            return await SHARD_MODERATED.ask(self._shards, shard, (space, after))
+        return await self.read(lambda snapshot: moderated_after(snapshot, space, after))
 
     def _is_resting(self, space: bytes) -> bool:
         return space not in self._approving and time.monotonic() < self._rests_until_s.get(space, 0)

@@ -18,9 +18,11 @@ from structlog.typing import FilteringBoundLogger
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
+from agent.errors import Unavailable
 from agent.finals.removed import lists_removed, scope_of
-from agent.finals.shard_calls import Progress
+from agent.finals.shard_calls import Moderated, Progress
 from agent.finals.steps import gets_final, is_undecided
+from agent.finals.unrevisable import may_be_outdated
 from agent.replica.final_marks import AddMarks, approval_cell
 from agent.replica.operation import Operation
 from agent.replica.state import State
@@ -73,12 +75,16 @@ class Host(Protocol):
     async def changes_prizes(self, placed: BoardWindow, final: Final) -> bool:
         """Call `removed.changes_prizes` with the members of all shards."""
 
+    async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
+        """Call `unrevisable.moderated_after` in a shard."""
+
 
 def progress_of(state: State, seeds: Sequence[str], spaces: Sequence[bytes]) -> Progress:
     """A shard's progress for some windows. `seeds` are those that may be unknown agents."""
     heard = {peer.name: state.times.get(peer.name, 0) for peer in state.ring.peers_of(state.agent)}
     heard |= dict.fromkeys(seeds if state.caught_up else [*seeds, state.agent], 0)
     changed = {space: max(state.touched.get(space, 0), state.touched_floor) for space in spaces}
+    changed |= {space: state.lsn for space in spaces if not gets_final(space, state)}  # not tracked
     return Progress(heard, changed, (state.boot.nonce, len(state.erased)))
 
 
@@ -112,9 +118,8 @@ class Reviews:
                 so that continuous moderation cannot block a large window forever.
         """
         state, held, last = self._host.state(), _list_of(space, final), self._last.get(space)
-        if not gets_final(space, state):
-            return Review(False, "unrevisable" if final.is_held else None)
-        if not final.is_held and not state.bans.disqualified(scope_of(space)):
+        is_revisable = gets_final(space, state)
+        if not final.is_held and not (is_revisable and state.bans.disqualified(scope_of(space))):
             return Review(False)
         is_evident = await self._host.read_list(
             held, partial(lists_removed, space=space, bans=state.bans, is_held=final.is_held)
@@ -126,7 +131,9 @@ class Reviews:
             is_recent = since is not None and last.number > since
             is_current = is_recent or last.inputs == _inputs(space, state, shards)
             changes_prizes = last.changes_prizes
+        is_outdated = is_evident or changes_prizes
         blockers: dict[Blocker, bool] = {
+            "unrevisable": not is_revisable and (is_outdated or final.conflict),
             "revising": is_undecided(space, final, state),
             "conflict": final.conflict,
             "needs_revision": is_evident or (is_current and changes_prizes),
@@ -135,7 +142,7 @@ class Reviews:
         blocker = next((name for name, applies in blockers.items() if applies), None)
         due_ms = self._due_wall_ms.get(space, 0)
         unheard = {name for each in shards for name, ms in each.heard.items() if ms < due_ms}
-        return Review(is_evident or changes_prizes, blocker, sorted(unheard))
+        return Review(is_revisable and is_outdated, blocker, sorted(unheard))
 
     async def advance(self, space: bytes, shards: Sequence[Progress]) -> None:
         """Repeat a window's dry run if it is outdated, and release the window if that is due."""
@@ -149,11 +156,11 @@ class Reviews:
             wall_ms = host.wall_ms()
             self._due_wall_ms[space] = min(wall_ms, self._due_wall_ms.get(space, wall_ms))
         review, state = await self.review(space, final, shards), host.state()
-        if review.blocked_by == "unchecked" and (placed := state.catalog.placed(space)):
+        if review.blocked_by == "unchecked":
             self.dry_runs += 1
             terms = _list_of(space, final), _inputs(space, state, shards), self.dry_runs
             has_none = await host.read_list(terms[0], lambda its: not its.summary.header.rewards)
-            changes_prizes = not has_none and await host.changes_prizes(placed, final)
+            changes_prizes = not has_none and await self._changes_prizes(space, final, len(shards))
             self._last[space] = _DryRun(*terms, changes_prizes)
             final = await host.read(partial(final_in, space=space))
             review = await self.review(space, final, shards, since)
@@ -161,6 +168,22 @@ class Reviews:
             mark = approval_cell(state.shard, space, final.in_force.version, now_ms)
             if await host.submit(AddMarks((mark,))):
                 host.log.info("final_released", **window_fields(space))
+
+    async def _changes_prizes(self, space: bytes, final: Final, shards: int) -> bool:
+        host, pages = self._host, list[Moderated]()
+        if gets_final(space, host.state()) and (placed := host.state().catalog.placed(space)):
+            return await host.changes_prizes(placed, final)
+        for shard in range(shards):
+            after: bytes | None = b""
+            while after is not None:
+                pages.append(await host.moderated(shard, space, after))
+                after = pages[-1].last
+        if host.state().marks.collects(space):  # any act was deleted with the cells
+            return True
+        check = partial(may_be_outdated, space=space, bans=host.state().bans, pages=pages)
+        if (is_outdated := await host.read_list(_list_of(space, final), check)) is None:
+            raise Unavailable("busy", "the list is being fetched")
+        return is_outdated
 
 
 def _list_of(space: bytes, final: Final) -> Held:

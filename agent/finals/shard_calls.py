@@ -99,6 +99,20 @@ class Progress(NamedTuple):
     epoch: tuple[int, int]
 
 
+class Moderated(NamedTuple):
+    """A page of a window's members; see unrevisable.py.
+
+    totals: of those with a retraction or discount; None if no result remains.
+    last: the member to continue after; None at the end.
+    """
+
+    totals: dict[bytes, int | None]
+    reinstated: list[bytes]
+    last: bytes | None
+
+
+SHARD_MODERATED: ShardCall[tuple[bytes, bytes], Moderated]
+SHARD_MODERATED = ShardCall("final_moderated", tuple[bytes, bytes], Moderated)
 SHARD_PROGRESS: ShardCall[list[bytes], Progress]
 SHARD_PROGRESS = ShardCall("final_progress", list[bytes], Progress)
 SHARD_SURVEY: ShardCall[Survey, Report] = ShardCall("final_survey", Survey, Report)

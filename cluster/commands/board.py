@@ -349,8 +349,8 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
             "be reset, and its scores would no longer be shown; closed windows that are not"
             " certified yet would get no final standings"
         )
+        _warn(planned)
         if dry_run:
-            _warn(planned)
             _would(api, name, what, planned)
             return
         sentence = f"{name}{_sizes(api, name)} would {what}."

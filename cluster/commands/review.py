@@ -90,7 +90,7 @@ def review_line(window: dict[str, Any]) -> str:
     )
     if blocker == "unrevisable":
         command = f"tallyring approve {where} --generation {window['generation']} --as-is"
-        return f"{held} and can no longer be revised; to pay it unchecked: '{command}'"
+        return f"{held} and can no longer be revised; to pay it as it is: '{command}'"
     if blocker == "revising":
         return f"{held} and is being revised"
     if window.get("needs_revision") or blocker == "conflict":

@@ -41,10 +41,11 @@ from agent.finals.expiry import report_in
 from agent.finals.parts import Part, basis_of, part_of
 from agent.finals.removed import changes_prizes
 from agent.finals.reviews import Reviews, progress_of
-from agent.finals.shard_calls import LateCount, PartQuery, Report, Survey
+from agent.finals.shard_calls import LateCount, Moderated, PartQuery, Report, Survey
 from agent.finals.standings import Ordered, Summed, summed
 from agent.finals.steps import Copied, CopyStandings, PendingWindow
 from agent.finals.supply import Need
+from agent.finals.unrevisable import moderated_after
 from agent.replica.final_marks import AddMarks, MarkUnchanged, SayFinal
 from agent.replica.moderation import ContinueBans
 from agent.replica.operation import Operation
@@ -348,6 +349,10 @@ class Certifying:
         with lists.opened(database) as base:
             draft = draft_of(placed, self.state(), base, current_rules=False)
             return changes_prizes(draft, self._kept_out(placed, final), members, unpaced)
+
+    async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
+        shards = [self, *dict(self._other_shards())]
+        return moderated_after(shards[shard]._disk.snapshot(), space, after)
 
     async def make_list(self, copy: CopyStandings) -> Copied | None:
         space, scope = copy.window.space, copy.window.scope

@@ -9,9 +9,7 @@ from agent.service.services import Services
 def held_warnings(services: Services, before: Catalog, after: Catalog) -> list[str]:
     """One sentence for each held window that the change removes."""
     return [
-        f"{placed.window.id} is held for review; after this change it cannot be revised, and only"
-        f" 'tallyring approve {placed.board.name} {placed.window.id} --generation"
-        f" {placed.board.generation} --as-is' releases it"
+        f"{placed.window.id} is held for review; after this change it cannot be revised"
         for space in services.certifier.held_windows()
         if (placed := before.placed(space)) and after.placed(space) is None
     ]

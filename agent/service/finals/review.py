@@ -30,7 +30,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 _AS_IS = "set `as_is` (--as-is) to pay it as it is"
 _REJECTIONS: dict[Blocker, tuple[str, str]] = {
-    "unrevisable": ("can no longer be checked or revised", f"review its winners, and {_AS_IS}"),
+    "unrevisable": ("may be outdated and cannot be revised", f"review its winners, and {_AS_IS}"),
     "revising": ("is being revised", "review the new version"),
     "conflict": ("has conflicting certificates", "revise it"),
     "needs_revision": (
@@ -48,8 +48,9 @@ class ReviewAnswer(msgspec.Struct):
     release_at: when it is released without an approval, unless it needs a revision; or null.
     needs_revision: it can still be revised, and has a disqualified member; or it is held, and a
         revision would change a band or a move for another reason than an erasure.
-    blocked_by: why a held window cannot be released now, or null. `unrevisable`: its scores are
-        gone, as after a reset. `unchecked`: its dry run is outdated, or a shard did not respond.
+    blocked_by: why a held window cannot be released now, or null. `unrevisable`: it may need a
+        revision that is no longer possible, as after a reset. `unchecked`: its dry run is
+        outdated, or a shard did not respond.
     waits_for: the agents not heard from since `release_at`. An approval does not wait for them.
     overdue: it is held beyond its `keep`, which also delays the deletion of later windows.
     """

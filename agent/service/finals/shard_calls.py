@@ -11,6 +11,7 @@ from agent.finals.conversion.rows import OldRows
 from agent.finals.parts import Part
 from agent.finals.reviews import progress_of
 from agent.finals.standings import Late
+from agent.finals.unrevisable import moderated_after
 from agent.service.services import Services
 from agent.store.lists.list_file import Held
 
@@ -26,6 +27,11 @@ async def _survey(services: Services, survey: calls.Survey) -> calls.Report:
 @calls.SHARD_PROGRESS
 async def _progress(services: Services, spaces: list[bytes]) -> calls.Progress:
     return progress_of(services.queue.state, services.peers.awaited_seeds(), spaces)
+
+
+@calls.SHARD_MODERATED
+async def _moderated(services: Services, page: tuple[bytes, bytes]) -> calls.Moderated:
+    return await services.async_store.read(lambda snapshot: moderated_after(snapshot, *page))
 
 
 @calls.SHARD_PARTS

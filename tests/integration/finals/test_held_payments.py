@@ -175,6 +175,33 @@ async def test_reset_names_the_window_and_does_not_release_it(finals, game):
     await feeds_list(finals, "reset", [0])
 
 
+@pytest.mark.parametrize("act", ["none", "revised", "retracted", "reinstated"])
+async def test_only_an_unapplied_act_holds_a_window_after_a_reset(finals, game, act):
+    board = f"reset-{act}"
+    day, eve, *_ = await held_day(finals, game, board)
+    if act in ("revised", "reinstated"):
+        await (
+            retract(finals, board, eve) if act == "revised" else game.disqualify(board, day, eve)
+        )
+        await finals.certify("eu", board, day, revise=True)
+        for region in ("eu", "us"):
+            await finals.final(region, board, day, version=1)
+    async with finals.parted("us"):  # so that no dry run in us includes the act
+        await finals.send("us", "POST", f"/v1/boards/{board}/reset")
+        if act == "retracted":
+            await retract(finals, board, eve)
+        elif act == "reinstated":
+            await game.reinstate(board, day, eve)
+    await finals.next_day()
+
+    async def is_blocked():
+        return await review_field(finals, "us", board, "blocked_by") == ["unrevisable"]
+
+    if act in ("retracted", "reinstated"):
+        await eventually(is_blocked)
+    await feeds_list(finals, board, {"none": [0], "revised": [1]}.get(act, []))
+
+
 async def test_export_warns_until_the_window_is_approved_as_it_is(finals, game, tmp_path):
     day, eve, *_ = await held_day(finals, game, "as-is")
     export = partial(

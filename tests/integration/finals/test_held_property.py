@@ -78,10 +78,14 @@ class Contest:
         elif status == 200 and act == "undo" and response["changed"]:
             self.removed[member].discard(path)
 
+    @property
+    def was_reset(self):
+        return any(act == "reset" for act, *_ in self.log)
+
     async def is_finished(self):
         """Follow the advice of the review. Returns whether nothing more can be done."""
         blockers = await review_field(self.finals, "eu", self.board, "blocked_by")
-        if blockers not in ([], ["unrevisable"]) and self.random.random() < 0.5:
+        if blockers and not self.was_reset and self.random.random() < 0.5:
             await approve(self.finals, self.random.choice(REGIONS), self.board, self.day)
         if blockers == ["needs_revision"]:
             await self.finals.certify("eu", self.board, self.day, revise=True)
@@ -92,11 +96,10 @@ class Contest:
         return [item["version"] for item in feed["finals"]]
 
     async def check(self, region):
-        if any(act == "reset" for act, *_ in self.log):
-            assert await self.listed(region) == [], (self.board, self.log)
-            return
+        if self.was_reset and not await self.listed(region):
+            return  # it cannot be revised
         await eventually(partial(self.listed, region))
-        query = f"version={min(await self.listed(region))}"
+        query = f"generation=0&version={min(await self.listed(region))}"
         rows = (await self.finals.final(region, self.board, self.day, query))["entries"]
         paid = [row["member"] for row in rows if row["band"]]
         assert paid

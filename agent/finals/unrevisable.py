@@ -1,0 +1,55 @@
+"""Checks a held window that its board no longer has, as after a reset.
+
+A dry run would need the old definition. The cells remain, however, and show moderators' acts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from agent.boards.bans import Bans, ban_key, ban_of, scopes_over
+from agent.crdt.discount import DISCOUNT_PREFIX
+from agent.crdt.slot import Kind
+from agent.crdt.total import NEVER_MS
+from agent.finals.removed import alias_of, has_prize, scope_of
+from agent.finals.shard_calls import Moderated
+from agent.projection.expected import intact_after
+from agent.store.lists.list_file import ListReader
+from agent.store.reads import Snapshot
+
+PAGE_CELLS = 2_000
+_RESCORING_SLOTS = bytes([Kind.RETRACTION]), DISCOUNT_PREFIX
+
+
+def moderated_after(snapshot: Snapshot, space: bytes, after: bytes) -> Moderated:
+    """The moderated members among the next ones of a window in this shard."""
+    page, scopes = intact_after(snapshot, space, after, PAGE_CELLS), scopes_over(scope_of(space))
+    totals = snapshot.totals_of(
+        (space, member)
+        for member, cells in page
+        if any(slot.startswith(_RESCORING_SLOTS) for slot, _ in cells)
+    )
+    cells = snapshot.values_of(ban_key(member, scope) for member, _ in page for scope in scopes)
+    bans = ((key[1], ban_of("", value)) for key, value in cells.items())
+    return Moderated(
+        {key[1]: None if its.reached_ms == NEVER_MS else its.score for key, its in totals.items()},
+        [member for member, ban in bans if not ban.on and not ban.is_expiry],
+        page[-1][0] if page else None,
+    )
+
+
+def may_be_outdated(
+    reader: ListReader, space: bytes, bans: Bans, pages: Sequence[Moderated]
+) -> bool:
+    """Whether a list misses a retraction, discount or reinstatement, or has a banned winner."""
+    scope = scope_of(space)
+    for page in pages:
+        if any(row.score != page.totals[member] for member, row in reader.find_all(page.totals)):
+            return True
+        if any(not bans.hides(each, scope) and not reader.find(each) for each in page.reinstated):
+            return True
+    return any(
+        has_prize(reader, row)
+        for row in (reader.rows() if bans else ())
+        if bans.hides(row.member or b"", scope) or bans.hides(alias_of(row), scope)
+    )
