@@ -11,8 +11,11 @@ from tests.integration.fixtures.counter_rig import Regions
 
 @pytest.fixture(scope="module", params=[1, 4])
 def started(request):
-    with Regions(request.param) as ring:
-        yield ring
+    with pytest.MonkeyPatch.context() as patch:
+        # The suite's wait exceeds the timeout between shards, which would end it with `busy`.
+        patch.setenv("TALLYRING_API_AFTER_WAIT_S", "8")
+        with Regions(request.param) as ring:
+            yield ring
 
 
 @pytest.fixture
