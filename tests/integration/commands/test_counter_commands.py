@@ -124,7 +124,13 @@ async def test_members_option_is_suggested_shown_and_kept(cli):
 async def test_export_names_members_that_sliding_ranks_lack(agent, cli, tmp_path):
     Api(agent.url, None, False).send("PUT", "/v1/profiles/ben", {"name": "Ben"})
     await cli.says("board", "define", "recent", "--rule=sum", "--window=last:7d")
-    await cli.says("top", "recent")
+    async with Redis.from_url(agent.redis_url) as redis:
+
+        async def computed_shards():
+            return len(await redis.keys("*recent*last:7d*meta*"))
+
+        # A read of an empty window does not wait for this, its only computation during the test.
+        await eventually(computed_shards, equals=2)
     for member in ("ben", "nameless"):
         await cli.says("add", "recent", member, 1)
     assert (await cli.answers("top", "recent"))["total"] == 0
