@@ -22,7 +22,7 @@ from tests.integration.docs.test_docs_install import get, running
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import ask
 from tests.integration.fixtures.packages_rig import shell
-from tests.integration.fixtures.proxy_rig import PROXIES, reverse_proxy
+from tests.integration.fixtures.proxy_rig import ALL_BUILDS, reverse_proxy
 from tests.unit.documents import ROOT, page
 from tests.waiting import eventually
 
@@ -31,7 +31,7 @@ async def echo(name, request):
     return web.json_response([name, request.raw_path, await request.text()])
 
 
-@pytest.mark.parametrize("program", PROXIES)
+@pytest.mark.parametrize("program", ALL_BUILDS)
 @pytest.mark.parametrize("writes_to", ["agent", "receiver"])
 async def test_proxy_routes_to_the_readers_that_are_running(program, writes_to, tmp_path):
     await Cli().says("tls", "init", "eu", "--dir", tmp_path)
@@ -53,6 +53,10 @@ async def test_proxy_routes_to_the_readers_that_are_running(program, writes_to, 
             async with session.request(route.method, url + path, data=body or None) as response:
                 assert await response.json() == [server, path, body]
 
+        async def status_of(path):
+            async with session.post(url + path, json={}) as response:
+                return response.status
+
         writes = [route for route in ROUTES if route.scope == "submit"]
         reads = [route for route in ROUTES if route.scope == "read" and runs_on_readers(route)]
         assert {route.method for route in reads} == {"GET", "POST"}
@@ -63,6 +67,9 @@ async def test_proxy_routes_to_the_readers_that_are_running(program, writes_to, 
                 await check(route, "reader" if route in reads else other)
             await reader.close()
             await receiver.close()
+            if program == "caddy-debian":  # it cannot repeat a body, so it needs a health check
+                for path in ("/v1/ranks", "/v1/entries"):
+                    await eventually(partial(status_of, path), equals=200, poll_s=0.2)
             for route in reads + writes:
                 await check(route, "agent")
 

@@ -16,7 +16,7 @@ import pytest
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_recipes import Terminal
-from tests.integration.fixtures.proxy_rig import NGINX, reverse_proxy
+from tests.integration.fixtures.proxy_rig import DEBIAN_LIMITS, NGINX_BUILDS, reverse_proxy
 from tests.unit.documents import ROOT, fences, page
 from tests.waiting import eventually
 
@@ -37,7 +37,7 @@ def service_commands(script):
         yield re.search("ExecStart=/opt/tallyring/bin/(.*)", page(unit))[1]
 
 
-@pytest.mark.parametrize("proxy", [NGINX, None])
+@pytest.mark.parametrize("proxy", [*NGINX_BUILDS, None])
 async def test_go_to_production(proxy, tmp_path):
     blocks = (fence.body for fence in fences(page("docs/operations/production.md")))
     credentials, config, services, routing, check, scrape = blocks
@@ -71,17 +71,25 @@ async def test_go_to_production(proxy, tmp_path):
                 process = await terminal.start(f"exec {local(command, region)}")
                 stack.push_async_callback(stop, process)
             if proxy:
-                install, reload = routing.replace("/etc/nginx/conf.d", str(folder)).rsplit("\n", 2)[
-                    :2
-                ]
+                (folder / "nginx.conf").write_text(DEBIAN_LIMITS)
+                script = re.sub(r"/etc/nginx(/conf\.d)?", str(folder), routing)
+                install, reload = script.strip().rsplit("\n", 1)
                 assert reload == "nginx -s reload"
                 await terminal.run(
                     local(install.replace("tallyring/eu", f"tallyring/{region}"), region)
                 )
                 site = (folder / "tallyring.conf").read_text()
+                limits = (folder / "nginx.conf").read_text()
+                streams, connections, files = (
+                    int(re.search(rf"(?m)^\s*{name} (\d+);", limits + site)[1])
+                    for name in (r"limit_conn \w+", "worker_connections", "worker_rlimit_nofile")
+                )
+                assert 4 * streams <= connections < files
                 shown = {"port": None, "agent_port": "7401", "reader_port": "7501"}
                 own_ports = {name: ports[region, port] for name, port in shown.items()}
-                stack.enter_context(reverse_proxy(proxy, None, site=site, **own_ports))
+                stack.enter_context(
+                    reverse_proxy(proxy, None, site=site, limits=limits, **own_ports)
+                )
 
         token = (ring / "operator.token").read_text().strip()
         session = aiohttp.ClientSession(

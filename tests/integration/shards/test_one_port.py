@@ -13,7 +13,7 @@ from tallyring.redis import AsyncReader
 from cluster.local_ring.agent import free_port, has_loopback_addresses
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import process_at
-from tests.integration.fixtures.proxy_rig import PROXIES, reverse_proxy
+from tests.integration.fixtures.proxy_rig import ALL_BUILDS, reverse_proxy
 from tests.integration.fixtures.tls_rig import POLL_S, one_port_ring, ranked
 from tests.waiting import eventually
 
@@ -143,7 +143,7 @@ async def test_probes_report_an_unresponsive_shard_only_on_request(tmp_path, mon
         await eventually(up, equals={0: 1, 1: 1}, poll_s=POLL_S)
 
 
-@pytest.mark.parametrize("program", PROXIES)
+@pytest.mark.parametrize("program", ALL_BUILDS)
 async def test_all_shards_replicate_behind_the_shipped_proxy(program, tmp_path):
     with ExitStack() as proxies:
         async with one_port_ring(tmp_path, ("eu", "us"), shards=2) as rig:
