@@ -226,6 +226,10 @@ class RateLimited(Refused):
         super().__init__("rate_limited", text, field=field, retry_after_s=retry_after_s)
 
 
+IN_PROGRESS = "in_progress"
+"""The internal code of a `busy` whose work continues. Released clients retry only known codes."""
+
+
 class Unavailable(Refused):
     """503: not now (busy, too_stale, rebuilding, rank_store_down). Nothing was stored."""
 

@@ -380,6 +380,7 @@ def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
     if not yes and is_interactive(api.as_json):
         confirm(f"{safe(name)}{_sizes(api, name)} would {what}.")
     answer = api.send("DELETE", f"/v1/boards/{segment(name)}")
+    _warn(answer)
     api.show(answer, lambda: f"{name}: retired")
 
 

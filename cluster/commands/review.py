@@ -36,20 +36,30 @@ def approve(
     Without it, the command asks first in a terminal if a winner is banned, new or a jump.
     """
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}"
-    page = api.get(f"{path}/final", limit=REVIEWED_MAX, generation=generation, profiles="true")
-    current = page["certificate"]["hash"]
-    if not api.as_json and hash_ in (None, current):
-        winners = winners_of(api, page)
-        click.echo("\n".join(("winners:", *winner_lines(winners))))
-        would_release = page.get("held") and (as_is or not page.get("needs_revision"))
-        is_flagged = any(each.is_flagged for each in winners)
-        if would_release and is_flagged and hash_ is None and is_interactive(api.as_json):
-            confirm("A flagged winner would be paid. This cannot be undone.")
-    body = {"hash": current if hash_ is None else hash_, **({"as_is": True} if as_is else {})}
+    try:
+        page = api.get(f"{path}/final", limit=REVIEWED_MAX, generation=generation, profiles="true")
+    except CommandError as error:  # the approval needs neither the read scope nor profiles
+        if hash_ is None:
+            hash_ = api.get(f"{path}/final", limit=1, generation=generation)["certificate"]["hash"]
+        say(f"warning: the winners are unknown: {error.message}", err=True)
+    else:
+        current = page["certificate"]["hash"]
+        if not api.as_json and hash_ in (None, current):
+            would_release = page.get("held") and (as_is or not page.get("needs_revision"))
+            _show_winners(api, page, may_ask=bool(would_release) and hash_ is None)
+        hash_ = current if hash_ is None else hash_
+    body = {"hash": hash_, **({"as_is": True} if as_is else {})}
     query = {} if generation is None else {"generation": str(generation)}
     answer = _send_approval(api, f"{path}/approve", body, query)
     text = "{board} {window}: version {version} is released, with the hash {hash}"
     api.show(answer, lambda: safe(text.format_map(answer)))
+
+
+def _show_winners(api: Api, page: dict[str, Any], *, may_ask: bool) -> None:
+    winners = winners_of(api, page)
+    click.echo("\n".join(("winners:", *winner_lines(winners))))
+    if may_ask and any(each.is_flagged for each in winners) and is_interactive(api.as_json):
+        confirm("A flagged winner would be paid. This cannot be undone.")
 
 
 def _send_approval(api: Api, path: str, body: object, query: dict[str, str]) -> dict[str, Any]:
@@ -59,7 +69,7 @@ def _send_approval(api: Api, path: str, body: object, query: dict[str, str]) -> 
         try:
             return api.send("POST", path, body, query)
         except CommandError as error:
-            if "is being checked" not in error.message or time.monotonic() > deadline_s:
+            if not error.document.get("in_progress") or time.monotonic() > deadline_s:
                 raise
             if error.message != message:
                 say(f"waiting: {(message := error.message)}", err=True)

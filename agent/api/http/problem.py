@@ -6,6 +6,7 @@ import msgspec
 
 from agent.api.http.response import Response
 from agent.errors import (
+    IN_PROGRESS,
     Indefinite,
     MethodNotAllowed,
     NotFound,
@@ -66,6 +67,7 @@ class Problem(msgspec.Struct):
     batch. `total` is the window's member count for `not_ranked`, and 0 if a window has no final
     standings because it is empty. `previous` is the member's rank in the previous window, if
     requested. `waiting` is true if it has a score, but no seat in the requested league yet.
+    `in_progress` is true for a `busy` whose work continues: repeat the request in the same region.
     """
 
     type: str
@@ -79,6 +81,7 @@ class Problem(msgspec.Struct):
     total: int | msgspec.UnsetType = msgspec.UNSET
     previous: PreviousRank | msgspec.UnsetType | None = msgspec.UNSET
     waiting: bool | msgspec.UnsetType = msgspec.UNSET
+    in_progress: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 _encode = msgspec.json.Encoder().encode
@@ -87,6 +90,9 @@ _encode = msgspec.json.Encoder().encode
 def problem_of(error: Exception) -> Problem:
     """The problem document of an error; of an unexpected one it says no more than `internal`."""
     match error:
+        case Refused() if error.code == IN_PROGRESS:
+            problem = _problem("busy", error.title, error.status, error.detail, error.hint)
+            return msgspec.structs.replace(problem, in_progress=True)
         case Refused():
             problem = _problem(error.code, error.title, error.status, error.detail, error.hint)
             if error.errors:

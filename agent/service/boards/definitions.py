@@ -24,10 +24,11 @@ from agent.service.stored_tiers import dropped_tiers
 
 
 class RetiredAnswer(msgspec.Struct):
-    """Confirmation that a board was retired."""
+    """Confirmation that a board was retired. `warnings` names its held windows."""
 
     board: str
     retired: bool
+    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET
 
 
 SHARD_KEYS_SHUT: ShardCall[str, bool]
@@ -143,9 +144,10 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
 @action("admin", writes=True, placement="policy")
 async def retire_board(context: Context, request: BoardChange) -> RetiredAnswer:
     """Retire a board. It accepts no entries and has no ranks until it is defined again."""
-    name = request.board
-    await context.services.queue.submit(Retire(name, request.expected))
-    return RetiredAnswer(name, retired=True)
+    services, before = context.services, context.services.queue.state.catalog
+    receipt = await services.queue.submit(Retire(request.board, request.expected))
+    held = held_warnings(services, before, receipt.state.catalog)
+    return RetiredAnswer(request.board, retired=True, warnings=held or msgspec.UNSET)
 
 
 def _checked(definition: Definition) -> Definition:

@@ -10,7 +10,7 @@ import structlog
 from agent.boards.finals.protocol import Certificate
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.space import decode_space
-from agent.errors import Changed, Conflict, Unavailable
+from agent.errors import IN_PROGRESS, Changed, Conflict, Unavailable
 from agent.finals.reviews import Blocker, Review
 from agent.replica.final_marks import AddMarks, approval_cell
 from agent.service.answers import time_text
@@ -175,7 +175,8 @@ async def approve_final(context: Context, request: ApproveFinal) -> ReviewAnswer
     if blocker == "unchecked" and not as_is:
         cause = services.reviews.errors.get(requested.space) or services.reviews.loop.error
         detail = f"cannot be checked: {cause}" if cause else "is being checked by a dry run"
-        raise Unavailable("busy", f"{review.window} {detail}", hint=f"retry, or {_AS_IS}")
+        code = "busy" if cause else IN_PROGRESS
+        raise Unavailable(code, f"{review.window} {detail}", hint=f"retry, or {_AS_IS}")
     if blocker is not None and (blocker in ("revising", "conflict") or not as_is):
         why, hint = _REJECTIONS[blocker]
         raise Conflict("final_conflict", f"{review.window} {why}", hint=hint)

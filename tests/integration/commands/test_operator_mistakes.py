@@ -9,6 +9,7 @@ import tomllib
 import pytest
 import pytest_asyncio
 
+from cluster.commands.api import Api
 from cluster.local_ring.agent import AgentProcess
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api.test_api_auth import TOKENS, token
@@ -130,3 +131,16 @@ async def test_ring_add_warns_unless_the_new_agent_has_tokens(ring, tmp_path):
     tokens.write_text(TOKENS)
     assert (await Cli().answers(*line, "--tokens-file", tokens))["warnings"] == []
     assert tomllib.loads(config.read_text())["auth"] == {"tokens_file": str(tokens)}
+
+
+async def test_approval_with_a_hash_needs_only_the_admin_scope(ring):
+    cli, api = Cli(ring["eu"]), Api(ring["eu"].url, "boss", False)
+    api.send("POST", "/v1/clock", {"now": "2050-01-05T12:00:00Z"})
+    await run(ring, "board", "define", "prize", "--rule=sum", "--window=week", "--review=manual")
+    await run(ring, "add", "prize", "winner", "5")
+    api.send("POST", "/v1/clock", {"now": "2050-01-12T12:00:00Z"})
+    await eventually(lambda: api.get("/v1/finals/review", board="prize")["windows"], poll_s=0.2)
+    hash_ = (await run(ring, "final", "prize", "previous:week"))["certificate"]["hash"]
+    command = "approve", "prize", "previous:week", "--token=only-admin"
+    assert "read" in await cli.fails(*command)
+    assert "is released" in (await cli.call(*command, "--hash", hash_)).stdout
