@@ -41,10 +41,12 @@ class Holds(NamedTuple):
     uncertified: (series, window) -> the oldest window up to that one which waits for its final;
         empty if none does. Nothing from it on is collected.
     limits: for some series, the newest window that may be collected; empty for none.
+    keeps_removed: whether a series stays although it was removed from its board.
     """
 
     uncertified: Callable[[bytes, str], str] = lambda _series, _upto: ""
     limits: Mapping[bytes, str] = {}
+    keeps_removed: Callable[[bytes], bool] = lambda _series: False
 
 
 NO_HOLDS = Holds()
@@ -78,7 +80,8 @@ def due_marks(
         now_ms: the board's time here.
     """
     names = sorted(agents)
-    due = [*_for_removed(spaces, catalog, marks, agent, names, now_ms)]
+    removed = _for_removed(spaces, catalog, marks, agent, names, now_ms)
+    due = [mark for mark in removed if not holds.keeps_removed(mark.series)]
     for line in _lines(spaces, catalog, now_ms):
         closing = line.closing
         if closing is not None and not marks.closed_by(agent, line.member, closing.id):

@@ -59,10 +59,10 @@ from agent.replica.final_marks import AddMarks, MakeHashKey
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
-from agent.retention.due import SharedExpiry
+from agent.retention.due import SharedExpiry, series_of_all
 from agent.store.committer import Commit
 from agent.store.lists.list_file import Held
-from agent.store.lists.marks import final_in
+from agent.store.lists.marks import final_in, held_in
 from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")
@@ -196,7 +196,7 @@ class Certifier:
 
     Attributes:
         pending: the closed windows that are being certified, or checked again.
-        granted: in another shard, what shard 0 has let expire.
+        granted: in another shard, what shard 0 has let expire; None until its first survey.
     """
 
     def __init__(self, host: Host, cutoff: Cutoff) -> None:
@@ -209,7 +209,8 @@ class Certifier:
         self._done: set[bytes] = set()  # certified here, as of each window's last step
         self.pending: dict[bytes, PendingWindow] = {}
         self.counts = CertifyingCounts()
-        self.granted: dict[bytes, str] = {}
+        self.granted: dict[bytes, str] | None = None
+        self._has_seen_all = False  # every window with a certificate
 
     def committed(self, commit: Commit) -> bool:
         """Update the sums; returns whether a window needs a turn."""
@@ -276,6 +277,10 @@ class Certifier:
         """The windows that were held for review at their last step."""
         return sorted(self._certified.in_review)
 
+    async def all_held_windows(self) -> list[bytes]:
+        """As `held_windows`, but also complete just after a start."""
+        return self.held_windows() if self._has_seen_all else await self._host.read(held_in)
+
     def windows_to_review(self) -> set[bytes]:
         """The windows that may be held, or may have a disqualified member in their list."""
         bans, current = self._host.state().bans, (held.space for held in self.current_lists())
@@ -285,7 +290,7 @@ class Certifier:
     def expiry(self) -> SharedExpiry | None:
         """Which windows may expire as far as the other shards are concerned; None without any."""
         if self._host.shard:
-            return SharedExpiry(self.granted)
+            return SharedExpiry(self.granted or {}, is_known=self.granted is not None)
         if not self._host.is_sharded:
             return None
         if not self._host.is_converted():
@@ -307,7 +312,10 @@ class Certifier:
 
     async def survey_shards(self) -> None:
         """Update the other shards' reports. Raises `busy` if one does not respond."""
-        survey = Survey(collected_of(self._host.state()), [*self.pending], self.current_lists())
+        kept = dict.fromkeys(series_of_all(await self.all_held_windows()), "")
+        survey = Survey(
+            kept | collected_of(self._host.state()), [*self.pending], self.current_lists()
+        )
         self._reports = await self._host.survey(survey)
 
     async def _finals(self, spaces: Sequence[bytes]) -> dict[bytes, Final]:
@@ -328,6 +336,7 @@ class Certifier:
             except TallyringError:
                 self._attend.update(attend[start:])
                 raise
+        self._has_seen_all = self._certificates_read
         return bool(attend)
 
     async def _find_windows(self) -> None:

@@ -178,8 +178,6 @@ class Reviews:
             while after is not None:
                 pages.append(await host.moderated(shard, space, after))
                 after = pages[-1].last
-        if host.state().marks.collects(space):  # any act was deleted with the cells
-            return True
         check = partial(may_be_outdated, space=space, bans=host.state().bans, pages=pages)
         if (is_outdated := await host.read_list(_list_of(space, final), check)) is None:
             raise Unavailable("busy", "the list is being fetched")

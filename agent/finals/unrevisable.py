@@ -5,9 +5,10 @@ A dry run would need the old definition. The cells remain, however, and show mod
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from agent.boards.bans import Bans, ban_key, ban_of, scopes_over
+from agent.boards.rules.base import Slots
 from agent.crdt.discount import DISCOUNT_PREFIX
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
@@ -21,18 +22,27 @@ PAGE_CELLS = 2_000
 _RESCORING_SLOTS = bytes([Kind.RETRACTION]), DISCOUNT_PREFIX
 
 
+def rescored(
+    snapshot: Snapshot, space: bytes, members: Iterable[tuple[bytes, Slots]]
+) -> dict[bytes, int | None]:
+    """The scores of the members with a retraction or discount; None if no result remains."""
+    totals = snapshot.totals_of(
+        (space, member)
+        for member, cells in members
+        if any(slot.startswith(_RESCORING_SLOTS) for slot, _ in cells)
+    )
+    return {
+        key[1]: None if its.reached_ms == NEVER_MS else its.score for key, its in totals.items()
+    }
+
+
 def moderated_after(snapshot: Snapshot, space: bytes, after: bytes) -> Moderated:
     """The moderated members among the next ones of a window in this shard."""
     page, scopes = intact_after(snapshot, space, after, PAGE_CELLS), scopes_over(scope_of(space))
-    totals = snapshot.totals_of(
-        (space, member)
-        for member, cells in page
-        if any(slot.startswith(_RESCORING_SLOTS) for slot, _ in cells)
-    )
     cells = snapshot.values_of(ban_key(member, scope) for member, _ in page for scope in scopes)
     bans = ((key[1], ban_of("", value)) for key, value in cells.items())
     return Moderated(
-        {key[1]: None if its.reached_ms == NEVER_MS else its.score for key, its in totals.items()},
+        rescored(snapshot, space, page),
         [member for member, ban in bans if not ban.on and not ban.is_expiry],
         page[-1][0] if page else None,
     )

@@ -22,7 +22,7 @@ from agent.replica.collection import DeleteCells, DropSpaces, SetRetentionMarks
 from agent.replica.features import ONE_LIST
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
-from agent.store.lists.marks import final_in
+from agent.store.lists.marks import final_in, held_in
 from agent.store.reads import Snapshot
 
 Item = TypeVar("Item")
@@ -36,11 +36,13 @@ class SharedExpiry(NamedTuple):
     limits: by series, the newest window that may expire. Nothing of a missing series may.
     windows: those without cells here whose final standings also count. Only in shard 0.
     expired: by series, the newest window that can no longer be certified. Only in shard 0.
+    is_known: false until shard 0 has sent `limits`.
     """
 
     limits: Mapping[bytes, str]
     windows: Collection[bytes] = ()
     expired: Mapping[bytes, str] = {}
+    is_known: bool = True
 
 
 class Look(NamedTuple):
@@ -92,6 +94,7 @@ def look(
             Holds(
                 partial(_waiting, snapshot, spaces, state, heard_ms, shared or SharedExpiry({})),
                 {} if shared is None else {each: shared.limits.get(each, "") for each in series},
+                partial(_may_be_held, snapshot, shared),
             ),
         )
         # An unknown agent may have entries, and an older one would expire its shard on its own.
@@ -127,6 +130,18 @@ def removal(snapshot: Snapshot, collected: Sequence[bytes]) -> tuple[list[Delete
 
 def _batches(items: Sequence[Item]) -> Iterator[tuple[Item, ...]]:
     return (tuple(items[start : start + BATCH_MAX]) for start in range(0, len(items), BATCH_MAX))
+
+
+def series_of_all(spaces: Iterable[bytes]) -> set[bytes]:
+    """The series of some windows."""
+    return {place.series for place in map(series_window_of, spaces) if place}
+
+
+def _may_be_held(snapshot: Snapshot, shared: SharedExpiry | None, series: bytes) -> bool:
+    """Whether a removed series may have a held window, whose cells show the moderators' acts."""
+    if snapshot.state.shard and shared is not None:
+        return not shared.is_known or series in shared.limits
+    return series in series_of_all(held_in(snapshot))
 
 
 def _waiting(

@@ -28,6 +28,7 @@ from agent.replica.moderation import Erase
 from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Request, action
+from agent.service.erased_winners import disqualify_rescored_rows
 from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot
 
@@ -90,6 +91,7 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
         answer = await _of_all_shards(services, await receipt_of(services, name))
         answer.changed, answer.dry_run, answer.cells = answer.erased_at is None, True, cells
         return answer
+    await disqualify_rescored_rows(services, member)
     receipt = await services.queue.submit(Erase(member, token_bytes(KEY_BYTES)))
     answer = await _of_all_shards(services, await receipt_of(services, name))
     answer.changed, answer.dry_run, answer.scored = (

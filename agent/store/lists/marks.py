@@ -70,3 +70,9 @@ def shapes_said(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:
         prefixes.append(marks[0].row.member[: len(prefix) + len(NO_SHAPE)])
         after = above(prefixes[-1])
     return prefixes
+
+
+def held_in(snapshot: Snapshot) -> list[bytes]:
+    """The windows that are held for review. Only shard 0 has them."""
+    spaces = () if snapshot.state.shard else snapshot.marked([Kind.DIGEST])
+    return [space for space in spaces if final_in(snapshot, space).is_held]

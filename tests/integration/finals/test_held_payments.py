@@ -84,7 +84,9 @@ async def is_held_until_revised(finals, game, board, day, winner):
     assert [row.member for row in await game.final_top(board, day) if row.band] == [winner]
 
 
-@pytest.mark.parametrize("acts", ["ban", "retract", "disqualify-erase", "ban-erase"])
+@pytest.mark.parametrize(
+    "acts", ["ban", "retract", "disqualify-erase", "ban-erase", "retract-erase"]
+)
 async def test_removed_winner_holds_the_window(finals, game, acts):
     day, eve, ann, *_ = await held_day(finals, game, acts)
     assert await review_field(finals, "eu", acts, "needs_revision") == [False]
@@ -97,6 +99,41 @@ async def test_removed_winner_holds_the_window(finals, game, acts):
     for act in acts.split("-"):
         await commands[act]()
     await is_held_until_revised(finals, game, acts, day, ann)
+
+
+async def test_erasure_of_a_discounted_winner_does_not_release_an_overdue_window(finals, game):
+    board, eve, ann = "discounted", next(UNUSED), next(UNUSED)
+    await finals.board(board, bands=CHAMPION, review="12h")
+    await finals.play("eu", board, {eve: 900, ann: 30})
+    await finals.play("us", board, {eve: 1})
+    day = await finals.next_day()
+    await results(finals, game, board, day)
+    discount = {"board": board, "member": eve, "agent": "eu"}
+    await finals.send("eu", "POST", "/v1/ring/discount", discount)
+    await finals.next_day()
+    await erase(finals, game, eve)
+    await is_held_until_revised(finals, game, board, day, ann)
+
+
+async def test_erasure_holds_nothing_for_a_retraction_that_the_list_has(finals, game):
+    eve = next(UNUSED)
+    await enter_results(finals, "applied", {eve: 900, next(UNUSED): 30})
+    entry = {"member": eve, "add": 50, "key": "fair", "at": at(days=finals.days)}
+    await finals.send("eu", "POST", "/v1/boards/applied/entries", entry)
+    await retract(finals, "applied", eve)
+    await results(finals, game, "applied", await finals.next_day())
+    await erase(finals, game, eve)
+    await finals.next_day()
+    await feeds_list(finals, "applied", [0])
+
+
+async def test_item_stays_held_for_a_retraction_but_not_for_its_namesake(finals, game):
+    day, first, second, *_ = await held_day(finals, game, "items", members="items")
+    await game.ban(first)
+    await erase(finals, game, second)
+    await eventually(partial(review_field, finals, "eu", "items", "blocked_by"), equals=[None])
+    await retract(finals, "items", first)
+    await is_held_until_revised(finals, game, "items", day, second)
 
 
 async def test_region_that_never_saw_an_erased_disqualification_holds_too(finals, game):
@@ -202,6 +239,38 @@ async def test_only_an_unapplied_act_holds_a_window_after_a_reset(finals, game, 
     await feeds_list(finals, board, {"none": [0], "revised": [1]}.get(act, []))
 
 
+async def test_removed_window_keeps_its_scores_while_it_is_held():
+    async with running_finals(("eu",), 2) as region:
+        eve, boards = next(UNUSED), {"clean": "manual", "cheated": "manual", "free": None}
+        for board, review in boards.items():
+            await enter_results(region, board, {eve: 900, "ann": 30}, review=review)
+        day = await region.next_day()
+        for board in boards:
+            await region.final("eu", board, day)
+        await retract(region, "cheated", eve)
+        for board in boards:
+            await region.define(board, "eu", rule="sum", results="keep", windows=[{"name": "week"}])
+        await region.next_day(3)
+
+        async def boards_with_scores():
+            preview = await region.send("eu", "DELETE", f"/v1/members/{eve}?dry_run=true")
+            return sorted(board for board, cells in preview["cells"].items())
+
+        await eventually(boards_with_scores, equals=["cheated", "clean"])
+        for board, expected in ("cheated", "unrevisable"), ("clean", None):
+            blocker = partial(review_field, region, "eu", board, "blocked_by")
+            await eventually(blocker, equals=[expected])
+        assert (await approve(region, "eu", "clean", day))[0] == 200
+        await eventually(boards_with_scores, equals=["cheated"])
+
+
+async def test_retiring_a_board_names_its_held_window(finals, game):
+    day, *_ = await held_day(finals, game, "retired")
+    await eventually(partial(review_field, finals, "eu", "retired", "blocked_by"), equals=[None])
+    outcome = await Cli(finals.ring["eu"]).call("board", "retire", "retired")
+    assert f"{day} is held" in outcome.stderr
+
+
 async def test_export_warns_until_the_window_is_approved_as_it_is(finals, game, tmp_path):
     day, eve, *_ = await held_day(finals, game, "as-is")
     export = partial(
@@ -229,7 +298,9 @@ async def test_dry_run_is_reused_only_while_every_shard_confirms_it():
         os.kill(second_shard, signal.SIGSTOP)
         try:
             assert await blocker() == ["unchecked"]
-            assert (await approve(region, "eu", "cup", day))[1]["code"] == "busy"
+            problem = (await approve(region, "eu", "cup", day))[1]
+            assert problem["code"] == "busy"
+            assert problem.get("in_progress", False) == ("cannot be" not in problem["detail"])
         finally:
             os.kill(second_shard, signal.SIGCONT)
         await eventually(blocker, equals=[None])
