@@ -24,7 +24,7 @@ from aiohttp import web
 
 from agent import event_loop
 from agent.api.frontend import Frontend
-from agent.api.http.tls_site import TlsSite
+from agent.api.http.listener import Listener
 from agent.api.server import AgentServer
 from agent.assembly import Resources, assemble
 from agent.config import Config
@@ -168,11 +168,9 @@ async def start_server(
     runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_S)
     stack.push_async_callback(runner.cleanup)
     await runner.setup()
+    tls = tls_of(config.tls) if config.tls.cert_file else None
     for listener in listeners:
-        if config.tls.cert_file:
-            await TlsSite(runner, listener, tls_of(config.tls)).start()
-        else:
-            await web.SockSite(runner, listener, backlog=LISTEN_BACKLOG).start()
+        await Listener(runner, listener, tls).start()
     return server, runner
 
 

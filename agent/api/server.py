@@ -25,11 +25,11 @@ from agent.api.frontend import Frontend
 from agent.api.http.bodies import answer_to
 from agent.api.http.connections import BoundedServer
 from agent.api.http.headers import PLAYER_HEADER, Cors
+from agent.api.http.listener import TlsRequired, check_transport, has_stale_context
 from agent.api.http.problem import problem_response
 from agent.api.http.response import AnyResponse, Response
 from agent.api.http.route import RESPONSE_TYPES, Route
 from agent.api.http.router import Router
-from agent.api.http.tls_site import TlsRequired, check_transport, has_stale_context
 from agent.api.live import EVENT_STREAM
 from agent.api.metrics import METRICS, Sources, TableCollector
 from agent.api.probes import HealthAnswer, ReadyAnswer

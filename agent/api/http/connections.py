@@ -52,7 +52,7 @@ class BoundedServer(web.Server):
     ) -> None:
         super().__init__(handler)  # type: ignore[arg-type]  # see Response
         self._add_headers = add_headers
-        self._connections_max = connections_max or min(CONNECTIONS_MAX, _raise_descriptors() // 2)
+        self.connections_max = connections_max or min(CONNECTIONS_MAX, _raise_descriptors() // 2)
         self._silent: dict[web.RequestHandler, None] = {}  # the longest first
         self.unread = Unread()
 
@@ -77,7 +77,7 @@ class BoundedServer(web.Server):
         connected: socket.socket = transport.get_extra_info("socket")
         connected.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, UNSENT_BYTES)
         self._silent[handler] = None
-        if len(self._silent) > self._connections_max:
+        if len(self._silent) > self.connections_max:
             oldest = next(iter(self._silent))
             del self._silent[oldest]
             oldest.force_close()

@@ -1,4 +1,4 @@
-"""Serves TLS and plaintext on one port, and decides which requests may use plaintext.
+"""Accepts TLS and plaintext on one port, and decides which requests may use plaintext.
 
 Sharing the port lets a ring switch to TLS without downtime, and keeps probes and calls between the
 shards of one machine independent of the certificate.
@@ -16,6 +16,7 @@ from aiohttp import hdrs, web
 from cachetools import TTLCache
 
 from agent.api.http.auth import Auth
+from agent.api.http.connections import BoundedServer
 from agent.config import TlsSection
 from agent.errors import Forbidden
 from agent.gossip.peer_call import PATH as PEER_PATH
@@ -25,18 +26,26 @@ from agent.tls import Tls, describe, tls_of
 HANDSHAKE_RECORD = b"\x16"  # the first byte of every TLS connection
 HANDSHAKE_S = 30.0
 HANDSHAKES_MAX = 1_024  # beyond this, a new connection replaces the oldest unfinished one
+ACCEPTS_MAX = HANDSHAKES_MAX // 2  # in one batch
 ACCEPT_RETRY_S = 0.1
 PROBES = ("/healthz", "/readyz")
 
 log = structlog.get_logger("tallyring.tls")
 
 
-class TlsSite(web.BaseSite):
-    """Accepts connections, using the current certificate for those that begin a handshake."""
+class Listener(web.BaseSite):
+    """Accepts connections, using the current certificate for those that begin a handshake.
 
-    def __init__(self, runner: web.ServerRunner, listener: socket.socket, tls: Tls) -> None:
+    It accepts them in batches. uvloop's own server accepts one per iteration of the event loop, so
+    under load a write on a new connection would wait for seconds.
+    """
+
+    def __init__(self, runner: web.ServerRunner, listener: socket.socket, tls: Tls | None) -> None:
         super().__init__(runner)
-        self._server_runner = runner
+        assert isinstance(runner.server, BoundedServer)
+        self._http = runner.server
+        # A batch holds its descriptors before the connections that it replaces are closed.
+        self._accepts_max = min(ACCEPTS_MAX, self._http.connections_max // 4 + 1)
         self._listener = listener
         self._tls = tls
         self._accepting: asyncio.Task[None]
@@ -59,6 +68,8 @@ class TlsSite(web.BaseSite):
         self._accepting.cancel()
         await asyncio.wait([self._accepting])
         self._listener.close()
+        for connection in self._handshakes:  # their tasks were cancelled before they started
+            connection.close()
         await super().stop()
 
     async def _accept(self) -> None:
@@ -66,7 +77,7 @@ class TlsSite(web.BaseSite):
             while True:
                 await _readable(self._listener)
                 try:
-                    for _ in range(HANDSHAKES_MAX // 2):
+                    for _ in range(self._accepts_max):
                         connection, (remote, *_) = self._listener.accept()
                         if len(self._handshakes) >= HANDSHAKES_MAX:
                             self._handshakes.pop(next(iter(self._handshakes))).cancel()
@@ -79,18 +90,19 @@ class TlsSite(web.BaseSite):
                     await asyncio.sleep(ACCEPT_RETRY_S)
 
     async def _connect(self, connection: socket.socket, remote: str) -> None:
-        loop, server = asyncio.get_running_loop(), self._server_runner.server
-        assert server is not None
+        loop = asyncio.get_running_loop()
         try:
             with connection:
                 connection.setblocking(False)
+                if self._tls is None:
+                    await loop.connect_accepted_socket(self._http, _detached(connection))
+                    return
                 async with asyncio.timeout(HANDSHAKE_S):
                     await _readable(connection)
                     is_tls = connection.recv(1, socket.MSG_PEEK) == HANDSHAKE_RECORD
+                    context = self._tls.server() if is_tls else None
                     await loop.connect_accepted_socket(
-                        server,
-                        socket.socket(fileno=connection.detach()),  # the transport closes it
-                        ssl=self._tls.server() if is_tls else None,
+                        self._http, _detached(connection), ssl=context
                     )
         except ssl.SSLError as error:
             self._warn("tls_handshake_failed", error, remote)
@@ -107,6 +119,11 @@ class TlsSite(web.BaseSite):
         if reason not in self._logged:
             self._logged[reason] = None
             log.warning(event, error=reason, remote=remote)
+
+
+def _detached(connection: socket.socket) -> socket.socket:
+    """Move the descriptor to a socket that only the transport closes."""
+    return socket.socket(fileno=connection.detach())
 
 
 async def _readable(sock: socket.socket) -> None:
