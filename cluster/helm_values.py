@@ -20,7 +20,7 @@ READERS_MIN, READERS_PEAK_FACTOR = 2, 2
 def helm_values(load: Workload, costs: UnitCosts) -> str:
     """Return a values file for one region. The chart runs two replicas of each group by default.
 
-    Redis has room for details, which a new installation keeps there.
+    It enables details in Redis, so that the setting and the memory for it come from one file.
 
     Raises:
         ValueError: as `ring_size_of`.
@@ -59,12 +59,13 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
         needed += f"; maxmemory of all primaries: {redis_mib}mb"
         if size.redis_read_replicas:
             lines.append("settings: {TALLYRING_REDIS_READ: replica}")
-        lines += ["redis:", f"  external: true # {needed}"]
+        lines += ["redis:", "  details: true", f"  external: true # {needed}"]
     else:
         milli_cpu = max(REDIS_MILLI_CPU_MIN, _milli_cpu(size.busy["Redis"]))
         request_mib = math.ceil(redis_mib / MEMORY_USED_MAX)  # maxmemory excludes fragmentation
         lines += [
             "redis:",
+            "  details: true",
             f"  maxmemory: {redis_mib}mb",
             "  resources:",
             f"    requests: {{cpu: {milli_cpu}m, memory: {request_mib}Mi}}",

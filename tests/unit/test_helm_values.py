@@ -26,7 +26,7 @@ def test_memory_covers_the_estimate(players):
 
 def test_redundancy_needs_an_external_redis_but_no_more_groups():
     plain, redundant = values("--players 1M"), values("--players 1M --redundant")
-    assert redundant == plain | {"redis": {"external": True}}
+    assert redundant == plain | {"redis": {"details": True, "external": True}}
 
 
 def test_readers_can_scale_beyond_the_peak():

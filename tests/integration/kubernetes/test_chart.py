@@ -48,6 +48,7 @@ def test_sized_values_run_each_shard_once_with_enough_disk(players):
         assert volume_bytes(group) > estimate.other_disk_bytes
     assert sorted(shards) == [*range(estimate.shards)]
     assert volume_bytes(groups[0]) > estimate.shard_0_disk_bytes
+    assert objects["ConfigMap", "tallyring"]["data"]["TALLYRING_REDIS_DETAILS"] == "true"
     has_readers = ("HorizontalPodAutoscaler", "tallyring-readers") in objects
     assert (("Service", "tallyring-receivers") in objects) == bool(estimate.receiver_processes)
     assert has_readers == bool(estimate.reader_processes)
