@@ -76,6 +76,10 @@ class EstimatingRanks(Ranks):
             while True:
                 await self._refresh(await self._due.get())
 
+    def backlog_s(self) -> float:
+        """Include the queues of estimates."""
+        return max(super().backlog_s(), self._local.backlog_s())
+
     async def about(self, placed: BoardWindow, member: str, *, profiles: bool = False) -> View:
         """A member's rank: an estimate where that is within 1%, otherwise exact."""
         # The window keeps the board alive, so its ID identifies the definition.

@@ -71,6 +71,10 @@ class Ranks:
         """Do the background work of reads until cancelled."""
         await self.sets.health.run()
 
+    def backlog_s(self) -> float:
+        """How long reads wait for their turn at Redis; see `Coalescer.backlog_s`."""
+        return self._coalescer.backlog_s()
+
     def page(
         self,
         placed: BoardWindow,

@@ -1,8 +1,8 @@
 """Detects overload, and decides which reads to shed in favor of writes.
 
-It measures how late the event loop runs a timer, which equals the queueing delay of requests. The
-minimum over the last second is used, so a burst is ignored and a standing queue is not (as in
-CoDel, Nichols and Jacobson 2012).
+Requests queue in the event loop, which a late timer reveals, and rank reads also queue for their
+turn at Redis. The delay is the longer of those waits. Its minimum over the last second is used, so
+a burst is ignored and a standing queue is not (as in CoDel, Nichols and Jacobson 2012).
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from enum import Enum
 from typing import NoReturn
 
@@ -36,12 +37,16 @@ class Reads(float, Enum):
 
 
 class Overload:
-    """The event loop's queueing delay, and the load shedding that follows from it.
+    """The queueing delay, and the load shedding that follows from it.
+
+    Args:
+        backlog_s: returns how long rank reads wait for their turn.
 
     late_s: the minimum delay over the last second.
     """
 
-    def __init__(self, late_ms_max: int) -> None:
+    def __init__(self, late_ms_max: int, backlog_s: Callable[[], float] = lambda: 0.0) -> None:
+        self._backlog_s = backlog_s
         self._late_s_max = late_ms_max / 1_000
         self._samples: deque[float] = deque([0.0] * SAMPLES, SAMPLES)
         self.late_s = 0.0
@@ -76,4 +81,4 @@ class Overload:
         while True:
             due_s = time.monotonic() + SAMPLE_S
             await asyncio.sleep(SAMPLE_S)
-            self.add(time.monotonic() - due_s)
+            self.add(max(time.monotonic() - due_s, self._backlog_s()))

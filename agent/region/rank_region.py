@@ -70,7 +70,8 @@ class RankRegion(ABC):
 
     def __post_init__(self) -> None:
         """Create the derived components."""
-        object.__setattr__(self, "overload", Overload(self.config.api.late_ms_max))
+        overload = Overload(self.config.api.late_ms_max, self.ranks.backlog_s)
+        object.__setattr__(self, "overload", overload)
         object.__setattr__(self, "freshness", FreshnessCache(self.now_ms))
 
     @property

@@ -101,3 +101,54 @@ async def test_a_lone_request_is_sent_at_once_and_later_ones_still_share_a_call(
     asked.open.set()
     assert await asyncio.gather(*requests) == [1, 4, 9]
     assert asked.calls == [("a", [1]), ("a", [2, 3])]
+
+
+@pytest.mark.parametrize(
+    ("requests", "fault", "backlogs_s"),
+    [
+        (10, None, [0, 8, 7, 6, 5, 0, 0, 0, 0, 0]),
+        (6, None, [0] * 6),
+        (10, "fails", [0] * 10),
+        (10, "hangs", [0] * 10),
+    ],
+)
+async def test_backlog_is_the_wait_in_a_long_queue_that_moves(
+    monkeypatch, requests, fault, backlogs_s
+):
+    now_s, seen_s = 0, []
+    monkeypatch.setattr("agent.ranks.coalesce.monotonic", lambda: now_s)
+
+    async def call(_subject, batch):
+        nonlocal now_s
+        await asyncio.sleep(0)
+        now_s += 5 if fault == "hangs" else 0
+        seen_s.append(coalescer.backlog_s())
+        now_s += 1
+        if fault == "fails":
+            raise TimeoutError
+        return batch
+
+    coalescer = Coalescer(call, 1, at_once=True)
+    await asyncio.gather(*(coalescer.ask("a", n) for n in range(requests)), return_exceptions=True)
+    assert seen_s == backlogs_s
+    assert coalescer.backlog_s() == 0
+
+
+async def test_backlog_is_visible_between_calls(monkeypatch):
+    """One sample of zero would hide the overload for a second."""
+    served, seen_s = [], []
+    monkeypatch.setattr("agent.ranks.coalesce.monotonic", lambda: len(served) / 8)
+
+    async def call(_subject, batch):
+        await asyncio.sleep(0)
+        served.extend(batch)
+        return batch
+
+    coalescer = Coalescer(call, 1, at_once=True)
+    requests = asyncio.gather(*(coalescer.ask("a", number) for number in range(20)))
+    while len(served) < 10:
+        if len(served) >= 2:
+            seen_s.append(coalescer.backlog_s())
+        await asyncio.sleep(0)
+    await requests
+    assert min(seen_s) > 1

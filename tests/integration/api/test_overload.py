@@ -14,6 +14,7 @@ from agent.boards.catalog import BoardWindow
 from agent.ranks.views import View
 from agent.region.overload import SAMPLES, Overload, Reads
 from tests.integration.fixtures.api_rig import Answer, Api, running_api
+from tests.waiting import eventually
 
 MEMBERS = [f"m{number:03}" for number in range(200)]
 FRIENDS = "/v1/boards/b/among"
@@ -130,4 +131,36 @@ async def test_results_are_taken_while_there_is_too_much_to_do(
         loading.cancel()
         while await friends() == 503:
             pass
+        measuring.cancel()
+
+
+async def test_reads_are_shed_by_their_wait_while_the_event_loop_is_responsive(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_s, calls = 0.0, asyncio.Semaphore(0)
+    monkeypatch.setattr("agent.ranks.coalesce.monotonic", lambda: now_s)
+    async with _board(tmp_path, 600_000) as api, asyncio.TaskGroup() as tasks:
+        ranks, overload = api.services.ranks, api.services.overload
+        placed, read = api.services.window("b", None), ranks.sets.read
+
+        async def slow_read(*arguments, **options):
+            nonlocal now_s
+            await calls.acquire()
+            now_s += 600
+            return await read(*arguments, **options)
+
+        monkeypatch.setattr(ranks.sets, "read", slow_read)
+        measuring = tasks.create_task(overload.run())
+        queued = [tasks.create_task(ranks.member(placed, "m001", 0)) for _ in range(900)]
+        await asyncio.sleep(0)
+        calls.release()
+        calls.release()
+        await eventually(lambda: overload.gives_way(Reads.RANKS))
+        assert (await api.get("/v1/boards/b/entries/m001")).code == "busy"
+        assert (await api.post("/v1/boards/b/entries", {"member": "m1", "add": 1})).status == 200
+        for _ in queued:
+            calls.release()
+        await asyncio.gather(*queued)
+        await eventually(lambda: not overload.gives_way(Reads.FAR_RANKS))
+        assert (await api.get("/v1/boards/b/entries/m001")).status == 200
         measuring.cancel()
