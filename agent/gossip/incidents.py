@@ -43,6 +43,7 @@ AlarmName: TypeAlias = Literal[
     "closed_early",
     "redis_evicts",
     "redis_full",
+    "redis_replica",
     "overload",
     "scores_clamped",
     "column_range",

@@ -18,7 +18,7 @@ from redis.asyncio.connection import parse_url
 from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisError, ResponseError
 
 from agent.errors import words_of
-from agent.ranks.connection import Command, Connection, Endpoint
+from agent.ranks.connection import Address, Command, Connection, Endpoint
 from agent.ranks.keys import TAGS, Keys
 from agent.ranks.primary import Finder, Servers
 
@@ -102,7 +102,7 @@ class RankClient:
         self.keys = Keys(shard)
         servers = Servers.of(url)
         options: dict[str, Any] = dict(parse_url(servers.url))
-        self._endpoint = Endpoint.of(options)
+        self.endpoint = Endpoint.of(options)
         self._timeout_s = timeout_s
         self._timed_out = False  # of the last command
         self._blocked_until_s: dict[tuple[str, ...], float] = {}
@@ -112,7 +112,7 @@ class RankClient:
         self._released = asyncio.Event()
         self._idle: list[Connection] = []
         self.finder = finder
-        if finder is None and (servers.kind or (replica and self._endpoint.path is None)):
+        if finder is None and (servers.kind or (replica and self.endpoint.path is None)):
             self.finder = Finder(servers, TAGS[shard], options, replica=replica)
         self.is_cluster = servers.kind == "cluster"
         self._siblings: dict[int, RankClient] = {}  # each follows one shard around a cluster
@@ -161,7 +161,18 @@ class RankClient:
         for first, *_ in groups.values():
             if first not in self._siblings:
                 self._siblings[first] = self._new_sibling(shard=first)
+                self._siblings[first].skip(self.finder.skipped)
         return [(self._siblings[group[0]], group) for group in groups.values()]
+
+    def skip(self, replicas: set[Address]) -> None:
+        """Set the replicas to avoid, and fail the commands that are waiting for them."""
+        assert self.finder is not None
+        self.finder.skipped = replicas
+        for connection in self._opened_s:
+            if connection.address in replicas:
+                connection.close()
+        for sibling in self._siblings.values():
+            sibling.skip(replicas)
 
     async def fan_out(
         self, shards: Sequence[int], call: Callable[[RankClient, list[int]], Awaitable[None]]
@@ -228,7 +239,7 @@ class RankClient:
             return await self._connect()
 
     async def _connect(self) -> Connection:
-        connection, endpoint, finder = Connection(), self._endpoint, self.finder
+        connection, endpoint, finder = Connection(), self.endpoint, self.finder
         self._opened_s[connection] = time.monotonic()
         try:
             if finder is not None:

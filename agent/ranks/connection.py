@@ -115,6 +115,11 @@ class Connection(asyncio.Protocol):
                 await self.call("CLIENT", "SETNAME", endpoint.client_name)
 
     @property
+    def address(self) -> Address | None:
+        """The server's address; None before `open`."""
+        return self._endpoint.address if self._endpoint else None
+
+    @property
     def is_ready(self) -> bool:
         """Whether it is open and has no reply outstanding, as it does after a cancelled call."""
         transport = self._transport

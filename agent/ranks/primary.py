@@ -110,6 +110,8 @@ class Finder:
 
     Args:
         options: the URL's credentials and TLS options; see `Endpoint.of`.
+
+    skipped: replicas that `find` avoids. If no other is left, it returns the primary.
     """
 
     def __init__(
@@ -135,6 +137,7 @@ class Finder:
         self._reported_s = 0.0
         self._retry_s = 0.0  # while the Sentinels are unreachable, when to try them again
         self._owners: dict[range, list[Address]] = {}  # of a cluster's slots
+        self.skipped: set[Address] = set()
 
     @property
     def reads_in_cluster(self) -> bool:
@@ -153,6 +156,7 @@ class Finder:
             else:
                 self._addresses, self._reported_s = await self._find(), time.monotonic()
         primary, *replicas = self._addresses
+        replicas = [each for each in replicas if each not in self.skipped]
         return random.choice(replicas) if replicas and self._replica else primary  # noqa: S311
 
     async def _refresh_or_keep(self) -> None:
@@ -183,8 +187,17 @@ class Finder:
         """The cluster primary of each hash tag, as reported after `since_s`; raises as `find`."""
         if self._reported_s <= since_s or not self._owners:
             await self.find(since_s)
+        return [nodes[0] if nodes else None for nodes in self._nodes_of(tags)]
+
+    async def replicas(self, tags: Sequence[str]) -> list[Address]:
+        """The replicas that have any of the hash tags, even skipped ones; raises as `find`."""
+        await self.find(0.0)
+        groups = self._nodes_of(tags) if self._kind == "cluster" else [self._addresses]
+        return [address for nodes in groups for address in nodes[1:]]
+
+    def _nodes_of(self, tags: Sequence[str]) -> list[Sequence[Address]]:
         return [
-            next((nodes[0] for slots, nodes in self._owners.items() if slot in slots), None)
+            next((nodes for slots, nodes in self._owners.items() if slot in slots), ())
             for slot in (crc_hqx(tag.encode(), 0) % SLOTS for tag in tags)
         ]
 

@@ -20,6 +20,7 @@ from agent.errors import Malformed, Unavailable
 from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.keys import least_as_of
+from agent.ranks.replica_health import ReplicaHealth
 from agent.ranks.shard_set import rebuilding
 from agent.ranks.sorted_sets import OwnShard, SortedSets, Source, Watermarks
 from agent.ranks.steps import NoIndex, Reading, Selection, Step
@@ -62,6 +63,7 @@ class Ranks:
         replica: RankClient | None = None,
     ) -> None:
         self.sets = SortedSets(config, client, own, watermarks, replica)
+        self.replicas = ReplicaHealth(replica, self.sets.shards) if replica else None
         self._coalescer: Coalescer[tuple[Source, bool], Step, View]
         self._coalescer = Coalescer(
             lambda queue, steps: self._views(queue[0], steps), READS_MAX, at_once=True
@@ -69,7 +71,10 @@ class Ranks:
 
     async def run(self) -> None:
         """Do the background work of reads until cancelled."""
-        await self.sets.health.run()
+        async with asyncio.TaskGroup() as tasks:
+            if self.replicas is not None:
+                tasks.create_task(self.replicas.run())
+            await self.sets.health.run()
 
     def backlog_s(self) -> float:
         """How long reads wait for their turn at Redis; see `Coalescer.backlog_s`."""

@@ -106,6 +106,12 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
         )
     elif error := services.ranks.sets.health.error:
         sentences["ranks"] = f"{who} cannot read ranks; entries are still accepted: {error}"
+    if services.ranks.replicas and (failing := services.ranks.replicas.failing()):
+        replicas = ", ".join(f"{host}:{port} ({why})" for (host, port), why in failing.items())
+        sentences["redis_replica"] = (
+            f"{who} skips unavailable Redis replicas: {replicas}; ranks are read from the other"
+            " servers. Restart or remove each replica, or restore access to it"
+        )
     overload = services.overload
     if overload.gives_way(Reads.FRIENDS):
         sentences["overload"] = (
