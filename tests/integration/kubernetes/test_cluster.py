@@ -409,7 +409,7 @@ def layout_of(namespace):
 
 def test_a_new_installation_keeps_its_readers_and_details(new_namespace):
     namespace = new_namespace("new")
-    install(namespace)
+    install(namespace, redis={"details": "auto"})
     assert layout_of(namespace) == (True, True)
     for options, layout in (
         ("", (True, True)),
