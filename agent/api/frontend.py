@@ -8,13 +8,14 @@ from agent.api.live_channels import Live
 from agent.api.page_cache import TopPages
 from agent.api.player_reads import PlayerReads
 from agent.limits import BODIES_BYTES_MAX, EXPORTS_MAX, PEER_BODIES_BYTES_MAX
+from agent.ranks.staleness import Staleness
 from agent.service.services import RankServices
 
 
 class Frontend:
     """A process's services with the authentication, caches and quotas of its HTTP API.
 
-    live: the caller runs `live.run()` for as long as it serves requests.
+    live: the caller runs `live.run()` for as long as it serves requests. It updates `staleness`.
     bodies, peer_bodies: the bytes that unfinished requests hold. exports: those in progress.
     """
 
@@ -23,7 +24,9 @@ class Frontend:
         self.services = services
         self.auth = Auth(services.tokens, secrets, config.agent.region, config.ring.name)
         self.top = TopPages(services.overload)
-        self.live = Live(services.overload, services.ranks.sets.watermarks, services.shards.count)
+        sets = services.ranks.sets
+        self.staleness = Staleness(sets, config.projection)
+        self.live = Live(services.overload, sets.watermarks, services.shards.count, self.staleness)
         self.player_reads = PlayerReads(config.api.player_reads_per_s)
         self.bodies = Shares("buffered request bytes", BODIES_BYTES_MAX)
         self.peer_bodies = Shares("buffered peer message bytes", PEER_BODIES_BYTES_MAX)

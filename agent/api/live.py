@@ -10,6 +10,7 @@ tokens file. Each agent with that file accepts it; removing the token revokes it
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import hmac
 from base64 import urlsafe_b64encode
@@ -36,7 +37,7 @@ from agent.service.ranks import find_window, page_answer
 from agent.service.services import RankServices
 from agent.service.tokens import Token
 
-KEEP_ALIVE_S = 15.0  # a comment where nothing is sent for so long: proxies close idle connections
+KEEP_ALIVE_S = 5.0  # between comments; clients reconnect after 12 s without one
 PROOF_BYTES = 18
 _INFO = b"tallyring live url"
 
@@ -165,7 +166,8 @@ async def show_live(call: RankCall) -> Stream:
 async def _stream(call: RankCall, response: Stream, channel: Channel, known: str) -> None:
     """Send a client each state that it does not have, until the stream ends."""
     live, services = call.frontend.live, call.services
-    was_stale = False
+    clock = asyncio.get_running_loop().time
+    was_stale, last_comment, comment_due_s = False, b"", 0.0
     while True:
         changed = channel.changed
         live.keep(call.request.protocol)
@@ -174,6 +176,11 @@ async def _stream(call: RankCall, response: Stream, channel: Channel, known: str
         except Refused as error:
             await send(response, problem_event("end", error), DRAIN_S)
             return
+        # Not a `stale` event: that reports an error, whereas stale ranks are still served.
+        comment = b": stale\n\n" if call.frontend.staleness.shards else b": current\n\n"
+        if comment != last_comment or clock() >= comment_due_s:
+            last_comment, comment_due_s = comment, clock() + KEEP_ALIVE_S
+            await send(response, comment, DRAIN_S)
         if channel.stale:
             if not was_stale:
                 await send(response, channel.stale, DRAIN_S)
@@ -185,8 +192,7 @@ async def _stream(call: RankCall, response: Stream, channel: Channel, known: str
         if channel.over:
             await send(response, channel.over, DRAIN_S)
             return
-        if not await is_set_within(changed, KEEP_ALIVE_S):
-            await send(response, b":\n\n", DRAIN_S)
+        await is_set_within(changed, comment_due_s - clock())
 
 
 def _id_of(page: PageAnswer, generation: int) -> str:

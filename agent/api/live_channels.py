@@ -20,6 +20,7 @@ from agent.background_loop import is_set_within
 from agent.errors import Refused, StoreError, TallyringError, Unavailable
 from agent.limits import LISTENERS_MAX, LIVE_BOARDS_MAX
 from agent.ranks.sorted_sets import Watermarks
+from agent.ranks.staleness import Staleness
 from agent.region.overload import Overload, Reads
 
 READ_EVERY_S = 0.2  # between two reads of a top that changes all the time
@@ -77,13 +78,17 @@ class Live:
     Args:
         overload: tops are read less often under load.
         shards: how many fill the region's ranks.
+        staleness: runs with the readers, and wakes all streams when it changes.
 
     streams, tops: what callers hold of them.
     keep: called for each connection in use, so that the server does not close it as idle.
     sent: events. dropped: listeners that took nothing any more.
     """
 
-    def __init__(self, overload: Overload, watermarks: Watermarks, shards: int) -> None:
+    def __init__(
+        self, overload: Overload, watermarks: Watermarks, shards: int, staleness: Staleness
+    ) -> None:
+        self._staleness = staleness
         self._watermarks = watermarks
         self._overload = overload
         self._shards = shards
@@ -100,13 +105,17 @@ class Live:
         try:
             async with asyncio.TaskGroup() as group:
                 self._group = group
-                await asyncio.Event().wait()
+                await self._staleness.run(self._wake_all)
         finally:
             self._group = None
             for channel in self._channels.values():
                 stopping = Unavailable("busy", "agent is shutting down", hint="reconnect")
                 channel.over = problem_event("end", stopping)
                 channel.tell()
+
+    def _wake_all(self) -> None:
+        for channel in self._channels.values():
+            channel.tell()
 
     def join(self, key: Key, caller: str, read_top: ReadTop) -> Channel:
         """Open a stream on a channel, unless (`busy`) too many tops are listened to."""

@@ -48,15 +48,18 @@ async def ready(call: Call) -> Response:
 
 
 def ready_for(call: RankCall) -> str:
-    """What a readiness check is for: "writes" or "ranks"."""
+    """What a readiness check requires to be available: "writes" or "ranks"."""
     served: str = call.query["for"]
-    if served not in ("writes", "ranks"):
-        raise Malformed(f"for: expected 'writes' or 'ranks', got {served[:20]!r}")
-    return served
+    if served not in ("writes", "ranks", "current"):
+        raise Malformed(f"for: expected 'writes', 'ranks' or 'current', got {served[:20]!r}")
+    return "ranks" if served == "current" else served
 
 
 def readiness_response(call: RankCall, reasons: list[str]) -> Response:
-    """The response to a readiness check that failed for these reasons, if any."""
+    """The response to a readiness check. `for=current` adds the stale shards to `reasons`."""
+    if call.query["for"] == "current":
+        stale = call.frontend.staleness.shards
+        reasons = [*reasons, *(f"ranks: shard {shard} is stale" for shard in stale)]
     return call.answer(ReadyAnswer(not reasons, reasons), 503 if reasons else 200)
 
 

@@ -220,7 +220,11 @@ CORRECTED_WINDOW = Query(
 )
 REBUILD_ID = Query("id", "string", "ID of a rebuild whose progress to include.")
 READY_FOR = Query(
-    "for", "string", "`writes`, or `ranks` to require that rank reads are available too.", "writes"
+    "for",
+    "string",
+    "`writes`; `ranks` to require that rank reads are available too; or `current` to also require"
+    " that the region is still updating its ranks.",
+    "writes",
 )
 
 CLOSED_CODES = ("removed", "leaving", "fork")

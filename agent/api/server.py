@@ -24,7 +24,7 @@ from agent.api.call import Call
 from agent.api.frontend import Frontend
 from agent.api.http.bodies import answer_to
 from agent.api.http.connections import BoundedServer
-from agent.api.http.headers import PLAYER_HEADER, Cors
+from agent.api.http.headers import PLAYER_HEADER, STALE_HEADER, Cors
 from agent.api.http.listener import TlsRequired, check_transport, has_stale_context
 from agent.api.http.problem import problem_response
 from agent.api.http.response import AnyResponse, Response
@@ -129,7 +129,7 @@ def _agent_site(frontend: Frontend) -> Site:
 
 def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
     """Make the function that answers requests."""
-    services, auth = frontend.services, frontend.auth
+    services, auth, staleness = frontend.services, frontend.auth, frontend.staleness
     services.registry.register(site.metrics)
     ProcessCollector(registry=services.registry)
     router = Router(
@@ -169,8 +169,7 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
             response = cors.preflight(request, error) or _error_response(request, route, error)
             _end_body(request, response)
             drop_frames(error)
-        if caller is PUBLIC:
-            response.headers.update(public_headers(response.status))
+        _add_headers(response, route, caller, is_stale=bool(staleness.shards))
         if tls.mutual and has_stale_context(tls, request):
             response.force_close()
         took_s = perf_counter() - began_s
@@ -182,6 +181,16 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
 
     frontend.live.keep = server.spoke
     return handle
+
+
+def _add_headers(
+    response: AnyResponse, route: Route | None, caller: Token | None, *, is_stale: bool
+) -> None:
+    # A cache keeps the stored value of a header that a 304 omits.
+    if (is_stale or response.status == 304) and route and route.scope == "read":
+        response.headers[STALE_HEADER] = "true" if is_stale else "false"
+    if caller is PUBLIC:
+        response.headers.update(public_headers(response.status))
 
 
 def _caller(

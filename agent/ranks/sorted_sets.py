@@ -254,14 +254,16 @@ class SortedSets:
             if not watermark or (watermark.claim.ring, watermark.claim.region) != self.owners[shard]
         )
 
-    async def _watermarks(self, shards: Sequence[int]) -> dict[int, Watermark | None]:
-        async def fetch() -> dict[int, Watermark | None]:
-            watermarks: dict[int, Watermark | None] = {}
-            for client, local in await self._client.by_node(shards):
-                hashes = await client.hashes([Keys(shard).watermark for shard in local])
-                watermarks |= zip(local, map(watermark_in, hashes), strict=True)
-            return watermarks
+    async def fetch_watermarks(self, shards: Sequence[int]) -> dict[int, Watermark | None]:
+        """Read watermarks from the primary. A failure does not affect `health`."""
+        watermarks: dict[int, Watermark | None] = {}
+        for client, local in await self._client.by_node(shards):
+            hashes = await client.hashes([Keys(shard).watermark for shard in local])
+            watermarks |= zip(local, map(watermark_in, hashes), strict=True)
+        return watermarks
 
+    async def _watermarks(self, shards: Sequence[int]) -> dict[int, Watermark | None]:
+        fetch = partial(self.fetch_watermarks, shards)
         try:
             return await fetch()
         except (RedisError, OSError, Unavailable) as error:

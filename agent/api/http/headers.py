@@ -23,7 +23,15 @@ REQUEST_HEADERS = (
     hdrs.X_REQUEST_ID,
 )
 PLAYER_HEADER = "Tallyring-Player"  # readers do not forward it, so that a read counts once
-EXPOSED_HEADERS = ("Allow", "ETag", "Retry-After", "WWW-Authenticate", hdrs.X_REQUEST_ID)
+STALE_HEADER = "Tallyring-Stale"
+EXPOSED_HEADERS = (
+    "Allow",
+    "ETag",
+    "Retry-After",
+    "WWW-Authenticate",
+    hdrs.X_REQUEST_ID,
+    STALE_HEADER,
+)
 PREFLIGHT_S = 600  # for which a browser remembers a preflight
 
 

@@ -45,7 +45,6 @@ class Event:
     name: str = ""
     id: str = ""
     data: Any = None
-    comment: bool = False
 
 
 @dataclass
@@ -56,7 +55,7 @@ class Listener:
     ids: list[str] = field(default_factory=list)
 
     async def next(self) -> Event:
-        """The next event; a comment is one, too."""
+        """The next event, skipping comments."""
         event = Event()
         async with asyncio.timeout(WAIT_S):
             while True:
@@ -71,9 +70,7 @@ class Listener:
                         event.name = value
                     case "data":
                         event.data = json.loads(value)
-                    case ":":
-                        event.comment = True
-                    case "" if event.name or event.comment:
+                    case "" if event.name:
                         return event
 
     async def until(self, *members: str) -> Event:
@@ -194,8 +191,8 @@ async def test_a_sign_of_life_is_given_where_nothing_changes(
     monkeypatch.setattr(live, "KEEP_ALIVE_S", 0.05)
     async with listening(api) as ear:
         await ear.until()
-        assert (await ear.next()).comment
-        assert (await ear.next()).comment
+        for _ in range(2):
+            assert await ear.response.content.readuntil(b"\n\n") == b": current\n\n"
 
 
 async def test_one_reader_serves_all_who_listen_to_the_same(
