@@ -52,6 +52,14 @@ def result_of(document: Mapping[str, Any], *, includes_after: bool) -> ReadResul
     return answer(Among if "missing" in document else Page, fields)
 
 
+def with_fallback(path: str, current: Any, stale: Any) -> Any:
+    """A current response, in which the failed reads of a batch keep their stale results."""
+    if path != READS_PATH or stale is None:
+        return current
+    pairs = zip(current["reads"], stale["reads"], strict=True)
+    return {**current, "reads": [old if "code" in new else new for new, old in pairs]}
+
+
 def region_failure(path: str, response: Any) -> Unavailable | None:
     """The error of a batch in which every read failed temporarily: another region may serve it."""
     if path == READS_PATH and all(read.get("status", 0) >= 500 for read in response["reads"]):

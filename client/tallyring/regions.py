@@ -5,12 +5,15 @@ by one more try there at once, since most are a connection that broke; the next 
 off, and the call goes on in another. So do calls that follow, until the region may be tried again.
 A region without ranks, or without the write that a read is to include, still takes all else: where
 another one did better, reads of ranks that follow ask that one first for a while.
+
+A region that reports stale ranks is still tried first, so that its response is at hand as a last
+resort. The call then makes one brief attempt in each of its `alternatives`.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
 
@@ -29,6 +32,8 @@ from tallyring.errors import (
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 5.0
 ELSEWHERE_S = 0.05  # in which another region is tried first, if there is one
 PROBE_S = 1.0  # between two calls that try a region which has failed: others go elsewhere
+RETURN_S = 4.0  # before a stream checks nearer regions, so that its first page does not wait
+FAILED_MOVE_S = 30.0  # in which a stream does not move to a region that has rejected it
 
 
 @dataclass(slots=True)
@@ -40,6 +45,7 @@ class Region:
     failed_at: float = -inf
     free_at: float = -inf
     ranks_at: float = -inf  # until then reads of ranks ask others first
+    alternative_at: float = -inf  # until then it is not tried as an alternative
 
     def failed(self, now: float, began: float, *, timed_out: bool) -> None:
         """Note that a try failed which began at `began`; those that failed together are one."""
@@ -51,6 +57,43 @@ class Region:
             growing = min(BACKOFF_MIN_S * 2.0**self.failures, BACKOFF_MAX_S)
             pause = BACKOFF_MAX_S if timed_out else growing  # each try there takes seconds
             self.free_at = now + pause * random.uniform(0.5, 1.0)  # noqa: S311 -- spreads load
+
+    def no_alternative(self, now: float, *, timed_out: bool) -> None:
+        """Note that it had no current ranks to offer. This does not affect other attempts."""
+        self.alternative_at = now + (BACKOFF_MAX_S if timed_out else PROBE_S)
+
+
+def alternatives(regions: Sequence[Region], now: float) -> Iterator[Region]:
+    """Yield the regions that may have current ranks. Those that had none come last."""
+    for region in sorted(regions, key=lambda region: region.alternative_at):
+        if max(region.free_at, region.alternative_at) <= now:
+            if region.alternative_at > -inf:  # concurrent calls do not wait for it too
+                region.alternative_at = now + BACKOFF_MAX_S
+            yield region
+
+
+class Moves:
+    """Decides when a working stream looks for a better region."""
+
+    def __init__(self, regions: Sequence[Region]) -> None:
+        self._regions = regions
+        self._return_at: float | None = None
+        self._barred_until: dict[str, float] = {}
+
+    def due(self, region: Region, now: float, *, is_stale: bool) -> list[Region]:
+        """The regions to check after a keep-alive: all others if stale, else nearer ones."""
+        self._barred_until.pop(region.url, None)
+        if self._return_at is None:
+            self._return_at = now + RETURN_S
+        if now < self._return_at and not is_stale:
+            return []
+        self._return_at, index = now + RETURN_S, self._regions.index(region)
+        others = [*self._regions[:index], *(self._regions[index + 1 :] if is_stale else ())]
+        return [each for each in others if self._barred_until.get(each.url, now) <= now]
+
+    def begin(self, region: Region, now: float) -> None:
+        """Bar the target until its first keep-alive: it may serve pages, but reject streams."""
+        self._barred_until[region.url] = now + FAILED_MOVE_S
 
 
 class Call:
@@ -82,7 +125,7 @@ class Call:
         self.deadline = now + timeout_s  # may be changed between tries
         self._wait_max_s = wait_max_s
         self.repeatable = repeatable  # may be changed between tries
-        self._ranks = ranks
+        self.ranks = ranks
         self._worse: list[Region] = []  # could not read what another one may
         self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
         self._error: TallyringError = Unreachable("all regions failed recently", definite=True)
@@ -113,7 +156,7 @@ class Call:
         """
 
         def order(region: Region) -> tuple[float, bool]:
-            return self._wait_s(region, now), self._ranks and region.ranks_at > now
+            return self._wait_s(region, now), self.ranks and region.ranks_at > now
 
         region = min(self._regions, key=order)  # of equal ones the first
         pause = self._wait_s(region, now)
@@ -122,7 +165,7 @@ class Call:
         self._began, self.region = now + pause, region
         if region.free_at > -inf and not pause:  # those that wait go together
             region.free_at = now + PROBE_S
-        if self._ranks and region.ranks_at > -inf:
+        if self.ranks and region.ranks_at > -inf:
             region.ranks_at = self._began + BACKOFF_MAX_S
         return region, pause
 
@@ -170,7 +213,7 @@ class Call:
     def succeeded(self, region: Region, now: float) -> None:
         """Note that a region answers, and which ones it did better than."""
         region.failures, region.free_at = 0, -inf
-        if self._ranks:
+        if self.ranks:
             for worse in self._worse:
                 worse.ranks_at = now + BACKOFF_MAX_S
             self._worse.clear()

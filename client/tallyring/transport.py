@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import ssl
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from copy import copy
+from functools import partial
 from math import inf
 from time import monotonic
 from types import MappingProxyType
@@ -17,7 +18,7 @@ from urllib.parse import quote
 import httpx2
 
 from tallyring.answers import Written
-from tallyring.batch_reads import region_failure
+from tallyring.batch_reads import region_failure, with_fallback
 from tallyring.errors import (
     NotRanked,
     RateLimited,
@@ -31,16 +32,20 @@ from tallyring.errors import (
     error_of,
     refusal,
 )
+from tallyring.events import events_in
 from tallyring.ids import Id, to_id
-from tallyring.regions import ELSEWHERE_S, Call, Region
+from tallyring.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
 from tallyring.tls import handshake_error
 
 CONNECT_S = 2.0
 ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
 REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits 5 s by default
 IDLE_MAX = 100  # connections that are kept open for later calls
-SILENCE_S = 40.0  # of a live stream, which says something every 15 s
+ALTERNATIVE_S = 1.5  # of one try for current ranks, while stale ones are at hand
+SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
+OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
 STALE_S = 15.0  # between two looks at a region that had no ranks for a live stream either
+STREAM_STATES = ("current", "stale")  # the text of its keep-alive comments
 JSON_BODY = {"Content-Type": "application/json"}
 
 Query = Mapping[str, str | int | None]
@@ -70,6 +75,7 @@ class Transport:
             # Without a limit: live tops would else take the connections that writes need.
             limits=httpx2.Limits(max_connections=None, max_keepalive_connections=IDLE_MAX),
             verify=tls or True,
+            event_hooks={"request": [_close_failed_handshake]},
         )
 
     def for_player(self, player: Id) -> Transport:
@@ -165,6 +171,14 @@ class Transport:
         # In ASCII, so that a name which is no valid Unicode is refused by the agent, as others are.
         content = None if body is None else json.dumps(body).encode()
         answer_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
+        send = partial(
+            self._http.request,
+            method,
+            content=content,
+            params=_given(query),
+            headers=self._player_header | ({} if content is None else JSON_BODY),
+            timeout=httpx2.Timeout(answer_s, connect=CONNECT_S),
+        )
         while True:
             region, wait_s = call.next(monotonic())
             await asyncio.sleep(wait_s)
@@ -174,22 +188,20 @@ class Transport:
                 async with asyncio.timeout(
                     call.share_s(left_s, now) if "after" in query else left_s
                 ):
-                    response = await self._http.request(
-                        method,
-                        region.url + path,
-                        content=content,
-                        params=_given(query),
-                        headers=self._player_header | ({} if content is None else JSON_BODY),
-                        timeout=httpx2.Timeout(answer_s, connect=CONNECT_S),
-                    )
-                if response.is_success:
-                    answered = response.json()
-                    error: Refused | Unreachable | None = region_failure(path, answered)
-                    if error is None:
-                        call.succeeded(region, monotonic())
-                        return answered
-                else:
-                    error = error_of(response.status_code, response.headers, response.content)
+                    response = await send(region.url + path)
+                document, error = _outcome(path, response)
+                # A stale 404 may be about a member or board that other regions have by now.
+                if (
+                    call.ranks
+                    and _is_stale(response)
+                    and (not error or response.status_code == 404)
+                ):
+                    others = [each for each in self._regions if each is not region]
+                    if current := await _read_current(call, others, send, path):
+                        return with_fallback(path, current[1], document)
+                if error is None:
+                    call.succeeded(region, monotonic())
+                    return document
             except TimeoutError as broken:  # the call's own time is up
                 # With `after` the region may be well, and wait for the write.
                 error = _late() if "after" in query else _unreachable(region, broken)
@@ -215,70 +227,88 @@ class Transport:
         """
         newest, late_at = "", monotonic() + wait_s
         position, first = sought(after)
-        call = self.call(inf, ranks=True, first=first)
+        page_path = path.removesuffix("live") + "entries"  # shows whether a move would help
+        call, moves = self.call(inf, ranks=True, first=first), Moves(self._regions)
         while True:
             region, pause_s = call.next(monotonic())
             await asyncio.sleep(pause_s)
             left_s = late_at - monotonic()
             including = position if left_s > 0 else None
+            params, better = _given({**query, "after": including}), None
+            send = partial(self._http.get, params=params)
+            error: TallyringError = Unreachable(f"{region.url} closed the stream")
             try:
                 async with AsyncExitStack() as stack:
                     opening = self._http.sse(
                         region.url + path,
-                        params=_given({**query, "after": including}),
+                        params=params,
                         headers=self._player_header | ({"Last-Event-ID": newest} if newest else {}),
-                        timeout=httpx2.Timeout(SILENCE_S, connect=CONNECT_S),
+                        timeout=httpx2.Timeout(OLDER_SILENCE_S, connect=CONNECT_S),
                     )
-                    waits_s = None if including is None else call.share_s(left_s, monotonic())
+                    waits_s = SILENCE_S if including is None else call.share_s(left_s, monotonic())
                     async with asyncio.timeout(waits_s):
-                        events = await stack.enter_async_context(opening)
-                    tops = await stack.enter_async_context(aclosing(self._tops(call, events)))
-                    async for top in tops:
-                        newest = top.id
-                        yield top.json(), after is None or including is not None
-                error: TallyringError = Unreachable(f"{region.url} closed the stream")
+                        response = (await stack.enter_async_context(opening)).response
+                    events = await stack.enter_async_context(aclosing(self._events(call, response)))
+                    async for event in events:
+                        if event.get("event") == "top":
+                            newest = event.get("id", "")
+                            yield json.loads(event["data"]), after is None or including is not None
+                        elif (state := event.get("")) in STREAM_STATES:
+                            regions = moves.due(region, monotonic(), is_stale=state == "stale")
+                            if better := await _read_current(call, regions, send, page_path):
+                                break
             except TimeoutError:
                 error = _late()
             except httpx2.RequestError as broken:
                 error = _unreachable(region, broken)
             except TallyringError as refused:
                 error = refused
-            call.failed(region, error, monotonic())
+            if better is None:
+                call.failed(region, error, monotonic())
+                continue
+            moves.begin(better[0], monotonic())
+            call = self.call(inf, ranks=True, first=better[0].url)
+            if including is not None:
+                late_at = monotonic() + wait_s
 
-    async def _tops(
-        self, call: Call, events: httpx2.EventSource
-    ) -> AsyncGenerator[httpx2.ServerSentEvent]:
-        """Yield the `top` events of one region.
+    async def _events(
+        self, call: Call, response: httpx2.Response
+    ) -> AsyncGenerator[dict[str, str]]:
+        """Yield the events and comments of one region.
 
         Raises:
             Refused: it ended the stream, or has no ranks now and another region may be asked.
+            TimeoutError: it stopped reporting its state.
         """
-        response, region = events.response, call.region
         if not response.is_success:
             body = await response.aread()
             raise error_of(response.status_code, response.headers, body)
-        source = aiter(events)
+        region, silence_s = call.region, inf
         stale: Refused | None = None
-        while True:
-            try:
-                async with asyncio.timeout(call.elsewhere_s(monotonic()) if stale else None):
-                    event = await anext(source, None)
-            except TimeoutError:
-                assert stale is not None
-                raise stale from None
-            if event is None:
-                return
-            if event.event == "top":
-                stale = None
-                call.succeeded(region, monotonic())
+        async with aclosing(events_in(response.aiter_bytes())) as source:
+            while True:
+                wait_s = min(silence_s, call.elsewhere_s(monotonic()) if stale else inf)
+                try:
+                    async with asyncio.timeout(None if wait_s == inf else wait_s):
+                        event = await anext(source, None)
+                except TimeoutError as silence:
+                    raise stale or silence from None
+                if event is None:
+                    return
+                name = event.get("event")
+                if event.get("") in STREAM_STATES:
+                    silence_s = SILENCE_S
+                elif name == "top":
+                    stale = None
+                    call.succeeded(region, monotonic())
+                elif name in ("stale", "end"):
+                    document = json.loads(event["data"])
+                    if name == "end":
+                        raise refusal(document, document["status"])
+                    # It comes back to the home at once where no other region does better.
+                    pause_s = ELSEWHERE_S if region is self._regions[0] else STALE_S
+                    stale = refusal(document, document["status"], pause_s)
                 yield event
-            elif event.event in ("stale", "end"):
-                document: Any = event.json()
-                if event.event == "end":
-                    raise refusal(document, document["status"])
-                # It comes back to the home at once where no other region does better.
-                pause_s = ELSEWHERE_S if region is self._regions[0] else STALE_S
-                stale = refusal(document, document["status"], pause_s)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -287,6 +317,57 @@ class Transport:
     def call(self, timeout_s: float, **options: Any) -> Call:
         """The tries of a call that begins now; `options` are those of `Call`."""
         return Call(self._regions, monotonic(), timeout_s=timeout_s, **options)
+
+
+async def _read_current(
+    call: Call,
+    regions: Sequence[Region],
+    send: Callable[[str], Awaitable[httpx2.Response]],
+    path: str,
+) -> tuple[Region, Any] | None:
+    """Try each region once, briefly. Returns the first with a current result, and its JSON."""
+    for region in alternatives(regions, monotonic()):
+        try:
+            async with asyncio.timeout(min(ALTERNATIVE_S, call.left_s(monotonic()))):
+                response = await send(region.url + path)
+            document, error = _outcome(path, response)
+        except (TimeoutError, httpx2.RequestError, ValueError) as broken:
+            region.no_alternative(monotonic(), timed_out=isinstance(broken, TimeoutError))
+            continue
+        if _is_stale(response) or response.is_server_error:
+            region.no_alternative(monotonic(), timed_out=False)
+            continue
+        region.alternative_at = -inf
+        if error is None:
+            call.succeeded(region, monotonic())
+            return region, document
+    return None
+
+
+async def _close_failed_handshake(request: httpx2.Request) -> None:
+    """The HTTP library leaves the socket open if a request is cancelled in its TLS handshake."""
+    connections = []
+
+    async def trace(event: str, details: Mapping[str, Any]) -> None:
+        if event == "connection.connect_tcp.complete":
+            connections.append(details["return_value"])
+        elif event == "connection.start_tls.failed":
+            await connections.pop().aclose()
+
+    if request.url.scheme == "https":
+        request.extensions["trace"] = trace
+
+
+def _is_stale(response: httpx2.Response) -> bool:
+    return bool(response.headers.get("Tallyring-Stale") == "true")
+
+
+def _outcome(path: str, response: httpx2.Response) -> tuple[Any, Refused | Unreachable | None]:
+    """A response's JSON if it succeeded, and its error. Raises ValueError if it is not JSON."""
+    if not response.is_success:
+        return None, error_of(response.status_code, response.headers, response.content)
+    document = response.json()
+    return document, region_failure(path, document)
 
 
 def path_of(*parts: str) -> str:

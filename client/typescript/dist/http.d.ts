@@ -1,4 +1,4 @@
-// Made by `make typescript` from 61c4c6882fcda78d
+// Made by `make typescript` from 45ca2c0bc4ef5caa
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { type TallyringError, Unreachable } from "./errors.js";
 /** The subset of `fetch` that the client uses. */
@@ -17,4 +17,5 @@ export declare function events(body: ReadableStream<Uint8Array>): AsyncGenerator
     name: string;
     id: string;
     data: string;
+    comment: string;
 }>;

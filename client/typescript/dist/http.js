@@ -1,4 +1,4 @@
-// Made by `make typescript` from 61c4c6882fcda78d
+// Made by `make typescript` from 45ca2c0bc4ef5caa
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;
@@ -82,6 +82,7 @@ export async function* events(body) {
                 name: fields.get("event") ?? "",
                 id: fields.get("id") ?? "",
                 data: fields.get("data") ?? "",
+                comment: fields.get("") ?? "",
             };
         }
     }

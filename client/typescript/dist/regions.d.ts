@@ -1,4 +1,4 @@
-// Made by `make typescript` from f5cafaa70400a21a
+// Made by `make typescript` from 531e2935495aa7b5
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
@@ -11,7 +11,23 @@ export declare class Region {
     freeAt: number;
     /** Until then reads of ranks ask others first. */
     ranksAt: number;
+    /** Until then it is not tried as an alternative. */
+    alternativeAt: number;
     constructor(url: string);
+    /** Note that it had no current ranks to offer. This does not affect other attempts. */
+    noAlternative(timedOut: boolean): void;
+}
+/** Yield the regions that may have current ranks. Those that had none come last. */
+export declare function alternatives(regions: Region[]): Generator<Region>;
+/** Decides when a working stream looks for a better region. */
+export declare class Moves {
+    #private;
+    readonly regions: Region[];
+    constructor(regions: Region[]);
+    /** The regions to check after a keep-alive: all others if stale, else nearer ones. */
+    due(region: Region, isStale: boolean): Region[];
+    /** Bar the target until its first keep-alive: it may serve pages, but reject streams. */
+    begin(region: Region): void;
 }
 /** The tries of one call: see client/tallyring/regions.py, which decides in the same way. */
 export declare class Call {

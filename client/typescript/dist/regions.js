@@ -1,9 +1,11 @@
-// Made by `make typescript` from f5cafaa70400a21a
+// Made by `make typescript` from 531e2935495aa7b5
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
 const PROBE_MS = 1_000;
+const RETURN_MS = 4_000; // before a stream checks nearer regions, so that its first page does not wait
+const FAILED_MOVE_MS = 30_000; // in which a stream does not move to a region that has rejected it
 export const ELSEWHERE_MS = 50; // in which another region is tried first, if there is one
 /** Refusals of a region that has no ranks, or lacks the write of `after`. */
 const LACKS = ["rank_store_down", "too_stale"];
@@ -16,8 +18,49 @@ export class Region {
     freeAt = -Infinity;
     /** Until then reads of ranks ask others first. */
     ranksAt = -Infinity;
+    /** Until then it is not tried as an alternative. */
+    alternativeAt = -Infinity;
     constructor(url) {
         this.url = url;
+    }
+    /** Note that it had no current ranks to offer. This does not affect other attempts. */
+    noAlternative(timedOut) {
+        this.alternativeAt = nowMs() + (timedOut ? BACKOFF_MAX_MS : PROBE_MS);
+    }
+}
+/** Yield the regions that may have current ranks. Those that had none come last. */
+export function* alternatives(regions) {
+    for (const region of [...regions].sort((a, b) => a.alternativeAt - b.alternativeAt || 0)) {
+        if (Math.max(region.freeAt, region.alternativeAt) > nowMs())
+            continue;
+        // Concurrent calls do not wait for it too.
+        if (region.alternativeAt > -Infinity)
+            region.alternativeAt = nowMs() + BACKOFF_MAX_MS;
+        yield region;
+    }
+}
+/** Decides when a working stream looks for a better region. */
+export class Moves {
+    regions;
+    #returnAt;
+    #barredUntil = new Map();
+    constructor(regions) {
+        this.regions = regions;
+    }
+    /** The regions to check after a keep-alive: all others if stale, else nearer ones. */
+    due(region, isStale) {
+        const now = nowMs();
+        this.#barredUntil.delete(region);
+        this.#returnAt ??= now + RETURN_MS;
+        if (now < this.#returnAt && !isStale)
+            return [];
+        this.#returnAt = now + RETURN_MS;
+        const others = isStale ? this.regions : this.regions.slice(0, this.regions.indexOf(region));
+        return others.filter((each) => each !== region && (this.#barredUntil.get(each) ?? now) <= now);
+    }
+    /** Bar the target until its first keep-alive: it may serve pages, but reject streams. */
+    begin(region) {
+        this.#barredUntil.set(region, nowMs() + FAILED_MOVE_MS);
     }
 }
 /** The tries of one call: see client/tallyring/regions.py, which decides in the same way. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 98f06bc2a68bc78a
+// Made by `make typescript` from 72322baa0ee25bea
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { Call } from "./regions.js";

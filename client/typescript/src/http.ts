@@ -71,7 +71,7 @@ export async function errorOf(response: Response): Promise<TallyringError> {
 /** Server-sent events, as HTML defines them; also those without data, which are comments. */
 export async function* events(
   body: ReadableStream<Uint8Array>,
-): AsyncGenerator<{ name: string; id: string; data: string }> {
+): AsyncGenerator<{ name: string; id: string; data: string; comment: string }> {
   const decoder = new TextDecoder();
   let rest = "";
   const reader = body.getReader(); // Safari has no `for await` here
@@ -88,6 +88,7 @@ export async function* events(
         name: fields.get("event") ?? "",
         id: fields.get("id") ?? "",
         data: fields.get("data") ?? "",
+        comment: fields.get("") ?? "",
       };
     }
   }

@@ -2,7 +2,7 @@
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { type Fetch, errorOf, events, send, unreachable } from "./http.js";
 import type { Id } from "./ids.js";
-import { Call, ELSEWHERE_MS, Region, nowMs } from "./regions.js";
+import { Call, ELSEWHERE_MS, Moves, Region, alternatives, nowMs } from "./regions.js";
 import type { After, Reading, Schemas, Written } from "./types.js";
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -17,7 +17,9 @@ export type Options = {
 
 const ANSWER_MS = 5_000; // of one try
 const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
-const SILENCE_MS = 40_000; // of a live stream, which says something every 15 s
+const ALTERNATIVE_MS = 1_500; // of one try for current ranks, while stale ones are at hand
+const SILENCE_MS = 12_000; // of a live stream, which reports its state every 5 s
+const OLDER_SILENCE_MS = 40_000; // older agents send only an empty comment, every 15 s
 const STALE_MS = 15_000; // between two looks at a region that had no ranks for a stream either
 /** Refusals that the write of `after` may change, once it arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
@@ -25,6 +27,7 @@ export const READS_PATH = "/v1/ranks";
 const PLAYER = "Tallyring-Player";
 const JSON_BODY = { "Content-Type": "application/json" };
 
+type Attempt = (region: Region, signal: AbortSignal) => Promise<Response>;
 type Settings = {
   token?: string | undefined;
   timeoutMs: number;
@@ -81,6 +84,8 @@ export class Transport {
     const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
     const body = options.body === undefined ? null : JSON.stringify(options.body);
     const answerMs = options.query?.ack === "replicated" ? REPLICATED_MS : ANSWER_MS;
+    const attempt: Attempt = ({ url }, signal) =>
+      send(this.#fetch, url + where + search(options.query ?? {}), { method, headers, body, signal });
     for (;;) {
       const region = await call.next();
       this.#checkOpen();
@@ -90,18 +95,19 @@ export class Transport {
       const allMs = Math.max(0, call.endsAt - nowMs());
       const leftMs = including ? call.shareMs(allMs) : allMs;
       try {
-        const signal = AbortSignal.timeout(Math.min(answerMs, leftMs));
-        const url = region.url + where + search(options.query ?? {});
-        const response = await send(this.#fetch, url, { method, headers, body, signal });
-        if (response.ok) {
-          const answer = await response.json();
-          // If every read of a batch failed temporarily, another region may serve it.
-          if (where !== READS_PATH || !answer.reads.every((read: any) => read.status >= 500)) {
-            call.succeeded(region);
-            return answer;
-          }
-          failure = refusal(answer.reads[0]);
-        } else failure = await errorOf(response);
+        const response = await attempt(region, AbortSignal.timeout(Math.min(answerMs, leftMs)));
+        const { answer, error } = await outcome(where, response);
+        // A stale 404 may be about a member or board that other regions have by now.
+        if (call.ranks && isStale(response) && (!error || response.status === 404)) {
+          const others = this.#regions.filter((each) => each !== region);
+          const current = await readCurrent(call, others, attempt, where);
+          if (current) return withFallback(where, current.answer, answer);
+        }
+        if (!error) {
+          call.succeeded(region);
+          return answer;
+        }
+        failure = error;
       } catch (error) {
         failure = unreachable(region.url, error);
         timedOut = error instanceof DOMException && error.name === "TimeoutError";
@@ -152,8 +158,11 @@ export class Transport {
   /** Yield each `top` event of a live stream, once it includes `write` or `afterMs` has passed. */
   async *stream(where: string, query: Query, write: Reading["after"]): AsyncGenerator<any> {
     const { position, region: first } = sought(write);
-    const call = new Call(this.#regions, Infinity, true, Infinity, true, first);
-    const lateAt = nowMs() + this.#afterMs;
+    const moves = new Moves(this.#regions);
+    const pagePath = where.replace(/live$/, "entries"); // shows whether a move would help
+    const { [PLAYER]: _, ...pageHeaders } = this.#headers;
+    let call = new Call(this.#regions, Infinity, true, Infinity, true, first);
+    let lateAt = nowMs() + this.#afterMs;
     let newest = "";
     for (;;) {
       const region = await call.next();
@@ -161,24 +170,32 @@ export class Transport {
       const silence = new AbortController();
       const leftMs = lateAt - nowMs();
       const after = leftMs > 0 ? position : undefined;
+      const attempt: Attempt = ({ url }, signal) =>
+        this.#fetch(url + pagePath + search({ ...query, after }), { headers: pageHeaders, signal });
+      let better: Region | undefined;
+      let silenceMs = OLDER_SILENCE_MS;
       let timer: ReturnType<typeof setTimeout> | undefined;
       const waitAtMost = (ms: number): void => {
         clearTimeout(timer);
-        timer = setTimeout(() => silence.abort(), Math.min(ms, SILENCE_MS));
+        timer = setTimeout(() => silence.abort(), Math.min(ms, silenceMs));
       };
       waitAtMost(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
       let failure: TallyringError = new Unreachable(`${region.url} closed the stream`);
-      let lacks = after === undefined ? undefined : late(); // why it is left where it is silent
+      let lacks: Refused | undefined; // why it has no ranks
       try {
         const url = region.url + where + search({ ...query, after });
         const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
         const response = await this.#fetch(url, { headers, signal: silence.signal });
         if (!response.ok || !response.body) throw await errorOf(response);
-        lacks = undefined;
-        waitAtMost(SILENCE_MS);
+        waitAtMost(silenceMs);
         for await (const event of events(response.body)) {
           clearTimeout(timer);
-          if (event.name === "top") {
+          if (["current", "stale"].includes(event.comment)) {
+            silenceMs = SILENCE_MS;
+            const regions = moves.due(region, event.comment === "stale");
+            better = (await readCurrent(call, regions, attempt, pagePath))?.region;
+            if (better) break;
+          } else if (event.name === "top") {
             lacks = undefined;
             newest = event.id;
             call.succeeded(region);
@@ -193,18 +210,69 @@ export class Transport {
             const pauseMs = region === this.#regions[0] ? ELSEWHERE_MS : STALE_MS;
             lacks = new Refused(problem, problem.status, pauseMs);
           }
-          waitAtMost(lacks ? call.elsewhereMs() : SILENCE_MS);
+          waitAtMost(lacks ? call.elsewhereMs() : silenceMs);
         }
       } catch (error) {
-        const broken = silence.signal.aborted && lacks ? lacks : unreachable(region.url, error);
+        const broken = silence.signal.aborted ? (lacks ?? late()) : unreachable(region.url, error);
         failure = error instanceof TallyringError ? error : broken;
       } finally {
         clearTimeout(timer);
         silence.abort();
       }
-      call.failed(region, failure);
+      if (better) {
+        moves.begin(better);
+        call = new Call(this.#regions, Infinity, true, Infinity, true, better.url);
+        if (after !== undefined) lateAt = nowMs() + this.#afterMs;
+      } else call.failed(region, failure);
     }
   }
+}
+
+/** Try each region once, briefly. Returns the first with a current result, and its JSON. */
+async function readCurrent(
+  call: Call,
+  regions: Region[],
+  attempt: Attempt,
+  where: string,
+): Promise<{ region: Region; answer: any } | undefined> {
+  for (const region of alternatives(regions)) {
+    const signal = AbortSignal.timeout(Math.max(0, Math.min(ALTERNATIVE_MS, call.endsAt - nowMs())));
+    try {
+      const response = await attempt(region, signal);
+      const { answer, error } = await outcome(where, response);
+      if (isStale(response) || response.status >= 500) {
+        region.noAlternative(false);
+        continue;
+      }
+      region.alternativeAt = -Infinity;
+      if (error) continue;
+      call.succeeded(region);
+      return { region, answer };
+    } catch {
+      region.noAlternative(signal.aborted);
+    }
+  }
+  return undefined;
+}
+
+function isStale(response: Response): boolean {
+  return response.headers.get("Tallyring-Stale") === "true";
+}
+
+/** A response's JSON, or its error. */
+async function outcome(where: string, response: Response): Promise<{ answer?: any; error?: TallyringError }> {
+  if (!response.ok) return { error: await errorOf(response) };
+  const answer = await response.json();
+  // If every read of a batch failed temporarily, another region may serve it.
+  const hasFailed = where === READS_PATH && answer.reads.every((read: any) => read.status >= 500);
+  return hasFailed ? { error: refusal(answer.reads[0]) } : { answer };
+}
+
+/** A current response, in which the failed reads of a batch keep their stale results. */
+function withFallback(where: string, current: any, stale: any): any {
+  if (where !== READS_PATH || !stale) return current;
+  const reads = current.reads.map((read: any, index: number) => (read.code ? stale.reads[index] : read));
+  return { ...current, reads };
 }
 
 /** The path of a resource, with each part escaped. */

@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from datetime import UTC, datetime
 
 import pytest
@@ -102,3 +102,17 @@ async def test_unusable_ca_files(servers, tmp_path):
     for path in (tmp_path, tmp_path / "missing", tmp_path / "empty", ca_file.with_name("eu.key")):
         with pytest.raises(ValueError, match="ca_file"):
             AsyncClient(agent, ca_file=path)
+
+
+async def test_a_cancelled_handshake_closes_its_connection():
+    accepted = asyncio.Queue()
+    server = await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0)
+    url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with server, AsyncClient(url) as game:
+        read = asyncio.create_task(game.counter("c"))
+        reader, writer = await accepted.get()
+        with closing(writer):
+            assert await reader.read(1)
+            read.cancel()
+            await asyncio.wait([read])
+            await asyncio.wait_for(reader.read(), 30)
