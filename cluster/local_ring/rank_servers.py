@@ -72,10 +72,12 @@ async def _until(holds: Callable[[], Awaitable[bool]]) -> None:
             await asyncio.sleep(POLL_S)
 
 
-async def start_server(stack: AsyncExitStack, folder: Path, *options: str) -> Server:
-    """Start a server on a free port, and wait until it answers."""
+async def start_server(
+    stack: AsyncExitStack, folder: Path, *options: str, port: int | None = None
+) -> Server:
+    """Start a server, by default on a free port, and wait until it responds."""
     await asyncio.to_thread(folder.mkdir, parents=True)
-    port = free_port()
+    port = port or free_port()
     line = [await asyncio.to_thread(server_binary), *options, "--port", str(port)]
     line += ["--bind", "127.0.0.1", "--dir", str(folder), "--logfile", "log"]
     process = await asyncio.create_subprocess_exec(*line)
