@@ -57,7 +57,8 @@ def with_fallback(path: str, current: Any, stale: Any) -> Any:
     if path != READS_PATH or stale is None:
         return current
     pairs = zip(current["reads"], stale["reads"], strict=True)
-    return {**current, "reads": [old if "code" in new else new for new, old in pairs]}
+    reads = [new if new.get("code") in (None, "not_ranked") else old for new, old in pairs]
+    return {**current, "reads": reads}
 
 
 def region_failure(path: str, response: Any) -> Unavailable | None:

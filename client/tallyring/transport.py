@@ -198,6 +198,8 @@ class Transport:
                 ):
                     others = [each for each in self._regions if each is not region]
                     if current := await _read_current(call, others, send, path):
+                        if isinstance(current[1], NotRanked):
+                            raise current[1]
                         return with_fallback(path, current[1], document)
                 if error is None:
                     call.succeeded(region, monotonic())
@@ -325,7 +327,7 @@ async def _read_current(
     send: Callable[[str], Awaitable[httpx2.Response]],
     path: str,
 ) -> tuple[Region, Any] | None:
-    """Try each region once, briefly. Returns the first with a current result, and its JSON."""
+    """Try each region once, briefly. Returns the first current one, and its JSON or NotRanked."""
     for region in alternatives(regions, monotonic()):
         try:
             async with asyncio.timeout(min(ALTERNATIVE_S, call.left_s(monotonic()))):
@@ -338,9 +340,9 @@ async def _read_current(
             region.no_alternative(monotonic(), timed_out=False)
             continue
         region.alternative_at = -inf
-        if error is None:
+        if error is None or isinstance(error, NotRanked):
             call.succeeded(region, monotonic())
-            return region, document
+            return region, error or document
     return None
 
 

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 72322baa0ee25bea
+// Made by `make typescript` from 41a5ceaf9c103b12
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { Call } from "./regions.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 72322baa0ee25bea
+// Made by `make typescript` from 41a5ceaf9c103b12
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -71,12 +71,14 @@ export class Transport {
             const leftMs = including ? call.shareMs(allMs) : allMs;
             try {
                 const response = await attempt(region, AbortSignal.timeout(Math.min(answerMs, leftMs)));
-                const { answer, error } = await outcome(where, response);
+                let { answer, error } = await outcome(where, response);
                 // A stale 404 may be about a member or board that other regions have by now.
                 if (call.ranks && isStale(response) && (!error || response.status === 404)) {
                     const others = this.#regions.filter((each) => each !== region);
                     const current = await readCurrent(call, others, attempt, where);
-                    if (current)
+                    if (current?.error)
+                        error = current.error;
+                    else if (current)
                         return withFallback(where, current.answer, answer);
                 }
                 if (!error) {
@@ -212,7 +214,7 @@ export class Transport {
         }
     }
 }
-/** Try each region once, briefly. Returns the first with a current result, and its JSON. */
+/** Try each region once, briefly. Returns the first current one, and its JSON or `not_ranked`. */
 async function readCurrent(call, regions, attempt, where) {
     for (const region of alternatives(regions)) {
         const signal = AbortSignal.timeout(Math.max(0, Math.min(ALTERNATIVE_MS, call.endsAt - nowMs())));
@@ -224,10 +226,10 @@ async function readCurrent(call, regions, attempt, where) {
                 continue;
             }
             region.alternativeAt = -Infinity;
-            if (error)
+            if (error && error.code !== "not_ranked")
                 continue;
             call.succeeded(region);
-            return { region, answer };
+            return { region, answer, error };
         }
         catch {
             region.noAlternative(signal.aborted);
@@ -251,7 +253,7 @@ async function outcome(where, response) {
 function withFallback(where, current, stale) {
     if (where !== READS_PATH || !stale)
         return current;
-    const reads = current.reads.map((read, index) => (read.code ? stale.reads[index] : read));
+    const reads = current.reads.map((read, index) => read.code && read.code !== "not_ranked" ? stale.reads[index] : read);
     return { ...current, reads };
 }
 /** The path of a resource, with each part escaped. */

@@ -96,12 +96,13 @@ export class Transport {
       const leftMs = including ? call.shareMs(allMs) : allMs;
       try {
         const response = await attempt(region, AbortSignal.timeout(Math.min(answerMs, leftMs)));
-        const { answer, error } = await outcome(where, response);
+        let { answer, error } = await outcome(where, response);
         // A stale 404 may be about a member or board that other regions have by now.
         if (call.ranks && isStale(response) && (!error || response.status === 404)) {
           const others = this.#regions.filter((each) => each !== region);
           const current = await readCurrent(call, others, attempt, where);
-          if (current) return withFallback(where, current.answer, answer);
+          if (current?.error) error = current.error;
+          else if (current) return withFallback(where, current.answer, answer);
         }
         if (!error) {
           call.succeeded(region);
@@ -228,13 +229,13 @@ export class Transport {
   }
 }
 
-/** Try each region once, briefly. Returns the first with a current result, and its JSON. */
+/** Try each region once, briefly. Returns the first current one, and its JSON or `not_ranked`. */
 async function readCurrent(
   call: Call,
   regions: Region[],
   attempt: Attempt,
   where: string,
-): Promise<{ region: Region; answer: any } | undefined> {
+): Promise<{ region: Region; answer: any; error: TallyringError | undefined } | undefined> {
   for (const region of alternatives(regions)) {
     const signal = AbortSignal.timeout(Math.max(0, Math.min(ALTERNATIVE_MS, call.endsAt - nowMs())));
     try {
@@ -245,9 +246,9 @@ async function readCurrent(
         continue;
       }
       region.alternativeAt = -Infinity;
-      if (error) continue;
+      if (error && (error as Refused).code !== "not_ranked") continue;
       call.succeeded(region);
-      return { region, answer };
+      return { region, answer, error };
     } catch {
       region.noAlternative(signal.aborted);
     }
@@ -271,7 +272,9 @@ async function outcome(where: string, response: Response): Promise<{ answer?: an
 /** A current response, in which the failed reads of a batch keep their stale results. */
 function withFallback(where: string, current: any, stale: any): any {
   if (where !== READS_PATH || !stale) return current;
-  const reads = current.reads.map((read: any, index: number) => (read.code ? stale.reads[index] : read));
+  const reads = current.reads.map((read: any, index: number) =>
+    read.code && read.code !== "not_ranked" ? stale.reads[index] : read,
+  );
   return { ...current, reads };
 }
 

@@ -79,10 +79,12 @@ async def test_reads_prefer_a_current_region_until_the_first_recovers(client, re
     async with client(urls) as call:
         await eventually(lambda: call("top"), equals=us.scores)
         await eventually(lambda: call("rank", "new"), equals=2)
-        assert await call("rank", "old") == 1
+        await eventually(lambda: call("rank", "old"), equals="not_ranked")  # as after a ban
         assert await call("rank", "nobody") == "not_ranked"
         members = "ann", "old", "new", "nobody"
-        await eventually(lambda: call("batch", *members), equals=[15, 1, 2, "not_ranked"])
+        await eventually(
+            lambda: call("batch", *members), equals=[15, "not_ranked", 2, "not_ranked"]
+        )
         eu.state = "current"
         assert await call("top") == eu.scores
 
