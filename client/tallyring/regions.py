@@ -32,6 +32,7 @@ from tallyring.errors import (
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 5.0
 ELSEWHERE_S = 0.05  # in which another region is tried first, if there is one
 PROBE_S = 1.0  # between two calls that try a region which has failed: others go elsewhere
+IN_PROGRESS_S = 900.0  # the longest extension of a call whose work continues in the agent
 RETURN_S = 4.0  # before a stream checks nearer regions, so that its first page does not wait
 FAILED_MOVE_S = 30.0  # in which a stream does not move to a region that has rejected it
 
@@ -123,6 +124,7 @@ class Call:
     ) -> None:
         self._regions = sorted(regions, key=lambda region: region.url != first)
         self.deadline = now + timeout_s  # may be changed between tries
+        self._timeout_s, self._latest = timeout_s, self.deadline + IN_PROGRESS_S
         self._wait_max_s = wait_max_s
         self.repeatable = repeatable  # may be changed between tries
         self.ranks = ranks
@@ -194,6 +196,10 @@ class Call:
             case RateLimited():  # in another region the rate would be exceeded
                 until = now + error.retry_after_s
                 self._refused_until = dict.fromkeys((its.url for its in self._regions), until)
+            case Unavailable() if error.document.get("in_progress"):
+                self._regions = [region]  # another may not know what this one is checking
+                until = self._refused_until[region.url] = now + error.retry_after_s
+                self.deadline = min(until + self._timeout_s, self._latest)
             case Unavailable():
                 self._refused_until[region.url] = now + error.retry_after_s
                 if isinstance(error, RankStoreDown | TooStale):

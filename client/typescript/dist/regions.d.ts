@@ -1,4 +1,4 @@
-// Made by `make typescript` from 531e2935495aa7b5
+// Made by `make typescript` from 4e9c220f59b4df9b
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
@@ -36,7 +36,7 @@ export declare class Call {
     repeatable: boolean;
     readonly waitMaxMs: number;
     readonly ranks: boolean;
-    readonly regions: Region[];
+    regions: Region[];
     /** Of the last try. */
     region: Region;
     /**

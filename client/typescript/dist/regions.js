@@ -1,9 +1,10 @@
-// Made by `make typescript` from 531e2935495aa7b5
+// Made by `make typescript` from 4e9c220f59b4df9b
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
 const PROBE_MS = 1_000;
+const IN_PROGRESS_MS = 900_000; // the longest extension of a call whose work continues in the agent
 const RETURN_MS = 4_000; // before a stream checks nearer regions, so that its first page does not wait
 const FAILED_MOVE_MS = 30_000; // in which a stream does not move to a region that has rejected it
 export const ELSEWHERE_MS = 50; // in which another region is tried first, if there is one
@@ -75,6 +76,8 @@ export class Call {
     #worse = []; // could not read what another one may
     #untrusted = new Set();
     #isDefinite = true; // no try of it may have been carried out
+    #timeoutMs;
+    #latest;
     regions;
     /** Of the last try. */
     region;
@@ -89,6 +92,8 @@ export class Call {
         this.ranks = ranks;
         this.regions = [...regions].sort((a, b) => +(b.url === first) - +(a.url === first));
         this.region = this.regions[0];
+        this.#timeoutMs = endsAt - this.#began;
+        this.#latest = endsAt + IN_PROGRESS_MS;
     }
     #freeAt(region, now) {
         return Math.max(region.freeAt, this.#refusedUntil.get(region) ?? now, now);
@@ -155,6 +160,10 @@ export class Call {
             throw error;
         }
         else {
+            if (error.problem.in_progress) {
+                this.regions = [region]; // another may not know what this one is checking
+                this.endsAt = Math.min(now + error.retryAfterMs + this.#timeoutMs, this.#latest);
+            }
             const everywhere = error.code === "rate_limited"; // elsewhere the rate would be exceeded
             for (const its of everywhere ? this.regions : [region])
                 this.#refusedUntil.set(its, now + error.retryAfterMs);

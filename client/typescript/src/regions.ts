@@ -4,6 +4,7 @@ import { BadCertificate, Refused, type TallyringError, Unreachable, passes } fro
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
 const PROBE_MS = 1_000;
+const IN_PROGRESS_MS = 900_000; // the longest extension of a call whose work continues in the agent
 const RETURN_MS = 4_000; // before a stream checks nearer regions, so that its first page does not wait
 const FAILED_MOVE_MS = 30_000; // in which a stream does not move to a region that has rejected it
 export const ELSEWHERE_MS = 50; // in which another region is tried first, if there is one
@@ -72,7 +73,9 @@ export class Call {
   #worse: Region[] = []; // could not read what another one may
   #untrusted = new Set<Region>();
   #isDefinite = true; // no try of it may have been carried out
-  readonly regions: Region[];
+  readonly #timeoutMs: number;
+  readonly #latest: number;
+  regions: Region[];
   /** Of the last try. */
   region: Region;
 
@@ -90,6 +93,8 @@ export class Call {
   ) {
     this.regions = [...regions].sort((a, b) => +(b.url === first) - +(a.url === first));
     this.region = this.regions[0]!;
+    this.#timeoutMs = endsAt - this.#began;
+    this.#latest = endsAt + IN_PROGRESS_MS;
   }
 
   #freeAt(region: Region, now: number): number {
@@ -150,6 +155,10 @@ export class Call {
     } else if (!passes(error) || !(this.repeatable || error.problem.definite)) {
       throw error;
     } else {
+      if (error.problem.in_progress) {
+        this.regions = [region]; // another may not know what this one is checking
+        this.endsAt = Math.min(now + error.retryAfterMs + this.#timeoutMs, this.#latest);
+      }
       const everywhere = error.code === "rate_limited"; // elsewhere the rate would be exceeded
       for (const its of everywhere ? this.regions : [region])
         this.#refusedUntil.set(its, now + error.retryAfterMs);

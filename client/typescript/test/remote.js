@@ -15,6 +15,7 @@ const methods = {
     const results = await game.read(members.map((member) => ({ board: "b", member })));
     return results.map((result) => result.code ?? result.score);
   },
+  approve: async () => (await game.approve("b", "previous:week", "0".repeat(64))).version,
   next_page: async () => scores((await stream.next()).value),
 };
 
