@@ -154,9 +154,12 @@ class Previews:
                 preview.ended.set()
         return KEPT_S if self._previews else None
 
-    async def changes_prizes(self, placed: BoardWindow, final: Final) -> bool:
+    async def changes_prizes(
+        self, placed: BoardWindow, final: Final, only: set[bytes] | None
+    ) -> bool:
         """Whether a revision would change a band or a move. Call it for one window at a time."""
-        return await self._dry_run(placed, final, "reviews", changes_prizes, current_rules=False)
+        compare_prizes = partial(changes_prizes, only=only)
+        return await self._dry_run(placed, final, "reviews", compare_prizes, current_rules=False)
 
     async def _dry_run(
         self,

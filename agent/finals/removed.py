@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 
 import msgspec
 
@@ -56,19 +56,21 @@ def changes_prizes(
     expired: Collection[bytes],
     shards: Iterable[Iterable[Ranked]],
     pace: Paced,
+    only: Container[bytes] | None = None,
 ) -> bool:
     """Whether a revision would give other bands or moves than one that only applies erasures.
 
     Args:
         expired: the members whom an expired ban keeps out.
+        only: the members whose live scores count, if not all. The others keep their listed ones.
     """
     base, composite = draft.base, draft.placed.encoding.composite
     assert base is not None
 
-    def certified() -> Iterator[Ranked]:
+    def certified(*, with_aliases: bool) -> Iterator[Ranked]:
         for row in base.rows():
             is_kept = row.member and (not draft.is_erased(row.member) or draft.hides(row.member))
-            if is_kept or draft.hides(alias_of(row)):
+            if is_kept or (with_aliases and draft.hides(alias_of(row))):
                 at_ms = NEVER_MS if row.reached_ms is None else row.reached_ms
                 groups = msgspec.msgpack.encode(row.groups) if row.groups else None
                 yield row.score, composite(0, at_ms), row.member or row.proof, at_ms, groups
@@ -76,7 +78,10 @@ def changes_prizes(
     def hides(member: bytes) -> bool:
         return draft.hides(member) or draft.is_erased(member) or member in expired
 
-    before = drafted(draft._replace(hides=lambda _: False), [certified()], pace)
+    if only is not None:
+        listed = (each for each in certified(with_aliases=False) if each[2] not in only)
+        shards = [listed, *((each for each in shard if each[2] in only) for shard in shards)]
+    before = drafted(draft._replace(hides=lambda _: False), [certified(with_aliases=True)], pace)
     with paired(before, drafted(draft._replace(hides=hides), shards, pace), pace) as (members, _):
         return any(
             (was.prizes() if was else {}) != (now.prizes() if now else {})

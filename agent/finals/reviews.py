@@ -72,7 +72,9 @@ class Host(Protocol):
     async def submit(self, operation: Operation) -> bool:
         """Commit an operation; returns whether it changed a cell."""
 
-    async def changes_prizes(self, placed: BoardWindow, final: Final) -> bool:
+    async def changes_prizes(
+        self, placed: BoardWindow, final: Final, only: set[bytes] | None
+    ) -> bool:
         """Call `removed.changes_prizes` with the members of all shards."""
 
     async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
@@ -171,13 +173,17 @@ class Reviews:
 
     async def _changes_prizes(self, space: bytes, final: Final, shards: int) -> bool:
         host, pages = self._host, list[Moderated]()
-        if gets_final(space, host.state()) and (placed := host.state().catalog.placed(space)):
-            return await host.changes_prizes(placed, final)
+        placed = host.state().catalog.placed(space) if gets_final(space, host.state()) else None
+        if placed and not final.excluded:
+            return await host.changes_prizes(placed, final, None)
         for shard in range(shards):
             after: bytes | None = b""
             while after is not None:
                 pages.append(await host.moderated(shard, space, after))
                 after = pages[-1].last
+        if placed:  # the late entries of excluded agents are no moderator's act
+            acts = (each for its in pages for each in (its.totals, its.reinstated, its.corrected))
+            return await host.changes_prizes(placed, final, set[bytes]().union(*acts))
         check = partial(may_be_outdated, space=space, bans=host.state().bans, pages=pages)
         if (is_outdated := await host.read_list(_list_of(space, final), check)) is None:
             raise Unavailable("busy", "the list is being fetched")

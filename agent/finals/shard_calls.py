@@ -109,6 +109,7 @@ class Moderated(NamedTuple):
 
     totals: dict[bytes, int | None]
     reinstated: list[bytes]
+    corrected: list[bytes]
     last: bytes | None
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from agent.boards.bans import Bans, ban_key, ban_of, scopes_over
 from agent.boards.rules.base import Slots
+from agent.crdt.adjustment import ADJUSTMENT_KINDS
 from agent.crdt.discount import DISCOUNT_PREFIX
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
@@ -44,6 +45,7 @@ def moderated_after(snapshot: Snapshot, space: bytes, after: bytes) -> Moderated
     return Moderated(
         rescored(snapshot, space, page),
         [member for member, ban in bans if not ban.on and not ban.is_expiry],
+        [member for member, its in page if any(slot[0] in ADJUSTMENT_KINDS for slot, _ in its)],
         page[-1][0] if page else None,
     )
 

@@ -217,11 +217,12 @@ class Contests:
         """
         agent, (url, *_) = next(iter(self._urls.items()))
         async with _session(LAST_READ_S) as session:
-            for contest in self.all:
-                await _approve(session, contest, url, contest.last.get(agent))
+            approved = [
+                await _approve(session, each, url, each.last.get(agent)) for each in self.all
+            ]
             while (length := await self._read_feed(session, url)) == FEED_LIMIT:
                 pass
-        return length is not None
+        return length is not None and all(approved)
 
     async def read_last(self, contests: list[Contest]) -> None:
         """Read these contests at every agent, into their `last`."""
@@ -265,12 +266,13 @@ def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
 
 async def _approve(
     session: aiohttp.ClientSession, contest: Contest, url: str, served: Served | None
-) -> None:
-    """Approve the final standings that an agent has served, if the contest is to be released."""
+) -> bool:
+    """Approve served final standings if the contest is to be released; False if that failed."""
     if contest.review == "approved" and served is not None and not served.generation:
         contest.approvals_sent += 1
         path = f"/v1/boards/{contest.spec.name}/windows/{contest.window.id}/approve?generation=0"
-        await request(session, "POST", url + path, {"hash": served.hash})
+        return (await request(session, "POST", url + path, {"hash": served.hash}))[0] is Outcome.OK
+    return True
 
 
 async def _read(

@@ -340,7 +340,9 @@ class Certifying:
         with lists.opened(database) as reader:
             return function(reader)
 
-    async def changes_prizes(self, placed: BoardWindow, final: Final) -> bool:
+    async def changes_prizes(
+        self, placed: BoardWindow, final: Final, only: set[bytes] | None
+    ) -> bool:
         assert final.in_force is not None
         if not (database := self._disk.list_of(placed.space, final.in_force.hash)):
             raise Unavailable("busy", "the list is being fetched")
@@ -348,7 +350,7 @@ class Certifying:
         members = [sorted_shard(each._disk, placed, each.state())[1] for each in shards]
         with lists.opened(database) as base:
             draft = draft_of(placed, self.state(), base, current_rules=False)
-            return changes_prizes(draft, self._kept_out(placed, final), members, unpaced)
+            return changes_prizes(draft, self._kept_out(placed, final), members, unpaced, only)
 
     async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
         shards = [self, *dict(self._other_shards())]

@@ -162,6 +162,28 @@ async def test_erasure_and_acts_that_change_no_prize_hold_nothing(finals, game):
     await feeds_list(finals, "harmless", [0])
 
 
+@pytest.mark.parametrize("act", ["harmless", "discounted", "corrected"])
+async def test_late_entries_hold_nothing_and_hide_no_act(finals, act):
+    board, (eve, ann, bob, late) = f"late-{act}", [next(UNUSED) for _ in range(4)]
+    await finals.board(board, bands=CHAMPION, review="manual")
+    await finals.play("eu", board, {eve: 900, ann: 30, bob: 20})
+    await settled(finals.ring)
+    async with finals.parted("us"):
+        await finals.play("us", board, {late: 5_000, ann: 1_000})
+        if act == "corrected":
+            correction = {"score": 0, "reason": "bot"}
+            path = f"/v1/boards/{board}/entries/{eve}?window={finals.today}"
+            await finals.send("us", "PUT", path, correction)
+        day = await finals.next_day()
+        await finals.override("eu", board, day, "us")
+        assert (await finals.final("eu", board, day))["total"] == 3
+    await settled(finals.ring)
+    discount = {"board": board, "member": eve if act == "discounted" else bob, "agent": "eu"}
+    await finals.send("eu", "POST", "/v1/ring/discount", discount)
+    blocker = partial(review_field, finals, "eu", board, "blocked_by")
+    await eventually(blocker, equals=[None if act == "harmless" else "needs_revision"])
+
+
 async def test_changed_promotion_holds_the_window(finals, game):
     scores = descending(PLAYERS[:3])
     await enter_results(finals, "moves", scores, bands=None, groups=[league(3, 1)])
@@ -299,8 +321,7 @@ async def test_dry_run_is_reused_only_while_every_shard_confirms_it():
         try:
             assert await blocker() == ["unchecked"]
             problem = (await approve(region, "eu", "cup", day))[1]
-            assert problem["code"] == "busy"
-            assert problem.get("in_progress", False) == ("cannot be" not in problem["detail"])
+            assert (problem["code"], "cannot be checked" in problem["detail"]) == ("busy", True)
         finally:
             os.kill(second_shard, signal.SIGCONT)
         await eventually(blocker, equals=[None])

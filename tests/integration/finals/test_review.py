@@ -47,9 +47,11 @@ async def feeds_list(finals, board, versions):
 
 async def approve(finals, name, board, day):
     hash_ = (await finals.final(name, board, day))["certificate"]["hash"]
-    return await finals.ask(
-        name, "POST", f"/v1/boards/{board}/windows/{day}/approve", {"hash": hash_}
-    )
+    path = f"/v1/boards/{board}/windows/{day}/approve"
+    while True:  # as the clients do; the agent waits before each response
+        status, response = await finals.ask(name, "POST", path, {"hash": hash_})
+        if not response.get("in_progress"):
+            return status, response
 
 
 async def test_feed_lists_only_the_approved_revision(finals, game):
