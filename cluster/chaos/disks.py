@@ -61,12 +61,13 @@ def copied_cells(agent: LocalAgent, copy: Path) -> Cells:
 
 
 def majors_of(cells: Cells) -> Majors:
-    """The `major` of the cells that hold counters and scores."""
-    return {
-        (space.board, member.decode(), slot): value[0]
-        for (_, packed, member, slot), value in cells.items()
-        if slot[0] in KINDS and (space := decode_space(packed)) is not None
-    }
+    """The `major` of the cells that hold counters and scores; the greatest of a board's windows."""
+    majors: Majors = {}
+    for (_, packed, member, slot), (major, *_) in cells.items():
+        if slot[0] in KINDS and (space := decode_space(packed)) is not None:
+            cell = space.board, member.decode(), slot
+            majors[cell] = max(major, majors.get(cell, major))
+    return majors
 
 
 def loss_of(agent: str, at_s: float, gone: Cells, others: Collection[Cells]) -> Loss:
