@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from contextlib import suppress
 from ipaddress import ip_address
 
 import structlog
@@ -74,36 +75,44 @@ class Listener(web.BaseSite):
 
     async def _accept(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            while True:
-                await _readable(self._listener)
-                try:
-                    for _ in range(self._accepts_max):
-                        connection, (remote, *_) = self._listener.accept()
-                        if len(self._handshakes) >= HANDSHAKES_MAX:
-                            self._handshakes.pop(next(iter(self._handshakes))).cancel()
-                        task = tasks.create_task(self._connect(connection, remote))
-                        self._handshakes[connection] = task
-                except BlockingIOError:
-                    continue
-                except OSError as error:  # for example, out of file descriptors
-                    self._warn("accept_failed", error, "")
-                    await asyncio.sleep(ACCEPT_RETRY_S)
+            with suppress(asyncio.CancelledError):  # by `stop`; the group would cancel every task
+                await self._accept_batches(tasks)
+            for task in self._handshakes.values():
+                task.cancel()
+
+    async def _accept_batches(self, tasks: asyncio.TaskGroup) -> None:
+        while True:
+            await _readable(self._listener)
+            try:
+                for _ in range(self._accepts_max):
+                    connection, (remote, *_) = self._listener.accept()
+                    if len(self._handshakes) >= HANDSHAKES_MAX:
+                        self._handshakes.pop(next(iter(self._handshakes))).cancel()
+                    task = tasks.create_task(self._connect(connection, remote))
+                    self._handshakes[connection] = task
+            except BlockingIOError:
+                continue
+            except OSError as error:  # for example, out of file descriptors
+                self._warn("accept_failed", error, "")
+                await asyncio.sleep(ACCEPT_RETRY_S)
 
     async def _connect(self, connection: socket.socket, remote: str) -> None:
         loop = asyncio.get_running_loop()
         try:
             with connection:
                 connection.setblocking(False)
-                if self._tls is None:
-                    await loop.connect_accepted_socket(self._http, _detached(connection))
-                    return
-                async with asyncio.timeout(HANDSHAKE_S):
-                    await _readable(connection)
-                    is_tls = connection.recv(1, socket.MSG_PEEK) == HANDSHAKE_RECORD
-                    context = self._tls.server() if is_tls else None
-                    await loop.connect_accepted_socket(
-                        self._http, _detached(connection), ssl=context
-                    )
+                if self._tls is not None:
+                    async with asyncio.timeout(HANDSHAKE_S):
+                        await _readable(connection)
+                        if connection.recv(1, socket.MSG_PEEK) == HANDSHAKE_RECORD:
+                            context = self._tls.server()
+                            await loop.connect_accepted_socket(
+                                self._http, _detached(connection), ssl=context
+                            )
+                            return
+                # Never cancel this step: the server may already be executing a request.
+                del self._handshakes[connection]
+                await loop.connect_accepted_socket(self._http, _detached(connection))
         except ssl.SSLError as error:
             self._warn("tls_handshake_failed", error, remote)
         except OSError:
