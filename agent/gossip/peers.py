@@ -40,6 +40,7 @@ from agent.replica.membership import Cause, RingAgent
 from agent.replica.ring_changes import Announce, RetireIncarnation
 from agent.replica.state import State
 from agent.ring_clock import RingClock
+from agent.shards import ShardId
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.token import read_token
@@ -207,6 +208,12 @@ class Peers:
     def at_other_counts(self) -> list[str]:
         """The peers that have another shard count, because a split is in progress."""
         return sorted(link.name for link in self.links.values() if link.bridge)
+
+    def split_peers(self) -> list[str]:
+        """As `at_other_counts`, plus unreached peers that only an ancestor shard has announced."""
+        shard = ShardId.of(self.config.ring.name).shard
+        unsplit = {agent.name for agent in self.others() if agent.shard != shard}
+        return sorted(unsplit.union(self.at_other_counts()))
 
     def has_bridged(self) -> bool:
         """Whether a split is in progress, and the logs of all peers were read to the end."""

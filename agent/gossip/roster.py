@@ -1,10 +1,10 @@
 """Lists the ring's agents for an operator's command that knows the secret.
 
-    roster = []         reply = [sender, cells, [[name, region, url, status, contact], ...]]
+    roster = []     reply = [sender, cells, [[name, region, url, status, contact], ...], split]
 
 `contact` is the responding agent's connection state for that agent: self, ok, suspect, down or
-unmet. The command requests the roster before it writes a new agent's configuration, and before an
-agent moves.
+unmet. `split` names the peers that have another shard count; older agents omit it. The command
+requests the roster before it writes a new agent's configuration, and before an agent moves.
 """
 
 from __future__ import annotations
@@ -55,6 +55,7 @@ class Roster:
     sender: Sender
     cells: int
     seats: tuple[Seat, ...]
+    split_peers: tuple[str, ...]
 
 
 def roster_handler(peers: Peers) -> Callable[[Call], Awaitable[bytes]]:
@@ -73,7 +74,7 @@ def roster_handler(peers: Peers) -> Callable[[Call], Awaitable[bytes]]:
             ]
             for agent in state.ring.agents.values()
         ]
-        return pack([pack_sender(peers.me()), peers.queue.cells, seats])
+        return pack([pack_sender(peers.me()), peers.queue.cells, seats, peers.split_peers()])
 
     return handle
 
@@ -89,11 +90,14 @@ def unpack_roster(parts: Frame) -> Roster:
     Raises:
         ExchangeRefused: malformed, truncated or too_large; the field is named.
     """
-    sender, cells, seats = array(unpack(parts), "roster", 3)
+    fields = array(unpack(parts), "roster")
+    sender, cells, seats = array(fields, "roster", 3)
+    split = fields[3] if len(fields) > 3 else ()
     return Roster(
         read_sender(sender),
         integer(cells, "cells", 0),
         tuple(_seat(seat) for seat in array(seats, "seats")),
+        tuple(text(name, "split") for name in array(split, "split")),
     )
 
 

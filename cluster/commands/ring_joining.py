@@ -153,7 +153,13 @@ def _token_warnings(made: Config, seed: str) -> list[str]:
 
 
 def _refuse(made: Config, roster: Roster) -> list[str]:
-    """Refuse a name or a URL that another agent has."""
+    """Reject a ring that is being split, and a name or a URL that another agent has."""
+    if roster.split_peers:
+        raise CommandError(
+            f"a split is in progress: {roster.sender.agent} has another shard count than"
+            f" {', '.join(roster.split_peers)}",
+            "split the remaining regions first, then add the agent with the new count",
+        )
     for seat in roster.seats:
         if seat.name == made.name:
             gone = seat.status == Status.REMOVED

@@ -31,6 +31,10 @@ from agent.service.services import Services
 from agent.shards import moved_url, url_of
 
 URL_CHARACTERS_MAX = 500
+TRENDS_LOST = (
+    "a split is in progress, and trend scores do not replicate between shard counts: those written"
+    " since it began will be lost, unless a remaining agent has the removed agent's count"
+)
 
 
 class HoldingAnswer(msgspec.Struct):
@@ -93,6 +97,8 @@ def merge_changes(
         further = [held for part in known[1:] for held in part.holdings or ()]
         first.holdings += further
         first.says += _missing(further)
+    if TRENDS_LOST not in first.says and any(TRENDS_LOST in part.says for part in known):
+        first.says.append(TRENDS_LOST)
     first.says += [
         f"shard {shard} does not know {first.name} and is unchanged"
         for shard, part in enumerate(parts)
@@ -137,6 +143,8 @@ async def leave(context: Context, request: Leave) -> AgentChangeAnswer:
             )
         raise NotFound("unknown_agent", f"the leave request is not addressed to {me.name}")
     services.leaving.check()
+    if me.status == Status.ACTIVE:
+        _check_no_split(services)
     if not options.force:
         _check_shard_stays(services, me)
     if me.status == Status.REMOVED:
@@ -155,6 +163,17 @@ async def leave(context: Context, request: Leave) -> AgentChangeAnswer:
         ("the region's Redis keeps its ranks, but is only updated if the region has another agent"),
     ]
     return _answer(me, options.dry_run, True, says, list(waits))
+
+
+def _check_no_split(services: Services) -> None:
+    """Raise `ring_conflict` during a split, because not all data crosses the bridge."""
+    if names := services.peers.split_peers():
+        raise Conflict(
+            "ring_conflict",
+            f"a split is in progress: this agent has another shard count than {', '.join(names)},"
+            " and cannot hand over all of its data",
+            hint="split the remaining regions first",
+        )
 
 
 def _check_shard_stays(services: Services, me: RingAgent) -> None:
@@ -225,6 +244,7 @@ def _removing(
             "its replicated writes still count in every region; unreplicated writes are lost"
             " unless recovered with 'tallyring import --quarantine'"
         ),
+        *([TRENDS_LOST] if services.peers.split_peers() else []),
         "it cannot rejoin, and its name cannot be reused",
         *_down(services, _others(services, name)),
     ]
