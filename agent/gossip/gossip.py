@@ -91,7 +91,8 @@ class Gossip:
                 # An older record can win the merge after a restore, and an older agent drops the
                 # fields that it does not know when it changes the URL.
                 announcement = replace(peers.announcement(), url=me.url)
-                if (me.features, me.shards) != (announcement.features, announcement.shards):
+                recorded = me.features, me.shards, me.uploads
+                if recorded != (announcement.features, announcement.shards, announcement.uploads):
                     await self._queue.submit(announcement)
             elif link is not None and (link.failures or link.exchanges):
                 logger.warning("own_address_corrected", former_url=me.url)

@@ -36,7 +36,7 @@ from agent.replica.exchange import (
     heard_reply,
     heard_request,
 )
-from agent.replica.membership import Cause, RingAgent
+from agent.replica.membership import Cause, RingAgent, uploads_of
 from agent.replica.ring_changes import Announce, RetireIncarnation
 from agent.replica.state import State
 from agent.ring_clock import RingClock
@@ -134,7 +134,8 @@ class Peers:
     def announcement(self) -> Announce:
         """This agent's announcement to the ring."""
         region, url = self.config.agent.region, self.config.advertise
-        return Announce(region, url, VERSION, shards=self._local_shards)
+        uploads = uploads_of(self.config)
+        return Announce(region, url, VERSION, shards=self._local_shards, uploads=uploads)
 
     def next_number(self) -> int:
         """Return a call number greater than all previous ones."""

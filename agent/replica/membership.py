@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from agent.config import SHARDS
+from agent.config import SHARDS, Config
 from agent.crdt import body
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.member_status import Status
@@ -28,6 +28,8 @@ from agent.replica.features import ONE_LIST
 from agent.shards import moved_url
 
 REMOVAL_EPOCHS = 2**32
+BACKUPS, ARCHIVE = "backups", "archive"
+UPLOAD_SETTINGS = {BACKUPS: "backup.to", ARCHIVE: "archive.enabled"}  # what enables each upload
 
 
 class AgentBody(msgspec.Struct, frozen=True):
@@ -38,6 +40,7 @@ class AgentBody(msgspec.Struct, frozen=True):
     version: str = ""
     features: frozenset[str] = frozenset()
     shards: tuple[int, ...] = ()
+    uploads: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +50,7 @@ class RingAgent:
     shards: all that its machine runs; empty on a ring without shards, and for older versions.
     shard: the shard that announced it. After a split here, that is an ancestor of this shard until
         the agent has split too; `url` is then where this shard will be.
+    uploads: what it is configured to store at `backup.to`; None for older versions.
     """
 
     name: str
@@ -59,6 +63,7 @@ class RingAgent:
     features: frozenset[str] = frozenset()
     shards: tuple[int, ...] = ()
     shard: int = 0
+    uploads: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,7 +259,12 @@ def changed(name: str, current: Value, status: Status | None, url: str | None) -
         if content.url != url:
             epoch += 1
             packed = pack_agent(
-                content.region, url, content.version, content.features, content.shards
+                content.region,
+                url,
+                content.version,
+                content.features,
+                content.shards,
+                content.uploads,
             )
     new = (epoch, agent_status, packed)
     return None if new == current else new
@@ -266,11 +276,20 @@ def pack_agent(
     version: str = "",
     features: Iterable[str] = (),
     shards: Iterable[int] = (),
+    uploads: Iterable[str] | None = None,
 ) -> bytes:
     """The body of an agent's cell in the ring."""
     optional = {"version": version, "features": sorted(features), "shards": sorted(shards)}
     content = {"region": region, "url": url} | {k: v for k, v in optional.items() if v}
+    if uploads is not None:
+        content["uploads"] = list(uploads)
     return body.pack(content, "ring agent", BODY_BYTES_MAX)
+
+
+def uploads_of(config: Config) -> tuple[str, ...]:
+    """What an agent with this configuration stores at `backup.to`."""
+    enabled = {BACKUPS: bool(config.backup.to), ARCHIVE: config.archive.enabled}
+    return tuple(upload for upload, is_enabled in enabled.items() if is_enabled)
 
 
 def _agent(name: str, value: Value, incs: tuple[int, ...], shard: int) -> RingAgent | None:
@@ -288,6 +307,7 @@ def _agent(name: str, value: Value, incs: tuple[int, ...], shard: int) -> RingAg
             content.features,
             content.shards,
             announcer,
+            content.uploads,
         )
     except (msgspec.ValidationError, ValueError):
         return None

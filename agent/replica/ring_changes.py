@@ -28,12 +28,13 @@ class Announce(Operation):
     version: str = ""
     features: frozenset[str] = FEATURES
     shards: tuple[int, ...] = ()
+    uploads: tuple[str, ...] | None = None
 
     def writes(self, state: State) -> bool:
         """Only where the ring does not know all of it yet."""
         known = state.ring.agents.get(state.agent)
         return known is None or self != Announce(
-            known.region, known.url, known.version, known.features, known.shards
+            known.region, known.url, known.version, known.features, known.shards, known.uploads
         )
 
     def apply(self, batch: WriteBatch) -> bool:
@@ -41,7 +42,7 @@ class Announce(Operation):
         state = batch.state
         key = agent_key(state.agent)
         body = membership.pack_agent(
-            self.region, self.url, self.version, self.features, self.shards
+            self.region, self.url, self.version, self.features, self.shards, self.uploads
         )
         current = batch.value(key)
         changed = current is None or current[2] != body

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from agent.region.diagnosis import duration_of
 from cluster.commands.terminal import (
     CommandError,
     Table,
@@ -93,7 +95,8 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
     """Download backups and check their checksums.
 
     WHEN is 'latest' or a time, and selects one backup per region. Without it, all are checked.
-    Exits with 1 if one is damaged or there is none.
+    Shows each one's age, and whether the ring's newest backup records its region as retired. Exits
+    with 1 if one is damaged or there is none.
     """
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import choose, ring_objects, select
@@ -110,24 +113,45 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
             history = History(bucket, objects)
             for name, last in newest.items():
                 newest[name] = history.newest_kept(it for it in stored if it.region == name) or last
-    chosen = stored if when is None else [*newest.values()]
+        chosen = stored if when is None else [*newest.values()]
+        retired = _retired_regions(bucket, chosen, select(url, objects, ring, None)[-1])
     documents, intact = [], set[str]()
     with progress_bar() as report:
         for number, backup in enumerate(chosen):
             report("verify", number, len(chosen))
-            documents.append(_document(backup) | {"error": None})
+            age_ms = max(0, time.time_ns() // 1_000_000 - backup.taken_ms)
+            state = {"age_ms": age_ms, "retired": backup.region in retired, "error": None}
+            documents.append(_document(backup) | state)
             try:
                 verify_backup(bucket, backup, intact)
             except StoreError as error:
                 documents[-1]["error"] = str(error)
     for each in () if as_json else documents:
-        say(safe(f"{each['taken_at']} {each['region']}: {each['error'] or 'ok'}"))
+        notes = f"{duration_of(each['age_ms'] / 1_000)} old"
+        if each["retired"]:
+            notes += "; its region is retired and makes no more backups"
+        say(safe(f"{each['taken_at']} {each['region']}: {each['error'] or 'ok'} ({notes})"))
     if failed := sum(each["error"] is not None for each in documents):
         detail = f"{failed:,} of {plural(len(documents), 'backup')} failed verification"
         hint = "restore from another time or region"
         raise CommandError(detail, hint, {"detail": detail, "hint": hint, "backups": documents})
     if as_json:
         click.echo(json.dumps({"backups": documents}))
+
+
+def _retired_regions(bucket: Bucket, stored: list[Scheduled], newest: Scheduled) -> set[str]:
+    """The regions whose agents the ring's newest backup knows, but no longer replicates with."""
+    from agent.backups.catalog import read_manifest
+    from agent.errors import StoreError
+
+    try:
+        manifest = read_manifest(bucket, newest.parts[0])
+    except StoreError:  # verifying that backup reports it
+        return set()
+    if manifest.lineage is None or not manifest.as_of:  # from an older version
+        return set()
+    known = {each.region for each in stored if each.parts[0].agent in manifest.lineage.started_ms}
+    return known - manifest.as_of.keys()
 
 
 def _versions(bucket: Bucket, backup: Scheduled) -> list[str]:

@@ -86,6 +86,25 @@ def _state(member: dict[str, Any], contact: dict[str, Any], me: bool) -> str:
     return near if status == "active" else f"{status}, {near}"
 
 
+def upload_lines(answer: dict[str, Any]) -> list[str]:
+    """Which regions back up and archive; nothing if no agent reports that."""
+    members = [each for each in answer["members"] if each["status"] not in GONE]
+    if all(each.get("uploads") is None for each in members):
+        return []
+    return [f"{name.title()}: {_uploading(name, members)}" for name in ("backups", "archive")]
+
+
+def _uploading(upload: str, members: list[dict[str, Any]]) -> str:
+    """The regions, grouped by whether all, some or none of their agents make an upload."""
+    groups: dict[str, list[str]] = {"": [], "partial in ": [], "none in ": [], "unknown in ": []}
+    for region in sorted({each["region"] for each in members}):
+        reports = [each.get("uploads") for each in members if each["region"] == region]
+        enabled = [upload in (report or ()) for report in reports]
+        label = "" if all(enabled) else "partial in " if any(enabled) else "none in "
+        groups["unknown in " if None in reports else label].append(safe(region))
+    return "; ".join(label + ", ".join(regions) for label, regions in groups.items() if regions)
+
+
 def matrix(answer: dict[str, Any], width: int) -> list[str]:
     """The lag of each region (a line) behind the writes of each other one (a column)."""
     cells = {(cell["region"], cell["of"]): cell for cell in answer["matrix"]}
@@ -119,6 +138,7 @@ def _lines(answer: dict[str, Any]) -> list[str]:
     lines = [
         f"ranks of this region: {ranks['state']}, {_age(ranks)}{why}",
         *([f"shards of this region: {', '.join(map(safe, shards))}"] if len(shards) > 1 else []),
+        *upload_lines(answer),
         f"incarnation {me['incarnation']} since {me['since']}, boot {me['boot']}",
         f"log {me['log']}, secret {', '.join(me['secrets'])}",
     ]

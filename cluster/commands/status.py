@@ -14,7 +14,7 @@ from agent.replica.features import REVIEW
 from cluster.commands.api import DEFAULT_URL, Api, NoAgentError, ca_file_option, token_option
 from cluster.commands.review import review_line, reviews_of
 from cluster.commands.ring_problems import told, under_way, wrong
-from cluster.commands.ring_tables import COLUMNS_MIN, agents
+from cluster.commands.ring_tables import COLUMNS_MIN, agents, upload_lines
 from cluster.commands.terminal import (
     CheckError,
     CommandError,
@@ -165,7 +165,7 @@ def _reviews(api: Api, ring: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
-    """Print the verdict, the problems and the age of each agent's backup."""
+    """Print the verdict, the problems, which regions back up, and the age of their backups."""
     answer = next(iter(answers.values()))
     if problems:
         for number, problem in enumerate(problems):
@@ -182,6 +182,8 @@ def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) ->
         ages = [age for its in answers.values() if (age := ranks_of(its)["lag_ms"]) is not None]
         ranks = f", ranks {lag_text(max(ages))} old" if ages else ", rank age unknown"
         say(f"Healthy: {plural(len(regions), 'region')} in sync{ranks}")
+    for line in upload_lines(answer):
+        say(line)
     for its in answers.values():
         if backup := its.get("backup"):
             age = "none known"

@@ -8,7 +8,7 @@ import pytest
 
 from agent.region.diagnosis import split_progress
 from cluster.commands.ring_problems import wrong
-from cluster.commands.ring_tables import verdict, whole_ring
+from cluster.commands.ring_tables import upload_lines, verdict, whole_ring
 
 
 def member(name: str, **more: Any) -> dict[str, Any]:
@@ -289,3 +289,18 @@ def test_no_region_may_stop_while_another_is_behind_or_unavailable(changes):
 def test_a_region_that_is_down_during_a_split_is_not_to_be_removed():
     (problem,) = wrong(splitting(60_000, "down"))
     assert (problem.what, "remove" in problem.do) == ("us is down", False)
+
+
+def test_uploads_are_shown_by_region_and_unknown_is_not_none() -> None:
+    ring = answer(
+        member("ca", uploads=["backups", "archive"]),
+        member("us-1", region="us", uploads=["backups"]),
+        member("us-2", region="us", uploads=[]),
+        member("ap", uploads=[]),
+        member("af", uploads=["backups"], status="removed"),
+    )
+    assert upload_lines(ring) == [
+        "Backups: ca; partial in us; none in ap; unknown in eu",
+        "Archive: ca; none in ap, us; unknown in eu",
+    ]
+    assert upload_lines(answer(member("us"))) == []

@@ -108,6 +108,7 @@ class RingAgentAnswer(msgspec.Struct):
 
     version: its software version; empty if unknown.
     features: the optional replicated features that it supports.
+    uploads: which of `backups` and `archive` it is configured to upload; null if unknown.
     incarnations: its writer identities, in hexadecimal.
     boot: its latest known process start number.
     as_of, lag_ms: the time up to which its writes have been replicated here, and the lag.
@@ -128,6 +129,7 @@ class RingAgentAnswer(msgspec.Struct):
     unconfirmed: list[str]
     cursor: CursorAnswer | None
     contact: ContactAnswer | None
+    uploads: list[str] | None = None
 
 
 class IdentityAnswer(msgspec.Struct):

@@ -23,7 +23,7 @@ from agent.gossip.client import Client
 from agent.gossip.peer_connection import DOWN_S, PeerConnection
 from agent.gossip.peers import Peers
 from agent.gossip.roster import roster_call, unpack_roster
-from agent.replica.membership import RingAgent
+from agent.replica.membership import UPLOAD_SETTINGS, RingAgent
 from agent.replica.ring_changes import ChangeAgent
 from agent.service.admin.ring import stamps_of_agents, unconfirmed
 from agent.service.dispatch import Context, Merged, Missing, Request, action
@@ -145,6 +145,7 @@ async def leave(context: Context, request: Leave) -> AgentChangeAnswer:
     services.leaving.check()
     if me.status == Status.ACTIVE:
         _check_no_split(services)
+        _check_uploads_continue(services, me)
     if not options.force:
         _check_shard_stays(services, me)
     if me.status == Status.REMOVED:
@@ -155,6 +156,7 @@ async def leave(context: Context, request: Leave) -> AgentChangeAnswer:
     waits = services.leaving.lacking()
     says = [
         "this agent permanently rejects client writes with 409 'leaving'",
+        *_upload_warnings(services, me),
         *_down(services, waits),
         (
             "once all peers have its data and final standings, this agent leaves the ring and"
@@ -173,6 +175,38 @@ def _check_no_split(services: Services) -> None:
             f"a split is in progress: this agent has another shard count than {', '.join(names)},"
             " and cannot hand over all of its data",
             hint="split the remaining regions first",
+        )
+
+
+def _last_uploads(services: Services, agent: RingAgent) -> dict[str, list[str]]:
+    """The uploads that no other active agent is known to make, each with the agents that might."""
+    peers = services.queue.state.ring.peers_of(agent.name)
+    staying = [peer for peer in peers if peer.status == Status.ACTIVE]
+    return {
+        upload: [peer.name for peer in staying if peer.uploads is None]
+        for upload in UPLOAD_SETTINGS
+        if upload in (agent.uploads or ())
+        and not any(upload in (peer.uploads or ()) for peer in staying)
+    }
+
+
+def _upload_warnings(services: Services, agent: RingAgent) -> list[str]:
+    return [
+        f"the ring's {upload} will end unless another agent sets {UPLOAD_SETTINGS[upload]}"
+        + (f"; check {', '.join(unknown)}, whose version does not report it" if unknown else "")
+        for upload, unknown in _last_uploads(services, agent).items()
+    ]
+
+
+def _check_uploads_continue(services: Services, me: RingAgent) -> None:
+    """Raise `ring_conflict` if the ring's backups or archive would certainly end."""
+    if ending := [upload for upload, unknown in _last_uploads(services, me).items() if not unknown]:
+        settings = " and ".join(UPLOAD_SETTINGS[upload] for upload in ending)
+        raise Conflict(
+            "ring_conflict",
+            f"the ring's {' and '.join(ending)} would end, because only this agent sets {settings}",
+            hint=f"set {settings} on a remaining agent and restart it; or, to stop uploading,"
+            " restart this agent without that configuration",
         )
 
 
@@ -245,6 +279,7 @@ def _removing(
             " unless recovered with 'tallyring import --quarantine'"
         ),
         *([TRENDS_LOST] if services.peers.split_peers() else []),
+        *_upload_warnings(services, services.queue.state.ring.agent(name)),
         "it cannot rejoin, and its name cannot be reused",
         *_down(services, _others(services, name)),
     ]

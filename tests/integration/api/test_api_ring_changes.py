@@ -13,6 +13,7 @@ from agent.crdt.space import RING_SPACE
 from agent.gossip.peer_connection import PeerConnection
 from agent.replica.features import FEATURES
 from agent.replica.membership import pack_agent
+from agent.replica.ring_changes import Announce, ChangeAgent
 from tests.integration.fixtures.api_rig import Api, merge, row_of, running_api
 
 US = "http://10.0.0.2:7401"
@@ -173,3 +174,31 @@ async def test_what_a_faulty_agent_wrote_is_named_dismissed_and_taken_out(api: A
         body = {"agent": agent, "dry_run": dry}
         assert len((await api.post("/v1/ring/dismiss", body)).body["dismissed"]) == count
     assert (await api.get("/v1/ring")).body["impossible"] == []
+
+
+@pytest.mark.parametrize(
+    ("uploads", "status", "outcome"),
+    [
+        ((), Status.ACTIVE, "rejected"),
+        (("backups",), Status.LEAVING, "rejected"),
+        (("backups",), Status.ACTIVE, "accepted"),
+        (None, Status.ACTIVE, "warned"),  # an older version
+    ],
+)
+async def test_leaving_needs_a_remaining_agent_that_may_back_up(
+    api: Api, uploads: tuple[str, ...] | None, status: Status, outcome: str
+) -> None:
+    await api.queue.submit(Announce("eu", "http://127.0.0.1:1", uploads=("backups",)))
+    await api.queue.submit(ChangeAgent("eu-1", url="http://127.0.0.1:2"))  # keeps the field
+    for seq, (name, its_status, body) in enumerate(
+        [
+            (b"us-1", status, pack_agent("us", US, uploads=uploads)),
+            (b"ap-1", Status.ACTIVE, pack_agent("ap", "http://127.0.0.1:3", uploads=())),
+        ]
+    ):
+        value = (1, int(its_status), body)
+        await merge(api, [row_of(RING_SPACE, name, slot_of_one(Kind.AGENT), value, 11 + seq)])
+    response = await api.post("/v1/ring/leave", {"force": True})
+    assert response.status == (409 if outcome == "rejected" else 200)
+    assert ("backup.to" in str(response.body)) == (outcome != "accepted")
+    assert (status_of(api, "eu-1") == Status.ACTIVE) == (outcome == "rejected")

@@ -34,3 +34,10 @@ async def test_agent_corrects_a_record_with_wrong_features(tmp_path):
         receipt = await a.queue.submit(Announce("a", a.url, features=frozenset({"future"})))
         assert receipt.changed
         await eventually(lambda: a.queue.state.ring.agent("a").features == FEATURES)
+
+
+async def test_agent_restores_the_uploads_that_an_older_agent_dropped(tmp_path):
+    async with running(tmp_path, "a") as a:
+        receipt = await a.queue.submit(Announce("a", a.url))
+        assert receipt.state.ring.agent("a").uploads is None
+        await eventually(lambda: a.queue.state.ring.agent("a").uploads == ())
