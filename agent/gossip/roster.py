@@ -1,10 +1,12 @@
 """Lists the ring's agents for an operator's command that knows the secret.
 
-    roster = []     reply = [sender, cells, [[name, region, url, status, contact], ...], split]
+    roster = []
+    reply  = [sender, cells, [[name, region, url, status, contact], ...], split, uploads]
 
 `contact` is the responding agent's connection state for that agent: self, ok, suspect, down or
-unmet. `split` names the peers that have another shard count; older agents omit it. The command
-requests the roster before it writes a new agent's configuration, and before an agent moves.
+unmet. `split` names the peers that have another shard count, and `uploads` what any agent stores at
+`backup.to`; older agents omit both. The command requests the roster before it writes a new agent's
+configuration, and before an agent moves.
 """
 
 from __future__ import annotations
@@ -56,6 +58,7 @@ class Roster:
     cells: int
     seats: tuple[Seat, ...]
     split_peers: tuple[str, ...]
+    uploads: tuple[str, ...]
 
 
 def roster_handler(peers: Peers) -> Callable[[Call], Awaitable[bytes]]:
@@ -74,7 +77,10 @@ def roster_handler(peers: Peers) -> Callable[[Call], Awaitable[bytes]]:
             ]
             for agent in state.ring.agents.values()
         ]
-        return pack([pack_sender(peers.me()), peers.queue.cells, seats, peers.split_peers()])
+        uploads = sorted({each for agent in state.ring.active() for each in agent.uploads or ()})
+        return pack(
+            [pack_sender(peers.me()), peers.queue.cells, seats, peers.split_peers(), uploads]
+        )
 
     return handle
 
@@ -92,12 +98,13 @@ def unpack_roster(parts: Frame) -> Roster:
     """
     fields = array(unpack(parts), "roster")
     sender, cells, seats = array(fields, "roster", 3)
-    split = fields[3] if len(fields) > 3 else ()
+    split, uploads = (*fields[3:], (), ())[:2]
     return Roster(
         read_sender(sender),
         integer(cells, "cells", 0),
         tuple(_seat(seat) for seat in array(seats, "seats")),
         tuple(text(name, "split") for name in array(split, "split")),
+        tuple(text(name, "uploads") for name in array(uploads, "uploads")),
     )
 
 

@@ -9,29 +9,41 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from agent.config import Config, GossipSection, parse
+from agent.config import EMBEDDED, Config, GossipSection, parse
 from agent.crdt.member_status import Status
 from agent.errors import ExchangeRefused
 from agent.gossip.ring_secret import read_secrets
 from agent.gossip.roster import Roster, Seat, roster_call, unpack_roster
 from agent.replica.exchange import Boot, Sender
+from agent.replica.membership import UPLOAD_SETTINGS, uploads_of
 from agent.shards import config_of
 from agent.store.identity import new_identity, random_id
 from agent.store.lock import give
 from agent.tls import tls_of
 from cluster.commands.api import Api
 from cluster.commands.peer_client import call_peer
+from cluster.commands.ring_add_checks import (
+    certificate_hint,
+    certificate_problem,
+    check_files_exist,
+    needed_files,
+)
+from cluster.commands.ring_template import Document, from_template
 from cluster.commands.terminal import CommandError, file_errors, plural
 
 # No agent can have this name, so peers take the command for no other agent's copy.
 ASKER = "~ring-add"
+LISTEN = "127.0.0.1:7401"
 
 
-def prepare(config: Path | None, *, dry_run: bool, **options: Any) -> dict[str, Any]:
+def prepare(
+    config: Path | None, like: Path | None, *, dry_run: bool, **options: Any
+) -> dict[str, Any]:
     """Check that a new agent can join, and write its file unless `dry_run`.
 
     Args:
         config: the file to write; by default it has the agent's name.
+        like: another agent's configuration file, which supplies the omitted options.
         options: the others of `tallyring ring add`.
 
     Returns:
@@ -40,13 +52,20 @@ def prepare(config: Path | None, *, dry_run: bool, **options: Any) -> dict[str, 
     Raises:
         CommandError: it can't join, or the ring can't be asked.
     """
+    inherited, options = from_template(like, options) if like else ({}, options)
     name, seed = options["name"], options["seed"].rstrip("/")
     file = config or Path(f"{name}.toml")
-    document = _document(file, seed, options)
-    made = _checked(document, file)
+    document = _document(file, options, inherited)
+    made = _checked(document, file, is_inherited=like is not None)
+    # Without a template, the peers may trust other CAs, or reach the agent through a proxy.
+    if (tls_problem := certificate_problem(made)) and like:
+        raise CommandError(
+            tls_problem, f"{certificate_hint(made)}; --renew replaces an existing one"
+        )
     roster = _ask(config_of(made, 0), seed)
     says = [*_refuse(made, roster), *_joining(roster, made.ring.shards)]
-    warnings = _token_warnings(made, seed)
+    warnings = [*_token_warnings(made, seed), *_setting_warnings(made, seed, roster)]
+    warnings += [tls_problem] if tls_problem else []
     if not dry_run:
         _write(file, document)
     start = f"tallyring agent --config {file}"
@@ -56,44 +75,60 @@ def prepare(config: Path | None, *, dry_run: bool, **options: Any) -> dict[str, 
         "dry_run": dry_run,
         "members": [_shown(seat) for seat in roster.seats],
         "cells": roster.cells,
-        "says": says,
+        "files": [str(path) for path in needed_files(made)],
+        "says": says + _requirements(made),
         "warnings": warnings,
         "start": start,
     }
 
 
-def _document(file: Path, seed: str, options: dict[str, Any]) -> dict[str, dict[str, Any]]:
-    """The new agent's configuration."""
-    name, listen = options["name"], options["listen"]
-    files = ("cert_file", "key_file", "ca_file")
-    tls: dict[str, Any] = {key: str(options[key].absolute()) for key in files if options[key]}
-    if options["mutual"]:
-        tls["mutual"] = True
-    scheme, tokens = "https" if "cert_file" in tls else "http", options["tokens_file"]
-    return {
+def _document(file: Path, options: dict[str, Any], inherited: Document) -> Document:
+    """The new agent's configuration. Options override inherited settings."""
+    name, listen = options["name"], options["listen"] or LISTEN
+    scheme = "https" if options["cert_file"] else "http"
+    seeds = options["seed"], *inherited.get("ring", {}).get("seeds", ())
+    given: Document = {
         "agent": {
             "name": name,
-            "region": options["region"],
+            "region": options["region"] or name,
             "listen": listen,
-            "data_dir": str((options["data_dir"] or file.parent / name).absolute()),
+            "data_dir": options["data_dir"] or file.parent / name,
         },
         "ring": {
             "name": options["ring_name"],
-            "secret_file": str(options["secret_file"].absolute()),
+            "secret_file": options["secret_file"],
             "advertise": (options["advertise"] or f"{scheme}://{listen}").rstrip("/"),
-            "seeds": [seed],
-            **({"shards": options["shards"]} if options["shards"] > 1 else {}),
+            "seeds": [*dict.fromkeys(seed.rstrip("/") for seed in seeds)],
+            "shards": options["shards"],
         },
-        "redis": {"url": options["redis"]},
-        **({"auth": {"tokens_file": str(tokens.absolute())}} if tokens else {}),
-        **({"tls": tls} if tls else {}),
+        "redis": {"url": options["redis"] or EMBEDDED},
+        "auth": {"tokens_file": options["tokens_file"]},
+        "tls": {key: options[key] for key in ("cert_file", "key_file", "ca_file")}
+        | {"mutual": options["mutual"] or None},
     }
+    document: Document = {}
+    for source in (inherited, given):
+        for section, settings in source.items():
+            for key, value in settings.items():
+                if value is not None:
+                    plain = str(value.absolute()) if isinstance(value, Path) else value
+                    document.setdefault(section, {})[key] = plain
+    if document["ring"].get("shards") == 1:
+        del document["ring"]["shards"]
+    return document
 
 
-def _checked(document: dict[str, dict[str, Any]], file: Path) -> Config:
+def _checked(document: Document, file: Path, *, is_inherited: bool) -> Config:
     """Parse the new agent's configuration, and check its files and folder."""
     with file_errors():
         made = parse(document, file.parent.absolute(), {})
+        if made.advertises_wildcard:
+            raise CommandError(
+                f"--advertise: peers cannot connect to the wildcard address {made.advertise}",
+                "pass the URL at which they reach the new agent",
+            )
+        if is_inherited:
+            check_files_exist(made)
         read_secrets(made.ring.secret_file)
         tls_of(made.tls)
         if made.auth.tokens_file is not None:
@@ -152,6 +187,31 @@ def _token_warnings(made: Config, seed: str) -> list[str]:
     return []
 
 
+def _setting_warnings(made: Config, seed: str, roster: Roster) -> list[str]:
+    """Warn if the new agent lacks the TLS, backups or archive that the ring has."""
+    lacking = [
+        setting
+        for upload, setting in UPLOAD_SETTINGS.items()
+        if upload in roster.uploads and upload not in uploads_of(made)
+    ]
+    if seed.startswith("https:") and not made.advertise.startswith("https:"):
+        lacking.append("TLS")
+    warning = (
+        f"the ring uses {' and '.join(lacking)}, but the new agent does not. Pass --like with the"
+        " file of an agent that does, or edit the new file before starting it"
+    )
+    return [warning] if lacking else []
+
+
+def _requirements(made: Config) -> list[str]:
+    """What the new agent's machine must have."""
+    says = [f"its machine needs these files: {', '.join(map(str, needed_files(made)))}"]
+    if made.backup.to:
+        uploads = " and ".join(uploads_of(made))
+        says.append(f"it needs write access to {made.backup.to} for its {uploads}")
+    return says
+
+
 def _refuse(made: Config, roster: Roster) -> list[str]:
     """Reject a ring that is being split, and a name or a URL that another agent has."""
     if roster.split_peers:
@@ -194,18 +254,20 @@ def _joining(roster: Roster, shards: int) -> list[str]:
     return [*says, f"the new agent will fetch {plural(roster.cells, 'cell')}{each} {how}"]
 
 
-def _write(file: Path, document: dict[str, dict[str, Any]]) -> None:
+def _write(file: Path, document: Document) -> None:
     """Write a configuration file; an existing file is never replaced."""
     lines = []
     for section, fields in document.items():
         lines.append(f"[{section}]")
-        lines += [f"{name} = {json.dumps(value)}" for name, value in fields.items()]
+        lines += [
+            f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in fields.items()
+        ]
         lines.append("")
     text = "\n".join(lines)
     assert tomllib.loads(text) == document, "strings and lists of them are TOML as they are JSON"
     try:
         handle = os.open(file, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
-        with os.fdopen(handle, "w") as out:
+        with os.fdopen(handle, "w", encoding="utf-8") as out:
             out.write(text)
         give(file, file.parent)
     except FileExistsError:

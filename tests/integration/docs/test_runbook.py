@@ -19,7 +19,6 @@ from tests.integration.fixtures.local_ring_rig import SETTINGS, all_met
 from tests.unit.documents import fences, page, sections
 
 SECTIONS = (
-    "Add a region",
     "Check the ring",
     "Change an address",
     "Correct a faulty agent",
@@ -95,6 +94,11 @@ async def test_every_command_of_the_ring_does_what_the_runbook_says(tmp_path: Pa
         ports = {"7401": ring["eu"].port, "7402": ring["us"].port, "7403": free_port()}
         machine = Machine(ring.folder, ports)
         try:
+            await machine.run(
+                f"tallyring ring add ap --like {ring['eu'].config} --listen 127.0.0.1:7403"
+            )
+            await machine.run("tallyring agent --config ap.toml")
+            await until_there(session, ring)
             for section in SECTIONS:
                 lines = list(commands(section))
                 assert lines, section
@@ -105,8 +109,6 @@ async def test_every_command_of_the_ring_does_what_the_runbook_says(tmp_path: Pa
                         await all_know(session, ring, machine, line)
                     else:
                         await machine.run(line)
-                if section == "Add a region":
-                    await until_there(session, ring)
                 if section == "Decommission an agent":
                     assert machine.agent is not None
                     assert await asyncio.to_thread(machine.agent.wait, EXIT_S) == 0
