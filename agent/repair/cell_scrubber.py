@@ -119,8 +119,9 @@ class Walk:
         return await self._findings(page, response)
 
     async def _findings(self, page: Page, response: PageAnswer | None) -> Findings:
-        """A page's errors, except cells of erased names, which either agent may be deleting."""
-        findings = compare(page, response).without(self._async_store.store.state().erased)
+        """A page's errors, except erased or expired cells, which either agent may be deleting."""
+        state = self._async_store.store.state()
+        findings = compare(page, response).without(state.erased).without_expired(state)
         if findings.lacking_there and self.link is not None:
             names = {name for pair in findings.lacking_there for name in pair.names()}
             findings = findings.without(await self._ranges.erasures(self.link, names))

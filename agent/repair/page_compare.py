@@ -7,7 +7,8 @@ has read the other's log beyond it (I3 of docs/internals/protocol.md). Each side
 how far it has read the other's log, and whether each cell is below that position.
 
 A space that either side collects is ignored, because its cells are being deleted. So are the cells
-of a name that either side has erased (`Findings.without`).
+of a name that either side has erased (`Findings.without`), and the marks that are deleted with a
+window (`Findings.without_expired`).
 """
 
 from __future__ import annotations
@@ -17,9 +18,14 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 from agent.boards.erasures import Erasures, names_in
+from agent.boards.finals.protocol import PASSING_KINDS
+from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored, fingerprint, is_intact, is_row
+from agent.crdt.slot import Kind
+from agent.crdt.space import MARKS_SPACE
 from agent.replica.exchange import row_bytes
+from agent.replica.state import State
 from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS = 500
@@ -123,6 +129,27 @@ class Findings(NamedTuple):
 
         return self._replace(
             lacking=unexplained(self.lacking), lacking_there=unexplained(self.lacking_there)
+        )
+
+    def without_expired(self, state: State) -> Findings:
+        """The findings without the missing marks that expiry explains.
+
+        The peer may have collected any window that this agent has acknowledged.
+        """
+
+        def has_expired(pair: Pair, *, there: bool) -> bool:
+            space, window, slot = pair.key
+            if space != MARKS_SPACE or slot[0] not in PASSING_KINDS:
+                return False
+            place, marks = series_window_of(window), state.marks
+            acknowledged = marks.window(Kind.ACK, place.series, state.agent) if place else ""
+            return marks.collects(window) or bool(there and place and place.window <= acknowledged)
+
+        return self._replace(
+            lacking=[pair for pair in self.lacking if not has_expired(pair, there=False)],
+            lacking_there=[
+                pair for pair in self.lacking_there if not has_expired(pair, there=True)
+            ],
         )
 
 
