@@ -77,11 +77,7 @@ class Gossip:
         """Record when this agent has caught up, and correct its membership record."""
         state, peers = self._queue.state, self._peers
         try:
-            if state.has_caught_up(
-                peers.logs_read(),
-                founds_ring=self._seeds.founds_ring(state.ring),
-                met_seeds=not self._seeds.unreached(state.ring),
-            ):
+            if not (state.caught_up or peers.unread()):
                 await self._queue.submit(CaughtUp())
             me = state.ring.agents.get(state.agent)
             if me is None or me.status != Status.ACTIVE or "fork" in self._queue.refusing_clients:

@@ -317,13 +317,8 @@ class Peers:
         return True
 
     def unread(self) -> list[str]:
-        """The peers whose logs were not read to the end since this process started.
-
-        If there are none, the seeds that have not responded yet.
-        """
-        read = self.logs_read()
-        names = [agent.name for agent in self.others() if agent.name not in read]
-        return names or sorted(self.seeds.unreached(self.state.ring))
+        """The peers or seeds that a new or restored agent awaits; see `State.awaited`."""
+        return self.state.awaited(self.logs_read(), self.awaited_seeds())
 
     def awaited_seeds(self) -> list[str]:
         """The seeds that must respond before this agent certifies final standings."""

@@ -50,24 +50,18 @@ class Seeds:
         self._reports = _read_reports(self._file)
         self.without_shard = self._without_shard()
 
-    def founds_ring(self, ring: Ring) -> bool:
-        """Whether nothing suggests that another agent runs this shard."""
-        return not (self.urls - self.without_shard or self._in_unknown_regions(ring))
-
-    def unreached(self, ring: Ring) -> set[str]:
-        """The URLs that may lead to an agent of this shard, and have not responded."""
-        settled = {*self.reached, *self.own_urls, *self.without_shard, *ring.former_urls()}
-        return (self.urls - settled) | self._in_unknown_regions(ring)
-
     def awaited(self, ring: Ring) -> list[str]:
-        """Return the seeds that may be agents missing from `ring`; certification waits for them.
+        """Return the seeds that may be agents missing from `ring`.
 
-        A known agent's URL is not among them: certification already requires that agent, unless an
-        operator has excluded or removed it. A region that only other shards know counts too.
+        Joining, catching up and certification wait for them. A known agent's URL is not among them:
+        that agent is awaited by name, unless an operator has excluded or removed it. A region that
+        only other shards know counts too.
         """
         peer_urls = {agent.url for agent in ring.agents.values() if agent.name != self._config.name}
-        urls = self.unreached(ring) if peer_urls else self.urls - self.without_shard
-        return sorted((urls - peer_urls) | self._in_unknown_regions(ring))
+        urls = self.urls - self.without_shard
+        if peer_urls:
+            urls -= {*peer_urls, *self.reached, *self.own_urls, *ring.former_urls()}
+        return sorted(urls | self._in_unknown_regions(ring))
 
     async def note_report(self, shard: int, report: ShardReport) -> None:
         """Record another shard's report. A seed that it no longer identifies keeps its entry."""

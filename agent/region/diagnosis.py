@@ -150,7 +150,8 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
     if split := split_progress(ring):
         waits.insert(0, split)
     if not ring["identity"]["complete"] and not waits:
-        waits.append("this agent is catching up with its peers")
+        unread = ", ".join(ring["identity"]["unread"])
+        waits.append("this agent is catching up with its peers" + (unread and f": {unread}"))
     return waits
 
 

@@ -117,23 +117,21 @@ class State:
         """The times of this state and its own; `now_ms` must be no later than the state."""
         return {**self.times, self.agent: now_ms} if self.caught_up else self.times
 
-    def has_caught_up(
-        self, read: Collection[str], *, founds_ring: bool, met_seeds: bool = True
-    ) -> bool:
-        """Whether a restored or new agent has found everything that it once acknowledged.
+    def awaited(self, read: Collection[str], seeds: Collection[str]) -> list[str]:
+        """The agents or seeds that may have writes which a restored or new agent lacks.
+
+        It has caught up once there are none.
 
         Args:
             read: the agents whose logs this process has read to the head.
-            founds_ring: whether it is right that there are no peers: it has no seed but itself.
-            met_seeds: whether all seeds have answered. Until then a peer must have caught up
-                itself: agents that lost their files at once know nothing of the others.
+            seeds: those that may lead to unknown agents. They count until a peer has caught up
+                itself, because agents that lost their files at once know nothing of the others.
         """
         names = {peer.name for peer in self.ring.peers_of(self.agent)}
-        if self.caught_up or not names <= set(read):
-            return False
-        met = {reading.agent for reading in self.cursors.values()}
-        founds_ring = founds_ring and met <= self.ring.agents.keys()
-        return founds_ring or (bool(names) and (met_seeds or not names.isdisjoint(self.times)))
+        # Without peers, a log that was read in part may still name some.
+        met = {reading.agent for reading in self.cursors.values()} - {self.agent}
+        unread = names.difference(read) if names else met - self.ring.agents.keys()
+        return sorted(unread or (seeds if names.isdisjoint(self.times) else ()))
 
     def copied(self, space: bytes) -> State:
         """The same state with a copy of one own space's content, which `note` may change."""

@@ -28,7 +28,7 @@ NEW_RING_HINT = "start a seed, or declare a new ring with 'tallyring ring init -
 async def begin_joining(peers: Peers) -> None:
     """Reject clients if the database has yet to be filled. Call before the first announcement."""
     queue = peers.queue
-    is_empty = not queue.cells and not peers.seeds.founds_ring(queue.state.ring)
+    is_empty = not queue.cells and peers.awaited_seeds()
     if not (is_empty or Checkpoint.JOINING.of(queue.state)):
         return
     queue.refusing_clients[JOINING] = partial(
@@ -53,8 +53,7 @@ def missing_seeds(peers: Peers) -> list[str]:
     """The addresses of the seeds that an empty agent waits for; none once it knows a peer."""
     if peers.joined.is_set() or peers.others():
         return []
-    urls = peers.seeds.unreached(peers.state.ring) or peers.seeds.urls
-    return sorted(urlsplit(url).netloc.rpartition("@")[2] for url in urls)
+    return sorted(urlsplit(url).netloc.rpartition("@")[2] for url in peers.awaited_seeds())
 
 
 async def _wait_for_data(peers: Peers) -> None:
@@ -94,7 +93,7 @@ def has_joined(peers: Peers, *, is_declared_new: bool = False) -> bool:
     read = peers.logs_read()
     if any(agent.name not in read for agent in peers.others()):
         return False
-    return bool(read) or is_declared_new or seeds.founds_ring(state.ring)
+    return bool(read) or is_declared_new or not peers.awaited_seeds()
 
 
 async def _store(peers: Peers, *, is_joining: bool) -> bool:

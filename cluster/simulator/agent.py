@@ -353,8 +353,8 @@ class SimulatedAgent:
             answer = self.run(merges, now_ms)[-1]
             if reply.head and vv is not None and isinstance(answer, Merged) and answer.joined:
                 self.heads.add(sender.agent)
-                met_seeds = self.seeds() <= self.heads
-                if self.state.has_caught_up(self.heads, founds_ring=False, met_seeds=met_seeds):
+                seeds = self.seeds() - self.heads
+                if not (self.state.caught_up or self.state.awaited(self.heads, seeds)):
                     self.run([CaughtUp()], now_ms)
         return True
 

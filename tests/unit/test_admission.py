@@ -158,23 +158,21 @@ def test_only_a_proven_refusal_about_this_agent_has_a_consequence() -> None:
 
 def test_an_agent_has_caught_up_when_it_has_read_the_logs_of_all_peers() -> None:
     a, b = ring_of_two()
-    restored, whole = replace(b.state, caught_up=False), replace(b.state, caught_up=True)
-    assert not whole.has_caught_up({"a"}, founds_ring=False), "it missed nothing"
-    assert not restored.has_caught_up((), founds_ring=False)
-    assert restored.has_caught_up({"a"}, founds_ring=False)
+    restored = replace(b.state, caught_up=False)
+    assert restored.awaited((), ["seed"]) == ["a"]
+    assert restored.awaited({"a"}, ()) == []
     alone = replace(restored, ring=type(a.state.ring)())
-    assert not alone.has_caught_up((), founds_ring=False), "its seeds know of peers"
-    assert not alone.has_caught_up((), founds_ring=True), "it has begun to read a log"
-    assert replace(alone, cursors={}).has_caught_up((), founds_ring=True)
+    assert alone.awaited((), ()) == ["a"], "it has begun to read a log"
+    assert replace(alone, cursors={}).awaited((), ["seed"]) == ["seed"]
+    assert replace(alone, cursors={}).awaited((), ()) == []
 
 
 def test_agents_that_lost_their_files_at_once_do_not_take_each_other_for_the_ring() -> None:
     _, b = ring_of_two()
     empty = replace(b.state, caught_up=False, times={})
-    assert not empty.has_caught_up({"a"}, founds_ring=False, met_seeds=False)
-    assert empty.has_caught_up({"a"}, founds_ring=False, met_seeds=True), "there is nobody else"
-    told = replace(empty, times={"a": 5})
-    assert told.has_caught_up({"a"}, founds_ring=False, met_seeds=False), "it has caught up itself"
+    assert empty.awaited({"a"}, ["seed"]) == ["seed"]
+    assert empty.awaited({"a"}, ()) == [], "there is nobody else"
+    assert replace(empty, times={"a": 5}).awaited({"a"}, ["seed"]) == [], "a has caught up itself"
 
 
 def test_a_peer_has_what_a_leaving_agent_leaves_behind_once_it_confirmed_all() -> None:

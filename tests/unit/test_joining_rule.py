@@ -55,10 +55,8 @@ def test_only_a_complete_peer_ends_the_wait_for_the_others(seeds, times, expecte
     members = {"read", "reading", "interrupted", "member, down"} & {*seeds}
     peers = SimpleNamespace(
         state=SimpleNamespace(caught_up=False, times=times, ring=None),
-        seeds=SimpleNamespace(
-            without_shard=WITHOUT_SHARD,
-            founds_ring=lambda _ring: WITHOUT_SHARD.issuperset(seeds),
-        ),
+        seeds=SimpleNamespace(without_shard=WITHOUT_SHARD),
+        awaited_seeds=lambda: {*seeds} - WITHOUT_SHARD,
         links=links,
         logs_read=lambda: {"read"} & {*seeds},
         others=lambda: [SimpleNamespace(name=name) for name in members],

@@ -229,7 +229,7 @@ class ShardedRing:
             if not chunk.head:
                 return
         agent.heads.add(peer.name)
-        if agent.state.has_caught_up(agent.heads, founds_ring=False):
+        if not (agent.state.caught_up or agent.state.awaited(agent.heads, ())):
             agent.run([CaughtUp()], self.now_ms)
 
     def pull_over_bridge(self, node: Node, peer: Node, limits: ChunkLimits) -> bool:

@@ -437,4 +437,4 @@ async def test_an_agent_that_knows_of_nobody_yet_is_not_complete(tmp_path: Path)
         await a.do(Merge("b", Chunk(77, 0, 1, False, (row,)), None))
         state = a.queue.state
         assert not state.caught_up
-        assert not state.has_caught_up(set(), founds_ring=True)
+        assert state.awaited((), ()) == ["b"]
