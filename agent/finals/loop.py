@@ -131,8 +131,9 @@ class CertifierLoop:
         loops = self._loop, self._supply.loop, self._own.loop, self._converter.loop
         if error := next((loop.error for loop in loops if loop.error), ""):
             return error
-        unread = set[str]() if self.state().caught_up else {*self._peers.unread()}
-        return obstacles.of_restore(unread & {*self.unreachable()})
+        peers = self._peers
+        is_blocked = not peers.at_other_counts() and {*peers.unread()} & {*self.unreachable()}
+        return obstacles.of_catching_up(peers) if is_blocked else ""
 
     async def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """See `Host`."""

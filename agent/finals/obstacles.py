@@ -8,6 +8,7 @@ from agent.boards.finals.blockers import Lack
 from agent.boards.finals.protocol import Final
 from agent.finals.parts import outdated_agents
 from agent.finals.steps import PendingWindow, is_undecided, waits
+from agent.gossip.peers import Peers
 from agent.replica.features import BAND_TOTALS, SEATS
 from agent.replica.state import State
 
@@ -17,13 +18,17 @@ LIST_MISSING = (
 )
 
 
-def of_restore(unread: Collection[str]) -> str:
-    """The obstacle of an agent that has yet to read the logs of these unreachable peers."""
-    names = _named(unread)
+def of_catching_up(peers: Peers) -> str:
+    """Why this agent closes no window yet; empty once it has caught up."""
+    if peers.state.caught_up:
+        return ""
+    if splitting := _named(peers.at_other_counts()):
+        return f"finish the split: the shard count of {splitting} differs from this agent's"
+    names = _named(peers.unread())
     return names and (
-        f"this agent is new or restored, and closes no window until it has read the log of {names};"
-        f" bring {names} back, run 'tallyring ring remove' if it is lost, or, at another agent, run"
-        f" 'tallyring certify --all --without' for {names} and this agent"
+        f"this agent is new, restored or split, and closes no window until it has read the log of"
+        f" {names}; bring {names} back, run 'tallyring ring remove' if it is permanently lost, or,"
+        f" at another agent, run 'tallyring certify --all --without' for {names} and this agent"
     )
 
 

@@ -18,6 +18,7 @@ from agent.boards.finals.rows import ListHeader
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Changed, Conflict, NotFound, OutOfRange, Refused, Unavailable
+from agent.finals.obstacles import of_catching_up
 from agent.finals.parts import Part, outdated_agents, stranded
 from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import is_closed, waits
@@ -253,7 +254,8 @@ def _check(
         closes = rfc3339(placed.closes_ms)
         raise _conflict(
             f"{requested.window} is not closed on this agent; it accepts entries until {closes}",
-            hint="closing also requires a confirmed clock; see 'tallyring final'",
+            hint=of_catching_up(services.peers)
+            or "closing also requires a confirmed clock; see 'tallyring final'",
         )
     now_ms = services.board_now_ms()
     if state.marks.collects(requested.space) or has_expired(placed, final, state, now_ms):

@@ -7,7 +7,7 @@ import msgspec
 from agent.boards.finals.protocol import Final
 from agent.finals.deadline import deadline_ms
 from agent.finals.shard_calls import PartQuery, other_parts
-from agent.finals.steps import closed_windows, waits
+from agent.finals.steps import gets_final, is_closed, waits
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.names import name_of
@@ -40,9 +40,17 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
     services, certifier = context.services, context.services.certifier
     await certifier.survey_shards()
     state, elsewhere = services.queue.state, certifier.windows_elsewhere()
+    now_ms = services.board_now_ms()
+
+    def is_due(space: bytes) -> bool:
+        """By time too, because an agent sets no close marks until it has caught up."""
+        placed = state.catalog.placed(space)
+        if placed is None or not gets_final(space, state):
+            return False
+        return is_closed(space, state.agent, state) or placed.closes_ms <= now_ms
 
     def read(snapshot: SqliteSnapshot) -> dict[bytes, tuple[str, Final]]:
-        spaces = closed_windows(elsewhere.union(snapshot.spaces()), state)
+        spaces = filter(is_due, elsewhere.union(snapshot.spaces()))
         return {
             space: (name_of(snapshot, space), final)
             for space in spaces
