@@ -4,6 +4,7 @@ import json
 import shlex
 import subprocess
 from collections import Counter
+from datetime import datetime
 from importlib.metadata import version
 from itertools import count
 
@@ -44,8 +45,15 @@ def peer_of(agent):
     return peer
 
 
-def is_drained(agent):
-    return (peer_of(agent)["contact"] or {}).get("rows_behind") == 0
+def own_time(agent):
+    ring = agent.api.send("GET", "/v1/ring")
+    return next(each["as_of"] for each in ring["members"] if each["name"] == ring["agent"])
+
+
+def has_drained(other, since):
+    """Whether the peer's lag is shorter than the time since its last write."""
+    as_of = peer_of(other)["as_of"]
+    return as_of is not None and datetime.fromisoformat(as_of) > since
 
 
 def has_caught_up(agent):
@@ -106,7 +114,8 @@ def test_a_rollback_keeps_every_acknowledged_write(release, shards, tmp_path):
                 wait_for(lambda a=agent: {*listed(a, store)}, {old_version, version("tallyring")})
                 source = {"s3://bucket/prefix": store, TIME: listed(agent, store)[old_version][-1]}
             last_entries = play(agent)
-            wait_for(lambda agent=agent: is_drained(agent))
+            since = datetime.fromisoformat(own_time(agent))
+            wait_for(lambda other=other, since=since: play(other) and has_drained(other, since))
             agent.stop()
             play(other)
             agent.tree = old_tree
