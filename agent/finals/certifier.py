@@ -96,6 +96,7 @@ class FinalsStatus:
     late: windows that changed after certification.
     conflicts: windows with differing certificates, or one that omits an agent with entries.
     trouble: the error that is blocking certification, or empty.
+    missing_lists: lists still being fetched, including those of earlier versions.
     """
 
     pending: int
@@ -105,6 +106,7 @@ class FinalsStatus:
     late: int
     conflicts: int
     trouble: str
+    missing_lists: int = 0
 
 
 class Host(Protocol):
@@ -159,6 +161,9 @@ class Host(Protocol):
 
     def is_overdue(self, held: Held) -> bool:
         """Whether a requested list has been missing for too long."""
+
+    def count_obtainable(self) -> int:
+        """How many requested lists may still arrive."""
 
     async def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Delete a window's other lists, and withdraw the requests for them."""
@@ -240,14 +245,16 @@ class Certifier:
         """How many windows wait, and for which agents."""
         now, windows = self._host.steady_s(), self._uncertified()
         blocked = (window.obstacle for window in self.pending.values())
+        fetching = sum(window.fetching for window in windows)
         return FinalsStatus(
             len(windows),
             Counter(name for window in windows for name in window.waits),
-            sum(window.fetching for window in windows),
+            fetching,
             sum(window.disagrees(now) for window in windows),
             len(dict(self._late_counts())),
             len(self._certified.conflicts),
             self._host.trouble() or next(filter(None, blocked), ""),
+            max(fetching, self._host.count_obtainable()),
         )
 
     def waits_for(self, space: bytes, final: Final) -> list[str]:

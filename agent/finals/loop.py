@@ -68,6 +68,7 @@ class CertifierLoop:
         self.late_counts, self.lists_of = late.counts, self._lists.of
         self.request, self.has_failed = supply.request, supply.has_failed
         self.is_overdue, self.read = supply.is_overdue, async_store.read
+        self.count_obtainable = supply.count_obtainable
         self.parts, self.sum = partial(other_parts, shards), own.sum
         self.keep_out, self.make_list = expired_bans.keep_out, maker.make
 

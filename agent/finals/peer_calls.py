@@ -69,7 +69,7 @@ class FinalCalls:
     async def fetch_from(self, name: str, space: bytes, hash_: bytes, number: int) -> bytes | None:
         """Fetch a chunk from one peer; None if it lacks it or does not respond."""
         link = self._peers.link_of(name)
-        if link is None or not link.log:
+        if link is None or not (link.log or link.bridge):
             return None
         try:
             body = [space, hash_, number]

@@ -49,6 +49,7 @@ class Need(IntEnum):
 class _Wanted:
     need: Need
     failed_s: float | None = None  # of the first attempt
+    is_lost: bool = False  # the last attempt failed although every peer responded
     due_s: float = 0.0
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -106,6 +107,10 @@ class Supply:
             if held.hash not in hashes:
                 self._wanted.pop(held).attempted.set()
 
+    def count_obtainable(self) -> int:
+        """How many requested lists may still arrive."""
+        return sum(not wanted.is_lost for wanted in self._wanted.values())
+
     def has_failed(self, held: Held) -> bool:
         """Whether a list is still missing after an attempt."""
         return held in self._wanted and self._wanted[held].failed_s is not None
@@ -124,7 +129,7 @@ class Supply:
                 self._are_covered = True
             return min((each.due_s - began_s for each in self._wanted.values()), default=None)
         held = min(due, key=self._order)
-        wanted = self._wanted[held]
+        wanted, all_respond = self._wanted[held], self._calls.has_heard_all()
         try:
             is_stored = await self.obtain(held)
         finally:
@@ -133,7 +138,7 @@ class Supply:
             self._wanted.pop(held, None)
         else:
             now_s = time.monotonic()
-            wanted.failed_s = wanted.failed_s or now_s
+            wanted.failed_s, wanted.is_lost = wanted.failed_s or now_s, all_respond
             retry_s = EARLIER_RETRY_S if wanted.need == Need.EARLIER else self._retry_s
             backoff_s = min(BACKOFF_MAX_S, (now_s - wanted.failed_s) / REST_TIMES)
             wanted.due_s = now_s + max(retry_s, backoff_s, REST_TIMES * (now_s - began_s))

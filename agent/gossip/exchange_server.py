@@ -116,7 +116,9 @@ class ExchangeServer:
         sender, state, config = call.sender, self._peers.state, self._peers.config
         now_s = asyncio.get_running_loop().time()
         is_same_ring = ring_name(call.ring) == ring_name(config.ring.name)
-        if call.kind == Kind.BRIDGE and is_same_ring:
+        # A list of final standings is the same at every shard count.
+        fetches_across = call.kind == Kind.FINAL and call.ring != config.ring.name
+        if is_same_ring and (call.kind == Kind.BRIDGE or fetches_across):
             self._bridge_callers.admit(state, sender, call.number, now_s)
             return
         if call.ring != config.ring.name:

@@ -52,6 +52,7 @@ AlarmName: TypeAlias = Literal[
     "tls",
     "advertise_missing",
     "seeds_unreachable",
+    "shard_count",
     "tzdata_differs",
     "corrections_ignored",
     "erasure_waits",

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 NEW_RING_HINT = "for the first agent of a new ring, run 'tallyring ring init --config FILE'"
 NO_SEED = "no peer has responded at"
+OTHER_COUNT = "cannot join a ring with another shard count"  # see agent/startup/other_count.py
 OLD_MS = 30_000  # older ranks are a problem
 STOP_LAG_MS = 5_000  # up to which the next region of a split may stop
 GONE = ("left", "removed")
@@ -24,6 +25,8 @@ class Problem(NamedTuple):
 
 def problems_of(ring: dict[str, Any]) -> list[Problem]:
     """List the conditions that need an operator."""
+    if causes := [Problem(alarm) for alarm in ring["alarms"] if OTHER_COUNT in alarm]:
+        return causes  # the seeds would seem unreachable, and the ring new
     full_in_s = ring.get("disk_full_in_s")
     disk = f"; the local disk is full in about {duration_of(full_in_s)}" if full_in_s else ""
     problems = [
@@ -32,8 +35,9 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
             "a split is in progress: start the agent when 'tallyring ring split' has finished, and"
             " stop no other region meanwhile"
             if bridges_of(ring)
-            else "start the agent or restore connectivity; it catches up automatically. If it is"
-            f" permanently lost, run 'tallyring ring remove {name}'{_last_error(ring, name)}",
+            else "start the agent, restore connectivity or finish its split; it catches up"
+            f" automatically. If it is permanently lost, run 'tallyring ring remove {name}'"
+            f"{_last_error(ring, name)}",
         )
         for name in _peers_in_state(ring, "down")
     ]
@@ -147,6 +151,8 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
         if contact.get("serving"):
             waits.append(f"{name} is catching up{progress_of(contact['serving'])}")
     waits += [f"{new['name']} is joining" for new in ring["joining"]]
+    if lists := ring.get("finals", {}).get("missing_lists"):
+        waits.append(f"fetching {lists:,} {'list' if lists == 1 else 'lists'} of final standings")
     if split := split_progress(ring):
         waits.insert(0, split)
     if not ring["identity"]["complete"] and not waits:
@@ -168,10 +174,12 @@ def split_progress(ring: dict[str, Any]) -> str:
     counts = {ring["agent"]: len(ring["shards"])} | {n: b["shards"] for n, b in bridges.items()}
     lags = [bridge["lag_ms"] for bridge in bridges.values()]
     lag = "unknown" if None in lags else f"{max(lags) / 1_000:.1f} s"
+    finals = ring["finals"]
     may_stop = (
         all(_keeps_up(each["contact"]) for each in _peers(ring))
         and ranks_of(ring)["state"] in ("following", "waiting")
         and not (ring["refuses"] or ring["unreachable_shards"])
+        and (finals["trouble"] or not finals["fetching"])  # a lost list would block it forever
     )
     return (
         f"split in progress (shards: {', '.join(f'{n} {c}' for n, c in sorted(counts.items()))}),"

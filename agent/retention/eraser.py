@@ -274,7 +274,8 @@ class Eraser:
             self.waits.note(
                 "copies",
                 f"older copies of the database remain ({copies[0]}{more})",
-                "delete those that a restore or split left; snapshots expire automatically",
+                "after a split, run 'tallyring ring split --config FILE --clean'; delete those that"
+                " a restore left; snapshots expire automatically",
             )
         else:
             self.waits.clear("copies")

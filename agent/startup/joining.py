@@ -17,6 +17,7 @@ from agent.errors import Indefinite, Refused, Unavailable
 from agent.gossip.peers import JOINING, Peers
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.startup.new_ring import forget_new_ring, is_new_ring
+from agent.startup.other_count import note_other_count, other_count
 
 logger = structlog.get_logger()
 
@@ -47,6 +48,7 @@ async def finish_joining(peers: Peers) -> None:
         await _wait_for_data(peers)
         await _admit_clients(peers)
     forget_new_ring(peers.config.agent.data_dir)
+    note_other_count(peers)
 
 
 def missing_seeds(peers: Peers) -> list[str]:
@@ -57,13 +59,18 @@ def missing_seeds(peers: Peers) -> list[str]:
 
 
 async def _wait_for_data(peers: Peers) -> None:
-    folder, logged = peers.config.agent.data_dir, list[str]()
-    while not has_joined(peers, is_declared_new=is_new_ring(folder)):
+    folder, logged = peers.config.agent.data_dir, (list[str](), "")
+    while True:
+        await asyncio.sleep(POLL_S)  # first, so that gossip has created its links to the seeds
+        note_other_count(peers)
+        if cause := other_count(peers.config):
+            forget_new_ring(folder)  # the ring exists
+        if has_joined(peers, is_declared_new=is_new_ring(folder)):
+            return
         has_failed = any(link.failures for link in peers.links.values())
-        if has_failed and (seeds := missing_seeds(peers)) and seeds != logged:
-            logger.warning("waiting_for_seeds", seeds=seeds, hint=NEW_RING_HINT)
-            logged = seeds
-        await asyncio.sleep(POLL_S)
+        if has_failed and (seeds := missing_seeds(peers)) and (seeds, cause) != logged:
+            logger.warning("waiting_for_seeds", seeds=seeds, hint=cause or NEW_RING_HINT)
+            logged = seeds, cause
 
 
 async def _admit_clients(peers: Peers) -> None:

@@ -26,15 +26,17 @@ from agent.replica.checkpoints import Checkpoint
 from agent.replica.exchange import Cursor
 from agent.shards import folder_of, shard_of
 from agent.store import manual_clock
-from agent.store.backup import RESTORE_NOTE, adopt
+from agent.store.backup import RESTORE_NOTE, adopt, opened
 from agent.store.identity import Identity
 from agent.store.lists.folder import ListFolder, lists_folder
 from agent.store.lists.list_file import chunk_count, rows_in, unpaced
+from agent.store.lists.marks import certified_spaces, final_in
 from agent.store.lists.old_rows import old_chunk, old_copies, old_spaces
 from agent.store.lock import DATABASE, give, make_folder, sync_folder
 from agent.store.log_blocks import rebuild_log
 from agent.store.runs import forget_empty, sweep
 from agent.store.schema import checkpoint, damage, open_reader, open_writer, summarize_runs
+from agent.store.snapshot import SqliteSnapshot
 from agent.store.tables import Tables
 
 NEW = ".new"  # behind the name of a folder that is being made
@@ -64,9 +66,37 @@ def newer_database(config: Config, shard: int, counts: Iterable[int]) -> Path | 
     for shards in (count for count in counts if count != now):
         for other in range(shard % min(now, shards), shards, min(now, shards)):
             database = folder_of(config.agent.data_dir, other, shards) / DATABASE
-            if database.exists() and (not mine.exists() or lacks_writes(mine, database)):
+            is_newer = database.exists() and (not mine.exists() or lacks_writes(mine, database))
+            if is_newer and not is_joining(database):
                 return database
     return None
+
+
+def is_joining(database: Path) -> bool:
+    """Whether a database started empty and never joined, so that it has accepted no writes."""
+    query = "SELECT cursors.lsn FROM cursors JOIN state USING (agent) WHERE cursors.log = ?"
+    uri = f"{database.resolve().as_uri()}?immutable=1"  # a reader would leave files behind
+    with suppress(sqlite3.Error, StoreError), closing(sqlite3.connect(uri, uri=True)) as db:
+        if Tables(db).vv and db.execute(query, (Checkpoint.JOINING,)).fetchone() != (1,):
+            return False
+        with opened(database) as (_, tables):  # with its write-ahead log and journal
+            return bool(tables.connection.execute(query, (Checkpoint.JOINING,)).fetchone() == (1,))
+    return False
+
+
+def missing_lists(database: Path) -> int:
+    """How many current lists of final standings a shard has yet to fetch from its peers."""
+    with (
+        suppress(sqlite3.Error),  # the split reports a file that cannot be read
+        closing(open_reader(database)) as db,
+        closing(ListFolder(lists_folder(database), lambda _: 0)) as lists,
+    ):
+        snapshot = SqliteSnapshot(db)
+        if old_spaces(db) or not snapshot.state.ring.peers_of(snapshot.state.agent):
+            return 0
+        current = ((s, final_in(snapshot, s).in_force) for s in certified_spaces(snapshot))
+        return sum(its is not None and its.hash not in lists.of(space) for space, its in current)
+    return 0
 
 
 def with_shards(config: Config, shards: int) -> Config:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from cluster.commands.terminal import config_option, file_errors, say
+from cluster.commands.terminal import CommandError, config_option, file_errors, say
 
 
 @click.command(epilog="Example: tallyring ring init --config eu.toml")
@@ -21,9 +21,12 @@ def init(config_file: Path) -> None:
     from agent.config import load
     from agent.shards import config_of
     from agent.startup.new_ring import declare_new_ring
+    from agent.startup.other_count import other_count
 
     with file_errors():
         machine = load(config_file)
+        if cause := other_count(machine):
+            raise CommandError(f"ring {machine.ring.name} already exists", cause)
         for shard in machine.served:
             declare_new_ring(config_of(machine, shard).agent.data_dir)
     say(f"agent {machine.name} starts ring {machine.ring.name} unless a seed responds")

@@ -42,10 +42,23 @@ if TYPE_CHECKING:
     type=click.IntRange(min=1),
     help="Number of shards to create at once. Default: one per core, if the disk has room.",
 )
+@click.option("--force", is_flag=True, help="Split although lists of final standings are missing.")
+@click.option(
+    "--clean",
+    is_flag=True,
+    help="Delete the old databases after a split. The agents may be running.",
+)
 @dry_run_option
 @json_option
 def split(
-    config_file: Path, target: int | None, jobs: int | None, dry_run: bool, as_json: bool
+    config_file: Path,
+    *,
+    target: int | None,
+    jobs: int | None,
+    force: bool,
+    clean: bool,
+    dry_run: bool,
+    as_json: bool,
 ) -> None:
     """Increase the number of shards while this machine's agents are stopped.
 
@@ -56,11 +69,16 @@ def split(
     """
     from agent.config import load
 
+    if clean and (target or jobs or force):
+        raise click.UsageError("--clean cannot be combined with --to, --jobs or --force")
     with file_errors():
         configured = load(config_file)
+        if clean:
+            _clean(configured, dry_run=dry_run, as_json=as_json)
+            return
         config, current = _plan(configured, target)
         _check_assignment(config, current)
-        made = _make_missing(config, current, jobs, dry_run=dry_run)
+        made = _make_missing(config, current, jobs, dry_run=dry_run, force=force)
     shards, run = config.ring.shards, config.agent.run
     for shard in () if as_json else config.served:
         state = f"has {plural(made[shard], 'cell')}" if shard in made else "already exists"
@@ -74,6 +92,26 @@ def split(
         click.echo(f"Set shards = {shards} under [ring]{assignment}, then start the agents again.")
     else:
         click.echo("Start the agents again." + ("" if made else " To split further, use --to."))
+    if made and not (as_json or dry_run):
+        click.echo("Once they work, delete the old files with 'ring split --clean'.")
+
+
+def _clean(config: Config, *, dry_run: bool, as_json: bool) -> None:
+    from agent.store.old_shards import obsolete_files
+
+    files = obsolete_files(config)
+    for file in files:
+        try:
+            if not dry_run:
+                file.unlink(missing_ok=True)
+        except OSError as error:
+            raise CommandError(f"cannot delete {file}: {error.strerror}") from None
+        if not as_json:
+            click.echo(f"{'would delete' if dry_run else 'deleted'} {file}")
+    if as_json:
+        click.echo(json.dumps({"deleted": [*map(str, files)], "dry_run": dry_run}))
+    elif dry_run or not files:
+        click.echo("Nothing was changed." if files else "No old files remain.")
 
 
 def _plan(config: Config, target: int | None) -> tuple[Config, int]:
@@ -159,10 +197,10 @@ def _ranges_text(shards: Iterable[int]) -> str:
 
 
 def _make_missing(
-    config: Config, current: int, jobs: int | None, *, dry_run: bool
+    config: Config, current: int, jobs: int | None, *, dry_run: bool, force: bool
 ) -> dict[int, int]:
     """Create this machine's shards that do not exist yet. Returns the cells of each."""
-    from agent.store.split import database_of, with_shards
+    from agent.store.split import database_of, missing_lists, with_shards
     from cluster.commands.split_workers import make_children
 
     before = with_shards(config, current)
@@ -173,6 +211,12 @@ def _make_missing(
     }
     if not children:
         return {}
+    if 0 in children and not force and (lists := missing_lists(database_of(before, 0))):
+        raise CommandError(
+            f"this region still lacks {plural(lists, 'list')} of final standings",
+            f"run the agents with ring.shards = {current} until 'tallyring status' is healthy; if"
+            " no region has the lists, pass --force",
+        )
     _warn_of_older_agents(database_of(before, min(children)))
     return make_children(before, config, children, jobs, dry_run=dry_run)
 
@@ -217,7 +261,7 @@ def _warn_of_older_agents(database: Path) -> None:
 def _check_parent(before: Config, parent: int, target: int) -> None:
     """Require that the parent exists, and is not left over from an earlier or abandoned split."""
     from agent.config import SHARDS
-    from agent.store.split import database_of, newer_database
+    from agent.store.split import database_of, is_joining, newer_database
 
     database = database_of(before, parent)
     if not database.exists():  # or its lock would leave an empty folder
@@ -225,6 +269,11 @@ def _check_parent(before: Config, parent: int, target: int) -> None:
             f"{database}: no such file",
             f"set ring.shards to the current number of shards and use --to {target}; without --to,"
             " it must be twice the current number",
+        )
+    if is_joining(database):
+        raise CommandError(
+            f"{database}: this agent started empty and has not joined the ring",
+            "start it with its peers' ring.shards, and wait until 'tallyring status' is healthy",
         )
     if newer := newer_database(before, parent, set(SHARDS) - {target}):
         raise CommandError(

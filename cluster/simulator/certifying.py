@@ -261,6 +261,10 @@ class Certifying:
 
     is_overdue = has_failed
 
+    def count_obtainable(self) -> int:
+        """See `Host`. Only `status` shows it, which the simulator does not check."""
+        return 0
+
     async def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         for held in [e for e in self._wanted if e.space == space and e.hash not in hashes]:
             del self._wanted[held]

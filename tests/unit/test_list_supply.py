@@ -10,6 +10,8 @@ from agent.finals.supply import Need, Supply
 from agent.store.lists.list_file import Held
 from tests.waiting import eventually
 
+LISTS = SimpleNamespace(cover_all=lambda _rest: None)
+
 
 @pytest.mark.parametrize("fails_at_first", [False, True])
 async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
@@ -21,7 +23,7 @@ async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
             await asyncio.sleep(0.002)
             return held == available and attempts[held] > fails_at_first
 
-    supply = Peers(None, SimpleNamespace(cover_all=lambda _rest: None), None, 0.001, None, None)
+    supply = Peers(None, LISTS, SimpleNamespace(has_heard_all=lambda: True), 0.001, None, None)
     for number in range(30):
         supply.request(Held(b"lost", bytes([number]), 1), Need.URGENT)
     supply.request(available, Need.CURRENT)
@@ -30,3 +32,21 @@ async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
         await eventually(lambda: attempts[available], equals=1 + fails_at_first)
     finally:
         running.cancel()
+
+
+@pytest.mark.parametrize("all_respond", [False, True])
+async def test_a_list_is_obtainable_until_every_peer_has_denied_it(all_respond):
+    class Peers(Supply):
+        async def obtain(self, held):
+            return False
+
+    held, calls = Held(b"window", b"hash", 1), SimpleNamespace(has_heard_all=lambda: all_respond)
+    supply = Peers(None, LISTS, calls, 0.001, None, None)
+    supply.request(held, Need.EARLIER)
+    assert supply.count_obtainable() == 1
+    running = asyncio.create_task(supply.loop.run())
+    try:
+        await eventually(lambda: supply.has_failed(held))
+    finally:
+        running.cancel()
+    assert supply.count_obtainable() == (0 if all_respond else 1)

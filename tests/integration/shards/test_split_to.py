@@ -10,6 +10,7 @@ import pytest_asyncio
 
 from agent.shards import shard_of
 from agent.store.manual_clock import ManualClock
+from agent.store.token import FILE as TOKEN
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
@@ -113,3 +114,48 @@ async def test_split_rejects_bad_targets(machine):
     result = await Cli().call(*machine.split("--to", 6, shards=1))
     assert (result.exit_code, "--to" in result.output, "64" in result.output) == (2, True, True)
     assert machine.shards() == []
+
+
+def start_shards(machine):
+    """Leave the token that the start of an agent writes."""
+    for folder in machine.shards():
+        shutil.copy(machine.data / TOKEN, machine.data / folder)
+
+
+async def test_clean_deletes_only_the_databases_that_started_shards_replace(machine):
+    await Cli().says(*machine.split("--to", 2, shards=1))
+    await Cli().says(*machine.split("--to", 4, shards=2))
+    (machine.data / "tallyring.db.before-restore-1").touch()
+    before = {*machine.data.rglob("*.*")}
+    assert "start the agents" in await Cli().fails(*machine.split("--clean", shards=4))
+    start_shards(machine)
+    assert "set ring.shards = 2" in await Cli().fails(*machine.split("--clean", shards=1))
+    assert (await Cli().call(*machine.split("--clean", "--to", 4, shards=4))).exit_code == 2
+    assert "would delete" in await Cli().says(*machine.split("--clean", "--dry-run", shards=4))
+    assert before <= {*machine.data.rglob("*.*")}
+
+    await Cli().says(*machine.split("--clean", shards=4))
+    deleted = before - {*machine.data.rglob("*.*")}
+    assert {path.name.partition("-")[0] for path in deleted} == {"tallyring.db"}
+    remaining = [*machine.data.rglob("tallyring.db"), *machine.data.glob("tallyring.db*")]
+    assert sorted(str(path.relative_to(machine.data)) for path in remaining) == [
+        *(f"shard-{shard}-of-4/tallyring.db" for shard in range(4)),
+        "tallyring.db.before-restore-1",
+    ]
+    assert "No old files" in await Cli().says(*machine.split("--clean", shards=4))
+
+
+@pytest.mark.parametrize("fault", ["newer parent", "corrupt child", "missing child"])
+async def test_clean_keeps_a_parent_that_its_shards_do_not_replace(machine, fault):
+    await Cli().says(*machine.split(shards=2))
+    start_shards(machine)
+    child = machine.data / "shard-1-of-2/tallyring.db"
+    if fault == "newer parent":
+        with closing(sqlite3.connect(machine.data / "tallyring.db")) as db, db:
+            db.execute("UPDATE vv SET seq = seq + 1")
+    elif fault == "corrupt child":
+        child.write_bytes(b"x" * 4096)
+    else:
+        child.unlink()
+    await Cli().fails(*machine.split("--clean", shards=2, run="0"))
+    assert (machine.data / "tallyring.db").exists()
