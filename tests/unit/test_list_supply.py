@@ -37,7 +37,7 @@ async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
 @pytest.mark.parametrize("all_respond", [False, True])
 async def test_a_list_is_obtainable_until_every_peer_has_denied_it(all_respond):
     class Peers(Supply):
-        async def obtain(self, held):
+        async def obtain(self, _held):
             return False
 
     held, calls = Held(b"window", b"hash", 1), SimpleNamespace(has_heard_all=lambda: all_respond)
