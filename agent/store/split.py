@@ -75,11 +75,12 @@ def newer_database(config: Config, shard: int, counts: Iterable[int]) -> Path | 
 def is_joining(database: Path) -> bool:
     """Whether a database started empty and never joined, so that it has accepted no writes."""
     query = "SELECT cursors.lsn FROM cursors JOIN state USING (agent) WHERE cursors.log = ?"
-    uri = f"{database.resolve().as_uri()}?immutable=1"  # a reader would leave files behind
+    has_log = database.with_name(f"{database.name}-wal").exists()  # or a reader would create one
+    uri = f"{database.resolve().as_uri()}?{'mode=ro' if has_log else 'immutable=1'}"
     with suppress(sqlite3.Error, StoreError), closing(sqlite3.connect(uri, uri=True)) as db:
         if Tables(db).vv and db.execute(query, (Checkpoint.JOINING,)).fetchone() != (1,):
             return False
-        with opened(database) as (_, tables):  # with its write-ahead log and journal
+        with opened(database) as (_, tables):  # with the commits in its journal
             return bool(tables.connection.execute(query, (Checkpoint.JOINING,)).fetchone() == (1,))
     return False
 

@@ -251,11 +251,12 @@ def _check(
     if placed is None or state.catalog.placed(requested.space) is None or not certifiable(placed):
         raise _conflict(f"{requested.window} is not eligible for certification")
     if placed.slides or not is_closed(requested.space, state.agent, state):
+        if placed.closes_ms <= services.board_now_ms() and (why := of_catching_up(services.peers)):
+            raise _conflict(f"{requested.window} cannot be closed on this agent yet", why)
         closes = rfc3339(placed.closes_ms)
         raise _conflict(
             f"{requested.window} is not closed on this agent; it accepts entries until {closes}",
-            hint=of_catching_up(services.peers)
-            or "closing also requires a confirmed clock; see 'tallyring final'",
+            hint="closing also requires a confirmed clock; see 'tallyring final'",
         )
     now_ms = services.board_now_ms()
     if state.marks.collects(requested.space) or has_expired(placed, final, state, now_ms):

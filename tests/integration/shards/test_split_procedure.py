@@ -31,8 +31,8 @@ async def readiness(regions, name):
         return statuses
 
 
-@pytest.mark.parametrize("peers", [2, 1])
-async def test_an_empty_agent_names_the_shard_count_of_its_peer(peers):
+@pytest.mark.parametrize(("peers", "is_killed"), [(2, False), (2, True), (1, True)])
+async def test_an_empty_agent_names_the_shard_count_of_its_peer(peers, is_killed):
     async with splittable(("eu", "us"), 1) as regions:
         ring, us = regions.ring, regions.ring["us"]
         init = "ring", "init", "--config", us.config
@@ -53,6 +53,8 @@ async def test_an_empty_agent_names_the_shard_count_of_its_peer(peers):
         await eventually(lambda: not any(us.data_dir.rglob("new-ring")))
         assert await readiness(regions, "us") == {503}
 
+        if is_killed:
+            ring.kill("us")
         await ring.stop("us")
         assert "has not joined" in await Cli().fails(
             "ring", "split", "--config", us.config, "--to", 4
