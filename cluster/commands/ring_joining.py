@@ -106,7 +106,7 @@ def _document(file: Path, options: dict[str, Any], inherited: Document) -> Docum
         "tls": {key: options[key] for key in ("cert_file", "key_file", "ca_file")}
         | {"mutual": options["mutual"] or None},
     }
-    document: Document = {}
+    document: Document = {"agent": {}}  # first in the file
     for source in (inherited, given):
         for section, settings in source.items():
             for key, value in settings.items():

@@ -32,8 +32,8 @@ from agent.shards import moved_url, url_of
 
 URL_CHARACTERS_MAX = 500
 TRENDS_LOST = (
-    "a split is in progress, and trend scores do not replicate between shard counts: those written"
-    " since it began will be lost, unless a remaining agent has the removed agent's count"
+    "a split is in progress, and trend scores do not replicate between shard counts: the removed"
+    " agent's since the split began will be lost, unless a remaining agent has its count"
 )
 
 
@@ -278,11 +278,22 @@ def _removing(
             "its replicated writes still count in every region; unreplicated writes are lost"
             " unless recovered with 'tallyring import --quarantine'"
         ),
-        *([TRENDS_LOST] if services.peers.split_peers() else []),
+        *_split_warnings(services, name),
         *_upload_warnings(services, services.queue.state.ring.agent(name)),
         "it cannot rejoin, and its name cannot be reused",
         *_down(services, _others(services, name)),
     ]
+
+
+def _split_warnings(services: Services, name: str) -> list[str]:
+    split_peers = services.peers.split_peers()
+    warnings = [TRENDS_LOST] if split_peers else []
+    if others := ", ".join(peer for peer in split_peers if peer != name):
+        warnings.append(
+            f"membership does not replicate between shard counts either: repeat the removal at"
+            f" {others}. It is confirmed when the split ends"
+        )
+    return warnings
 
 
 class Readdress(Request):

@@ -60,3 +60,22 @@ async def test_removing_a_dead_region_ends_the_split(survivor, dead):
             assert output.count("trend scores") == 1
         await until_status(regions, survivor, "Healthy: 1 region")
         await shows(regions, "cup", {"ann": 1, "bob": 2})
+
+
+async def test_a_removal_during_a_split_is_repeated_at_the_other_count():
+    async with splittable(("eu", "us", "ap"), 1) as regions:
+        await split_region(regions, "eu", 2)
+        for name in ("eu", "ap"):
+            await until_status(regions, name, "the next region may stop")
+        await regions.kill("us")
+        for name, other in (("eu", "ap"), ("ap", "eu")):
+            result = await Cli(regions.ring[name]).call(
+                "ring", "remove", "us", "--force", "--wait=0"
+            )
+            assert result.exit_code == 1
+            assert f"repeat the removal at {other}" in result.stdout
+        await until_status(regions, "ap", "shards: ap 1, eu 2)", "the next region may stop")
+        await split_region(regions, "ap", 2)
+        for name in ("eu", "ap"):
+            await until_status(regions, name, "Healthy: 2 regions")
+        await Cli(regions.ring["eu"]).says("ring", "remove", "us")
