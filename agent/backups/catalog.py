@@ -5,7 +5,7 @@
     RING/REGION/finals/NAME.SHA256                    a list of final standings
 
 SCHEDULED is a multiple of `backup.every`, and so the same on all machines. The backup after a
-restore adds a second if that time is taken. None of these objects ever changes. lineage.py and
+restore adds a second if that time is taken. None of these objects ever changes. timelines.py and
 erasure_list.py name further objects; all others are ignored, and never deleted.
 """
 
@@ -80,10 +80,13 @@ class Lineage(msgspec.Struct, frozen=True):
 
     writes: its version vector.
     started_ms: by agent, when its newest known incarnation began.
+    received: by incarnation, the newest commit of any row beyond that vector. Such rows come over
+        the bridge or from an unfinished transfer.
     """
 
     writes: dict[int, int]
     started_ms: dict[str, int]
+    received: dict[int, int] = {}
 
     def is_within(self, writes: Mapping[int, int]) -> bool:
         """Whether a version vector covers all of its writes."""

@@ -1,53 +1,22 @@
 """Finds the backups that a restore to an earlier time has abandoned.
 
-    RING/REGION/restores/RESTORED.BASE.AGENT   empty; AGENT was restored to the backup of BASE
-
-A restore alone discards nothing, because peers replicate their newer writes again. So a backup is
-abandoned only if it continues the history from before the restore, and no backup that descends
-from the restore has its writes.
+The newest timeline decides (timelines.py): a backup is abandoned if it has writes that the timeline
+discarded. A restore alone discards nothing, because peers replicate their newer writes again. So
+a backup is kept once a backup on the timeline has its writes, and a timeline whose agent has
+regained all that it had is ignored.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from functools import cache
-from typing import NamedTuple
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part, Scheduled, complete_backups, read_manifest
+from agent.backups.catalog import Lineage, Part, Scheduled, complete_backups, part_of, read_manifest
+from agent.backups.timelines import Restore, Timeline, read_timelines, restores_in
 from agent.crdt.incarnation import began_ms
-from agent.entry import rfc3339
 from agent.errors import StoreError
-
-_RESTORE_KEY = re.compile(r"([^/]+)/([^/]+)/restores/([1-9]\d{0,12})\.(0|[1-9]\d{0,12})\.([^/]+)")
-
-
-class Restore(NamedTuple):
-    """At `restored_ms`, an agent went back to the backup that was scheduled for `base_ms`."""
-
-    ring: str
-    region: str
-    restored_ms: int
-    base_ms: int
-    agent: str
-
-    @property
-    def key(self) -> str:
-        """The key of its record."""
-        return f"{self.ring}/{self.region}/restores/{self.restored_ms}.{self.base_ms}.{self.agent}"
-
-    def __str__(self) -> str:
-        return (
-            f"at {rfc3339(self.restored_ms)}, agent {self.agent} was restored to"
-            f" {rfc3339(self.base_ms)}"
-        )
-
-
-def restores_in(keys: Iterable[str]) -> list[Restore]:
-    """The restores that are recorded among some objects."""
-    matches = filter(None, map(_RESTORE_KEY.fullmatch, keys))
-    return sorted(Restore(it[1], it[2], int(it[3]), int(it[4]), it[5]) for it in matches)
+from agent.shards import ShardId
 
 
 def lineage_of(bucket: Bucket, part: Part) -> Lineage | None:
@@ -65,17 +34,142 @@ def is_related(bucket: Bucket, part: Part, lineage: Lineage) -> bool:
     return any(began_ms(inc) <= part.taken_ms for inc in lineage.writes)
 
 
+def related_parts(backup: Scheduled, part: Part) -> list[Part]:
+    """The parts of a backup that have members of another part's shard."""
+    return [backup.parts[k] for k in ShardId(part.shard, part.shards).relatives(len(backup.parts))]
+
+
 class History:
-    """The backups and restores among `keys`. It reads manifests only after a restore."""
+    """The backups and restores among `keys`. It reads manifests only after a restore.
+
+    Its methods raise StoreError if the record of a restore cannot be read.
+
+    Attributes:
+        backups: the complete ones, oldest first.
+        lineage: `lineage_of`, cached.
+        at: returns the history without the backups and restores after a time.
+    """
 
     def __init__(self, bucket: Bucket, keys: Collection[str]) -> None:
-        self._restores = restores_in(keys)
-        self._lineage = cache(lambda part: lineage_of(bucket, part))
-        self._heads = {(each.parts[0].ring, each.region): each for each in complete_backups(keys)}
+        self._bucket, self._keys, self._restores = bucket, keys, restores_in(keys)
+        self.backups = complete_backups(keys)
+        self.lineage = cache(lambda part: lineage_of(bucket, part))
+        self._heads = {(each.parts[0].ring, each.region): each for each in self.backups}
+        self.at = cache(self._cut)
+        self._rules = cache(self._read_rules)
+        self._discarded = cache(self._find_discarded)
 
     def abandoned_by(self, backup: Scheduled) -> Restore | None:
         """The restore that discarded writes of this backup, if any."""
-        restores = [each for each in self._restores if each.ring == backup.parts[0].ring]
+        restore = self._discarded(backup)
+        if restore and not any(self.includes(head, backup) for head in self._kept_heads(restore)):
+            return restore
+        return None
+
+    def database_abandoned_by(self, part: Part, lineage: Lineage) -> Restore | None:
+        """As `abandoned_by`, for a running shard that would back up as `part`."""
+        restore = self._judge(part, lineage, None)
+        if restore and not any(
+            self._includes_part(head, part, lineage) for head in self._kept_heads(restore)
+        ):
+            return restore
+        return None
+
+    def newest_kept(self, backups: Iterable[Scheduled]) -> Scheduled | None:
+        """The last of some ordered backups that is not abandoned."""
+        return next((it for it in reversed([*backups]) if not self.abandoned_by(it)), None)
+
+    def started_ms(self, agent: str, shards: Iterable[ShardId]) -> int:
+        """When the newest incarnation of an agent's shards in the regions' last backups began."""
+        parts = (
+            head.parts[each]
+            for shard in shards
+            for head in self._heads.values()
+            for each in shard.relatives(len(head.parts))
+        )
+        return max(
+            (it.started_ms.get(agent, 0) for it in map(self.lineage, parts) if it), default=0
+        )
+
+    def includes(self, later: Scheduled, earlier: Scheduled) -> bool:
+        """Whether one backup is known to have all writes of another."""
+        return all(self._includes_part(later, part, self.lineage(part)) for part in earlier.parts)
+
+    def _cut(self, until_ms: int) -> History:
+        later = {each.key for each in self._restores if each.restored_ms > until_ms}
+        later |= {key for key in self._keys if (part := part_of(key)) and part.taken_ms > until_ms}
+        return History(self._bucket, {*self._keys} - later)
+
+    def _includes_part(self, later: Scheduled, part: Part, lineage: Lineage | None) -> bool:
+        """After a split, each shard continues the history of its parent."""
+        return lineage is not None and all(
+            own is not None and lineage.is_within(own.writes)
+            for own in map(self.lineage, related_parts(later, part))
+        )
+
+    def _kept_heads(self, restore: Restore) -> list[Scheduled]:
+        """The regions' newest backups that are not abandoned, and were taken after a restore."""
+        return [
+            head
+            for (ring, _), head in self._heads.items()
+            if ring == restore.ring
+            and head.taken_ms >= restore.restored_ms
+            and not self._discarded(head)
+        ]
+
+    def _read_rules(self, ring: str) -> tuple[list[Restore], list[Timeline]]:
+        """A ring's restores up to the last one of an older version, and the timelines after it."""
+        restores = [each for each in self._restores if each.ring == ring]
+        older = [n for n, each in enumerate(restores, 1) if not each.decision_keys(self._keys)]
+        end = max(older, default=0)
+        timelines = read_timelines(self._bucket, self._keys, restores[end:])
+        return restores[:end], [each for each in timelines if not self._is_undone(each)]
+
+    def _is_undone(self, timeline: Timeline) -> bool:
+        """Whether peers gave a restored agent discarded writes, with all that it had backed up."""
+        restore = timeline.restores[-1][0]
+        before = [
+            each
+            for each in self.backups
+            if each.parts[0][:2] == restore[:2] and each.taken_ms < timeline.started_ms
+        ]
+        for head in (it for (ring, _), it in self._heads.items() if ring == restore.ring):
+            lineages = ((part, it) for part in head.parts if (it := self.lineage(part)))
+            if any(
+                timeline.is_joined(part, it) and timeline.discards(it) for part, it in lineages
+            ) and all(self.includes(head, last) for last in before[-1:]):
+                return True
+        return False
+
+    def _find_discarded(self, backup: Scheduled) -> Restore | None:
+        ring = backup.parts[0].ring
+        if not (restores := [each for each in self._restores if each.ring == ring]):
+            return None
+        parts = [(part, it) for part in backup.parts if (it := self.lineage(part))]
+        if len(parts) < len(backup.parts):
+            return self._judge_by_time(backup, restores)
+        return next(filter(None, (self._judge(*each, backup) for each in parts)), None)
+
+    def _judge(self, part: Part, lineage: Lineage, backup: Scheduled | None) -> Restore | None:
+        """The restore that discarded writes of a database; preferably one of its own region."""
+        older, timelines = self._rules(part.ring)
+        for timeline in reversed(timelines):
+            if not (restores := timeline.restores_of(part)):
+                continue
+            is_later = part.taken_ms > timeline.until_ms
+            # An agent that kept running can have received rows that its vector does not cover yet.
+            is_restarted = max(lineage.started_ms.values(), default=0) >= timeline.started_ms
+            if timeline.is_joined(part, lineage) or (
+                (is_restarted or not is_later) and not timeline.discards(lineage)
+            ):
+                return None
+            if is_later:
+                return max(reversed(restores), key=lambda each: each.region == part.region)
+            return self.at(timeline.until_ms)._judge(part, lineage, backup)
+        return self._judge_by_time(backup, older) if backup else None
+
+    def _judge_by_time(self, backup: Scheduled, restores: Sequence[Restore]) -> Restore | None:
+        """The rule for the manifests and restores of older versions."""
         own_ms = [each.restored_ms for each in restores if each.agent in backup.agents]
         for restore in restores:
             # Agents that are restored together make their first backups before they have met.
@@ -86,17 +180,9 @@ class History:
                 backup.scheduled_ms > restore.base_ms
                 and not is_repeated
                 and not self._descends(backup, restore)
-                and not any(
-                    self._descends(head, restore) and self.includes(head, backup)
-                    for head in self._heads.values()
-                )
             ):
                 return restore
         return None
-
-    def newest_kept(self, backups: Iterable[Scheduled]) -> Scheduled | None:
-        """The last of some ordered backups that is not abandoned."""
-        return next((it for it in reversed([*backups]) if not self.abandoned_by(it)), None)
 
     def _descends(self, backup: Scheduled, restore: Restore) -> bool:
         """Whether a backup's agents had met the restored one."""
@@ -108,17 +194,5 @@ class History:
 
     def _met_ms(self, part: Part, agent: str) -> int:
         """When the newest incarnation of an agent that a part knows began."""
-        lineage = self._lineage(part)
+        lineage = self.lineage(part)
         return part.taken_ms if lineage is None else lineage.started_ms.get(agent, 0)
-
-    def includes(self, later: Scheduled, earlier: Scheduled) -> bool:
-        """Whether one backup is known to have all writes of another.
-
-        After a split, each shard continues the history of its parent.
-        """
-        for part in later.parts:
-            own = self._lineage(part)
-            other = self._lineage(earlier.parts[part.shard % len(earlier.parts)])
-            if own is None or other is None or not other.is_within(own.writes):
-                return False
-        return True

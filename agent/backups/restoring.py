@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import partial, reduce
 from pathlib import Path
 
 import msgspec
@@ -12,11 +12,14 @@ import msgspec
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Scheduled, choose, select
 from agent.backups.erasure_list import ErasureList
-from agent.backups.lineage import History, Restore
+from agent.backups.lineage import History
+from agent.backups.merge_plan import newest_backups
+from agent.backups.timelines import Decision, Restore, write_restore
 from agent.config import Config
 from agent.entry import rfc3339
 from agent.errors import StoreError
-from agent.shards import ring_name
+from agent.replica.exchange import VersionVector, vv_join
+from agent.shards import ShardId, ring_name
 from agent.store.backup import RESTORE_NOTE, Adopted, adopt
 from agent.store.backup_format import Progress
 from agent.store.identity import identity_of
@@ -33,6 +36,16 @@ class RestoreNote(msgspec.Struct, frozen=True):
     restored_ms: int
     erasures: ErasureList
     merge_until_ms: int = 0
+
+
+def source_region(config: Config, backups: Sequence[Scheduled]) -> str:
+    """The agent's own region, unless it has no backup, or only another has one since a split."""
+    shards = {each.region: len(each.parts) for each in backups}
+    region, count = config.agent.region, config.ring.shards
+    if shards.get(region, 0) >= count:
+        return region
+    fitting = [each.region for each in backups if shards[each.region] == count]
+    return (fitting or [*shards] or [region])[-1]
 
 
 def choose_backup(
@@ -101,8 +114,23 @@ def write_note(folder: Path, note: RestoreNote) -> None:
         raise StoreError(f"{path}: cannot be written: {error.strerror}") from error
 
 
-def record_restore(config: Config, restored_ms: int, base_ms: int) -> None:
-    """Record at `backup.to` that this agent went back to a backup. Raises StoreError."""
-    ring = ring_name(config.ring.name)
+def record_restore(
+    config: Config, restored_ms: int, base_ms: int, until_ms: int, vectors: Sequence[VersionVector]
+) -> None:
+    """Record at `backup.to` that this agent's shards went back to `until_ms`. Raises StoreError.
+
+    Args:
+        base_ms: the scheduled time of the restored backup.
+        vectors: the version vectors of its parts; empty if an older version did not store them.
+    """
+    bucket, ring = Bucket(config.backup.to), ring_name(config.ring.name)
+    history, shards = History(bucket, bucket.objects(ring)), config.ring.shards
+    until_ms = min(until_ms, restored_ms - 1)
+    newest = newest_backups(history.at(until_ms))
+    others = (history.lineage(part) for each in newest for part in each.parts)
+    kept = reduce(vv_join, [{}, *vectors, *(each.writes for each in others if each)])
+    served = [ShardId(shard, shards) for shard in config.served]
+    started_ms = history.started_ms(config.name, served)
+    decision = Decision(shards, tuple(config.served), until_ms, dict(kept), started_ms)
     restore = Restore(ring, config.agent.region, restored_ms, base_ms, config.name)
-    Bucket(config.backup.to).write(restore.key, b"")
+    write_restore(bucket, restore, decision if vectors else None)

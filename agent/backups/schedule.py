@@ -9,15 +9,15 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from agent.background_loop import BackgroundLoop
-from agent.backups.catalog import Lineage, Part
 from agent.backups.erasure_list import ErasureTask
-from agent.backups.merging import BackupMerge
+from agent.backups.merging import BackupMerge, own_lineage, own_part
 from agent.backups.task_process import run_task
 from agent.backups.upload import Report, Task
 from agent.boards.erasures import Erasures
 from agent.config import Config
-from agent.crdt.incarnation import began_ms
 from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint
 from agent.shards import ring_name
@@ -73,7 +73,7 @@ class BackupSchedule:
         self._queue, self._async_store = queue, async_store
         self._config, self._now_ms, self._joined = config, now_ms, joined
         self._local_shards = local_shards
-        self._merge = BackupMerge(config, queue, async_store.store.lists)
+        self._merge = BackupMerge(config, queue, async_store.store.lists, now_ms)
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
         self._stored_erasures = Erasures()
@@ -89,6 +89,11 @@ class BackupSchedule:
     def error(self) -> str:
         """Why the last attempt failed; empty if it did not."""
         return self._loop.error or self._erasure_loop.error
+
+    @property
+    def skipped(self) -> list[str]:
+        """The backups that have writes which this shard lacks and cannot merge."""
+        return self._merge.skipped
 
     def age_s(self) -> float | None:
         """The age of the last good backup: infinite if none is known, None without `backup.to`."""
@@ -154,18 +159,16 @@ class BackupSchedule:
     def _task(self, scheduled_ms: int, as_of: AsOf) -> Task:
         config, agent = self._config, self._config.agent
         state, now_ms = self._queue.state, self._now_ms()
-        started_ms = {name: began_ms(state.ring.newest_inc(name)) for name in state.ring.agents}
-        ring, shard, shards = ring_name(config.ring.name), config.served[0], config.ring.shards
         return Task(
             url=config.backup.to,
-            part=Part(ring, agent.region, scheduled_ms, shard, shards, now_ms, config.name),
+            part=own_part(config, scheduled_ms, now_ms),
             started_s=time.time(),
             database=str(agent.data_dir / DATABASE),
             every_ms=config.backup.every_ms,
             keep_ms=config.backup.keep_ms,
             free_min_bytes=agent.disk_free_min_bytes,
             local_shards=self._local_shards,
-            lineage=Lineage({**state.vv, state.inc: state.seq}, started_ms),
+            lineage=replace(own_lineage(state), writes={**state.vv, state.inc: state.seq}),
             as_of=as_of,
             restored_ms=Checkpoint.RESTORED.of(state),
         )

@@ -13,8 +13,8 @@ from agent.backups.catalog import (
     read_manifest,
 )
 from agent.backups.kept_times import ALL_MS, kept_times
-from agent.backups.lineage import restores_in
 from agent.backups.object_store import Stored
+from agent.backups.timelines import restores_in
 
 
 def expired_keys(keys: Collection[str], now_ms: int, keep_ms: int) -> list[str]:
@@ -40,7 +40,9 @@ def thin(bucket: Bucket, prefix: str, now_ms: int, keep_ms: int) -> None:
     bucket.delete(_unused_lists(bucket, bucket.objects(prefix), now_ms - keep_ms))
     if backups := complete_backups(objects):
         before_ms = min(now_ms - keep_ms, backups[0].taken_ms)
-        bucket.delete([each.key for each in restores_in(objects) if each.restored_ms < before_ms])
+        for restore in restores_in(objects):
+            if restore.restored_ms < before_ms:
+                bucket.delete([restore.key, *restore.decision_keys(objects)])
     bucket.delete_unfinished(prefix, now_ms - keep_ms)
 
 

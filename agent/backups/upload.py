@@ -162,7 +162,7 @@ class Upload:
         finally:
             remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
-        lineage = Lineage(writes, self._task.lineage.started_ms)
+        lineage = msgspec.structs.replace(self._task.lineage, writes=writes)
         manifest = Manifest(FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"))
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
 

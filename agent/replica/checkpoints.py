@@ -28,6 +28,7 @@ class Checkpoint(IntEnum):
     MERGE_UNTIL = -7  # backups up to this time have yet to be merged: agent/backups/merging.py
     PARENT_LOG = -8  # the log of the shard that this one was split from
     PARENT_LSN = -9  # and where it ended
+    SKIPPED_UNTIL = -10  # a merge of the backups up to this time had to skip writes
 
     def of(self, state: State) -> int:
         """The stored value; 0 if there is none, or if the file was copied from another agent."""

@@ -15,11 +15,13 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups
 from agent.backups.download import LATEST, download_part, parse_when
 from agent.backups.erasure_list import ErasureList, download_erasures
+from agent.backups.lineage import lineage_of
 from agent.backups.restoring import (
     RestoreNote,
     choose_backup,
     record_restore,
     restore_shard,
+    source_region,
     write_note,
 )
 from agent.boards.erasures import Erasures, key_cell, tombstone_cell
@@ -76,12 +78,11 @@ def _restore(config: Config, now_ms: int, progress: Progress) -> None:
     ring, at_ms = ring_name(config.ring.name), parse_when(config.backup.restore)
     bucket = Bucket(config.backup.to)
     keys = bucket.objects(ring)
-    regions = [each.region for each in complete_backups(keys)]
-    if not regions and at_ms is None:
+    backups = complete_backups(keys)
+    if not backups and at_ms is None:
         logger.warning("no_backup_to_restore", url=bucket.url)
         return
-    region = config.agent.region
-    region = regions[-1] if regions and region not in regions else region
+    region = source_region(config, [it for it in backups if at_ms is None or it.taken_ms <= at_ms])
     backup = choose_backup(
         bucket, keys, ring, region, at_ms, lambda text: logger.warning("abandoned", detail=text)
     )
@@ -99,7 +100,8 @@ def _restore(config: Config, now_ms: int, progress: Progress) -> None:
             bucket, backup.parts[config.served[0]], folder / "download", progress=progress
         )
         if at_ms is not None:
-            record_restore(config, now_ms, backup.scheduled_ms)
+            vectors = [it.writes for part in backup.parts if (it := lineage_of(bucket, part))]
+            record_restore(config, now_ms, backup.scheduled_ms, until_ms, vectors)
         restore_shard(config, folder / "download", note, progress)
     finally:
         shutil.rmtree(folder, ignore_errors=True)

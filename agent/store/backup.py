@@ -62,11 +62,12 @@ COPY_PAGES = 512  # 2 MiB a step: how often progress is reported, and a copy can
 
 
 class Adopted(NamedTuple):
-    """A database from a backup: its new identity, and where the former one is."""
+    """A database from a backup: its new identity, where the former one is, and its vector."""
 
     backup: Backup
     identity: Identity
     moved_to: Path | None
+    vv: Mapping[int, int]
 
 
 def write_backup(  # noqa: PLR0913 -- independent keyword options
@@ -156,6 +157,7 @@ def adopt(
         unpack(path, backup, fresh, progress, lists.path_for)
         with closing(open_writer(fresh)) as connection:
             identity = _take_over(connection, path, backup, identity_above, former_ring)
+            vv = Tables(connection).vv
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         with fresh.open("rb+") as file:
             sync_file(file.fileno())
@@ -171,7 +173,7 @@ def adopt(
     finally:
         _remove(fresh)
         lists.discard()
-    return Adopted(backup, identity, moved_to)
+    return Adopted(backup, identity, moved_to, vv)
 
 
 @contextmanager

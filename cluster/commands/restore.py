@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from agent.backups.erasure_list import ErasureList
     from agent.backups.restoring import RestoreNote
     from agent.config import Config
+    from agent.store.backup import Adopted
     from cluster.commands.restore_preview import RestorePreview
 
 BEFORE_SPLIT = (
@@ -86,12 +87,12 @@ def restore(
         for config in configs:
             held = f"agent {config.name} is running on this folder: stop it first"
             stack.enter_context(locked(config.agent.data_dir, held))
-        base_ms, merges = None, when == LATEST and region is None and bool(machine.backup.to)
+        backup, at_ms = None, None
+        merges = when == LATEST and region is None and bool(machine.backup.to)
         if when is not None:
             at_ms, region = parse_when(when), region or machine.agent.region
             backup, files = _download(stack, machine, source, at_ms, region)
             _report_other_regions(machine, source, backup, at_ms, merges=merges)
-            base_ms = None if at_ms is None else backup.scheduled_ms
         if dry_run:
             for config, file in zip(configs, files, strict=True):
                 asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
@@ -100,11 +101,15 @@ def restore(
         erasures = _stored_erasures(machine, None if when is None else source)
         now_ms = time.time_ns() // 1_000_000 + machine.agent.clock_shift_ms
         note = RestoreNote(now_ms, erasures, TIME_MS_MAX if merges else 0)
-        taken_ms = min(
+        shards = [
             _restore(config, file, note, as_json)
             for config, file in zip(configs, files, strict=True)
-        )
-        _record(machine, note.restored_ms, taken_ms if when is None else base_ms)
+        ]
+        if backup is None:
+            taken_ms = min(each.backup.taken_ms for each in shards)
+            _record(machine, now_ms, taken_ms, taken_ms, shards)
+        elif at_ms is not None:  # `latest` abandons no backup
+            _record(machine, now_ms, backup.scheduled_ms, at_ms, shards)
 
 
 def _warn(text: str) -> None:
@@ -117,20 +122,22 @@ def _report_other_regions(
     """Name the eligible backups that may have writes which the chosen one lacks."""
     from agent.backups.bucket import Bucket
     from agent.backups.lineage import History
-    from agent.backups.merging import newest_backups
+    from agent.backups.merge_plan import age_problem, newest_backups
     from agent.entry import rfc3339
     from agent.limits import TIME_MS_MAX
 
     bucket, until_ms = Bucket(url), TIME_MS_MAX if at_ms is None else at_ms
-    keys = bucket.objects(machine.ring.name)
-    history = History(bucket, keys)
-    effect = (
-        "the agent merges them when it starts" if merges else "restore that region too to keep them"
-    )
-    for backup, problem in newest_backups(bucket, keys, until_ms, machine.backup.keep_ms):
-        if not (problem or backup == chosen or history.includes(chosen, backup)):
-            where = f"region {backup.region} from {rfc3339(backup.taken_ms)}"
-            _warn(f"the backup of {where} may have writes that this one lacks; {effect}")
+    history = History(bucket, bucket.objects(machine.ring.name)).at(until_ms)
+    for backup in newest_backups(history):
+        if backup == chosen or history.includes(chosen, backup):
+            continue
+        fits = len(backup.parts) <= machine.ring.shards
+        if merges and fits and not age_problem(history, backup, machine.backup.keep_ms):
+            effect = "the agent merges them when it starts, or raises the 'backup' alarm"
+        else:
+            effect = "restore that region too to keep them"
+        where = f"region {backup.region} from {rfc3339(backup.taken_ms)}"
+        _warn(f"the backup of {where} may have writes that this one lacks; {effect}")
 
 
 def _stored_erasures(machine: Config, url: str | None) -> ErasureList:
@@ -150,14 +157,15 @@ def _stored_erasures(machine: Config, url: str | None) -> ErasureList:
     return ErasureList()
 
 
-def _record(machine: Config, restored_ms: int, base_ms: int | None) -> None:
-    """`base_ms` is None for `latest`, which abandons no backup."""
+def _record(
+    machine: Config, restored_ms: int, base_ms: int, until_ms: int, shards: list[Adopted]
+) -> None:
     from agent.backups.restoring import record_restore
     from agent.errors import StoreError
 
-    if machine.backup.to and base_ms is not None:
+    if machine.backup.to:
         try:
-            record_restore(machine, restored_ms, base_ms)
+            record_restore(machine, restored_ms, base_ms, until_ms, [each.vv for each in shards])
         except StoreError as error:
             _warn(f"later backups are not marked as abandoned: {error}")
 
@@ -214,8 +222,7 @@ def _preview(config: Config, file: Path, url: str | None, as_json: bool) -> None
     _show_outlook(preview(config, file, config.agent.data_dir / DATABASE, url), config, as_json)
 
 
-def _restore(config: Config, file: Path, note: RestoreNote, as_json: bool) -> int:
-    """Restore one shard; returns the time of its backup."""
+def _restore(config: Config, file: Path, note: RestoreNote, as_json: bool) -> Adopted:
     from agent.backups.restoring import restore_shard
     from agent.entry import rfc3339
 
@@ -242,7 +249,7 @@ def _restore(config: Config, file: Path, note: RestoreNote, as_json: bool) -> in
         )
         lines.append(_import_command(moved_to))
     click.echo(json.dumps(document) if as_json else "\n".join(lines))
-    return done.backup.taken_ms
+    return done
 
 
 def _show_outlook(outlook: RestorePreview, config: Config, as_json: bool) -> None:

@@ -8,9 +8,10 @@ import pytest
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, Manifest, Part, complete_backups
 from agent.backups.erasure_list import download_erasures
-from agent.backups.lineage import History, Restore, is_related, restores_in
-from agent.backups.merging import newest_backups
+from agent.backups.lineage import History, is_related
+from agent.backups.merge_plan import age_problem, newest_backups
 from agent.backups.thinning import thin
+from agent.backups.timelines import Decision, Restore, restores_in, write_restore
 from agent.crdt.incarnation import new_incarnation
 
 MINUTE = 60_000
@@ -33,9 +34,12 @@ class Store:
             self.bucket.write(part.manifest_key, msgspec.json.encode(Manifest(1, "", [], lineage)))
         return part
 
-    def restore(self, agent, minute, base):
+    def restore(self, agent, minute, base, kept=None):
+        """Without `kept`, as an older version records it."""
         restore = Restore("ring", agent, NOON + minute * MINUTE, NOON + base * MINUTE, agent)
-        self.bucket.write(restore.key, b"")
+        write_restore(
+            self.bucket, restore, kept and Decision(1, (0,), restore.base_ms + 1, kept, 0)
+        )
 
     def abandoned(self):
         keys = self.bucket.objects()
@@ -90,12 +94,44 @@ def test_manifests_of_older_versions_are_judged_by_time(store):
         assert is_related(store.bucket, part, lineage) == expected
 
 
+def test_a_timeline_replaces_the_restores_of_an_older_version(store):
+    store.restore("eu", 25, 15, {EU: 1, US: 2})
+    assert store.abandoned() == set()
+
+
+def test_a_restore_beside_live_peers_abandons_nothing_of_a_region_that_is_down(tmp_path):
+    store, ap = Store(tmp_path), 5
+    store.back_up("eu", 0, {EU: 1, US: 1})
+    store.back_up("eu", 15, {EU: 1, US: 2})
+    store.back_up("ap", 15, {EU: 1, US: 2, ap: 1})
+    store.restore("eu", 20, 0, {EU: 1, US: 1})
+    new_eu = new_incarnation(NOON + 20 * MINUTE, 0)
+    store.back_up("eu", 21, {EU: 1, US: 1, new_eu: 1}, eu=20)
+    assert store.abandoned() == {("eu", 15), ("ap", 15)}
+    store.back_up("eu", 30, {EU: 1, US: 2, new_eu: 1}, eu=20)
+    assert store.abandoned() == set()
+
+    store.restore("us", 40, 0, {EU: 1, US: 1})  # now the whole ring goes back
+    assert store.abandoned() == {("eu", 15), ("ap", 15), ("eu", 30)}
+
+
+def test_a_stored_decision_keeps_its_format(store):
+    name = f"{NOON + 20 * MINUTE}.{NOON}.eu"
+    store.restore("eu", 20, 0, {EU: 1})
+    assert b"".join(store.bucket.read(f"ring/eu/timelines/{name}.0")) == (
+        b'{"shards":1,"served":[0],"until_ms":%d,"kept":{"1":1},"started_ms":0}' % (NOON + 1)
+    )
+    assert b"".join(store.bucket.read(f"ring/eu/restores/{name}")) == b""
+
+
 def test_the_record_of_a_restore_expires_after_the_backups_before_it(store):
     def records_after_thinning():
         thin(store.bucket, "ring/eu", NOON + 100 * MINUTE, 30 * MINUTE)
-        return len(restores_in(store.bucket.objects()))
+        keys = store.bucket.objects()
+        return len(restores_in(keys)) + sum("/timelines/" in key for key in keys)
 
-    assert records_after_thinning() == 1
+    store.restore("eu", 20, 0, {EU: 1})
+    assert records_after_thinning() == 2
     store.back_up("eu", 90, {EU: 1})
     records_after_thinning()
     assert records_after_thinning() == 0
@@ -118,16 +154,21 @@ def test_stored_erasures_keep_their_format_and_are_combined(store):
     assert [*erasures.entries()] == [(b"a" * 16, 7), (b"b" * 16, 8)]
 
 
-def test_each_regions_newest_backup_is_eligible_unless_abandoned_or_too_old(store):
+def test_each_regions_newest_kept_backup_is_eligible_unless_too_old(store):
     def eligible(minute):
         keys, until_ms = store.bucket.objects(), NOON + minute * MINUTE
+        history = History(store.bucket, keys).at(until_ms)
         return [
-            (each.region, (each.scheduled_ms - NOON) // MINUTE, not problem)
-            for each, problem in newest_backups(store.bucket, keys, until_ms, 60 * MINUTE)
+            (
+                it.region,
+                (it.scheduled_ms - NOON) // MINUTE,
+                not age_problem(history, it, 60 * MINUTE),
+            )
+            for it in newest_backups(history)
         ]
 
     store.back_up("ap", -50, {US: 1})
     store.back_up("eu", 21, {EU: 1, US: 1, NEW_EU: 1})
     assert eligible(1) == [("us", 0, True), ("eu", 0, True), ("ap", -50, True)]
     assert eligible(19) == [("us", 15, True), ("eu", 15, True), ("ap", -50, False)]
-    assert eligible(22) == [("eu", 21, True), ("us", 15, False), ("ap", -50, False)]
+    assert eligible(22) == [("eu", 21, True), ("us", 0, True), ("ap", -50, False)]

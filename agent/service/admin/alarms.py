@@ -143,6 +143,12 @@ def _of_backups(services: Services, who: str) -> dict[AlarmName, str]:
         last = f"the last good backup is from {rfc3339(backups.taken_ms)}"
     if backups.error:
         return {"backup": f"backups of {who} are failing, and {last}: {backups.error}"}
+    if backups.skipped:
+        return {
+            "backup": f"{who} lacks writes of backups that it cannot merge:"
+            f" {'; '.join(backups.skipped)}; once you have recovered or given up these writes, move"
+            " that region's backups away"
+        }
     if backups.is_overdue():
         return {
             "backup": f"backups of {who} are overdue, and {last}; check the store's speed, and that"

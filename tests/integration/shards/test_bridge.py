@@ -32,11 +32,11 @@ assert {shard_of(member.encode(), 4) for member in MEMBERS} == {0, 1, 2, 3}
 
 
 @asynccontextmanager
-async def splittable(names, shards, redis_urls=None):
+async def splittable(names, shards, redis_urls=None, **gossip):
     ports = {name: free_port(count=4) for name in names}
     settings = SETTINGS | {
         "ring": {**SETTINGS["ring"], "shards": shards},
-        "gossip": {**SETTINGS["gossip"], "replicated_s": 0.5},
+        "gossip": {**SETTINGS["gossip"], "replicated_s": 0.5, **gossip},
     }
     async with (
         aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=60)) as session,
@@ -213,6 +213,28 @@ async def test_positions_work_at_both_counts():
         for member in MEMBERS[:6]:
             assert await score_after("eu", member, await write("us", member)) == 1
             assert await score_after("us", member, await write("eu", member)) == 2
+
+
+async def test_a_position_is_reached_only_with_the_last_chunk():
+    async with splittable(("eu", "us"), 1, chunk_rows_max=4) as regions:
+        await regions.board("cup")
+        await split_region(regions, "eu", 2)
+        await regions.ring.stop("eu")
+        await regions.play("us", "cup", {f"p{number}": 1 for number in range(600)})
+        body = {"member": "last", "add": 1}
+        position = (await regions.send("us", "POST", "/v1/boards/cup/entries", body))["position"]
+        await regions.start("eu")
+
+        async def is_served():
+            _, page = await regions.read(
+                "eu", f"/v1/boards/cup/entries?window=all&after={position}"
+            )
+            pages.append(page)
+            return "total" in page
+
+        pages = []
+        await eventually(is_served)
+        assert pages[-1]["total"] == 601
 
 
 async def test_a_bridge_call_is_accepted_once_and_only_from_the_same_ring():

@@ -1,0 +1,93 @@
+"""Decides which backups a restored agent merges, and which it must report as skipped."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import Lineage, Part, Scheduled
+from agent.backups.lineage import History, is_related, related_parts
+from agent.replica.exchange import vv_join
+
+IMPORT = "'tallyring import --quarantine' can add its writes"
+
+
+class Step(NamedTuple):
+    """A backup with writes that a shard lacks, and the part of it that has them.
+
+    reason: why it cannot be merged; empty if it can.
+    is_abandoned: its writes were discarded on purpose, so they are not missing.
+    """
+
+    backup: Scheduled
+    part: Part
+    reason: str
+    is_abandoned: bool
+
+
+def newest_backups(history: History, *, with_abandoned: bool = False) -> list[Scheduled]:
+    """Each region's newest backup that is not abandoned, newest first.
+
+    Args:
+        with_abandoned: also each region's very newest.
+    """
+    newest = {each.region: each for each in history.backups}
+    chosen = {
+        history.newest_kept(each for each in history.backups if each.region == region)
+        for region in newest
+    } | {*(newest.values() if with_abandoned else ())}
+    return [each for each in reversed(history.backups) if each in chosen]
+
+
+def age_problem(history: History, backup: Scheduled, keep_ms: int) -> str:
+    """Why a backup is too old to merge, if so: the record of a restore may have expired."""
+    if backup.taken_ms < history.backups[-1].taken_ms - keep_ms:
+        return f"it is more than backup.keep older than the newest backup; {IMPORT}"
+    return ""
+
+
+def plan_merges(
+    bucket: Bucket,
+    history: History,
+    own: Part,
+    *,
+    lineage: Callable[[], Lineage],
+    was_removed: Callable[[str], bool],
+    keep_ms: int,
+) -> Iterator[Step]:
+    """The steps for a shard that would back up as `own`. Finish each before taking the next.
+
+    A backup with fewer shards is merged, because a split of it gives this shard.
+
+    Args:
+        lineage: returns that of the shard, which each merge extends.
+    """
+    left_behind = history.database_abandoned_by(own, lineage())
+    for backup in newest_backups(history, with_abandoned=True):
+        parts, current = related_parts(backup, own), lineage()
+        part, restore = parts[0], history.abandoned_by(backup)
+        if left_behind:
+            reason = f"this agent has writes that a restore discarded: {left_behind}"
+        elif restore:
+            reason = f"it is abandoned: {restore}"
+        elif part.shards > own.shards:
+            reason = f"it was taken with ring.shards = {part.shards}; split this region to merge it"
+        elif was_removed(part.agent):
+            reason = f"agent {part.agent} was removed from the ring; {IMPORT}"
+        elif not is_related(bucket, part, current):
+            reason = "it belongs to an earlier ring of this name"
+        else:
+            reason = age_problem(history, backup, keep_ms)
+        # Rows that were only received are worth a merge. They need no alarm, which could never end.
+        if not all(_is_covered(history.lineage(it), current, rows=not reason) for it in parts):
+            yield Step(backup, part, reason, is_abandoned=bool(restore) and not left_behind)
+
+
+def _is_covered(stored: Lineage | None, own: Lineage, *, rows: bool) -> bool:
+    """Whether a shard has a part's writes and, with `rows`, those that the part only received."""
+    return (
+        stored is not None
+        and stored.is_within(own.writes)
+        and not (rows and vv_join(own.writes, stored.received) != own.writes)
+    )
