@@ -243,9 +243,28 @@ class World:
             self.start_empty(name, from_peer=bool(self.running) and self.random.random() < 0.5)
             self.play(3)
 
+    def restore_one(self):
+        """Beside a live peer, which abandons nothing once the agent has caught up and backed up."""
+        name, at_ms = self.random.choice(sorted(self.running)), self.some_time()
+        peers = [it for it in self.running if it != name and self.shards[it] == self.shards[name]]
+        backup, warnings = self.choose(name, at_ms, name)
+        # A time within an abandoned attempt would ask for that attempt's writes.
+        is_kept = not any(each.writes & self.abandoned() for each in self.kept_backups(at_ms))
+        if peers and is_kept and not warnings and len(backup.parts) == self.shards[name]:
+            self.seen["beside a peer"] += 1
+            self.write(name, 0)
+            self.sync([name, *peers])
+            self.back_up(name)
+            self.restore_to(name, at_ms + 50)
+            self.sync([name, *peers])
+            self.back_up(name)
+
+    def some_time(self):
+        return self.random.choice(self.backed_up[len(REGIONS) - 1 :]).taken_ms + 100
+
     def roll_back(self):
         """Some regions are restored to one time, and the others start empty or stay down."""
-        at_ms = self.random.choice(self.backed_up[len(REGIONS) - 1 :]).taken_ms + 100
+        at_ms = self.some_time()
         if self.last_at_ms and self.random.random() < 0.3:
             at_ms = self.last_at_ms
         kept = self.kept_backups(at_ms)
@@ -282,9 +301,10 @@ def bucket(monkeypatch):
 def run(seed, bucket):
     bucket.clear()
     world = World(seed, bucket)
-    for _ in range(4):
+    for _ in range(5):
         world.play(12, may_split=True)
-        world.random.choice([world.roll_back, world.roll_back, world.lose_all_disks])()
+        acts = world.roll_back, world.roll_back, world.restore_one, world.lose_all_disks
+        world.random.choice(acts)()
     world.lose_all_disks()
     return world.seen
 
@@ -292,4 +312,5 @@ def run(seed, bucket):
 @pytest.mark.parametrize("first_seed", [0, 100])
 def test_abandoned_writes_never_return_and_no_other_is_dropped(first_seed, bucket):
     seen = sum((run(seed, bucket) for seed in range(first_seed, first_seed + 100)), Counter())
-    assert seen.keys() == {"merge", "split merge", "abandoned", "alarm", "same time again"}
+    steps = {"merge", "split merge", "abandoned", "alarm"}
+    assert seen.keys() == steps | {"same time again", "beside a peer"}
