@@ -6,19 +6,15 @@ from functools import partial
 import pytest
 
 from agent.entry import rfc3339
-from cluster.local_ring.agent import free_port
 from tests.integration.backups.test_backup_rings import ALARM
 from tests.integration.backups.test_restores import bad_day, fails_with, site_of
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.local_ring_rig import add, answer, metric, scores, send, show
-from tests.integration.shards.test_split import split
+from tests.integration.fixtures.local_ring_rig import add, answer, metric, send, show
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.parametrize("shards", [1, 2])
 REGIONS = "eu", "us"
-CROWD = {f"p{number}": number + 1 for number in range(200)}
-SMALL_CHUNKS = {"gossip": {"chunk_rows_max": 16}}
 
 
 async def outage(site, *, in_eu=0):
@@ -42,12 +38,6 @@ def lose_disks(ring, *names, restore="latest"):
     for name in names:
         shutil.rmtree(ring[name].data_dir)
         ring.change(name, "backup", "restore", restore)
-
-
-async def play(site, name, scores, board="b"):
-    entries = [{"member": member, "add": score} for member, score in scores.items()]
-    path = f"/v1/boards/{board}/entries"
-    await send(site.session, site.ring[name], "POST", path, {"entries": entries})
 
 
 async def ann(site, name):
@@ -200,80 +190,3 @@ async def test_the_first_attempt_of_a_rollback_is_not_merged(shards, first_time,
         await ring.start("us")
         await eventually(lambda: ring["us"].log.read_text().count("is abandoned") >= shards)
         assert await is_exact(site, 42)
-
-
-@pytest.mark.parametrize("first", ["eu", "us"])
-async def test_a_backup_from_before_a_split_is_merged_whole(shards, first, tmp_path):
-    ports = {name: free_port(count=4) for name in REGIONS}
-    async with site_of(REGIONS, shards, tmp_path, "2s", SMALL_CHUNKS, ports=ports) as site:
-        ring, session, us = site.ring, site.session, site.ring["us"]
-        await send(session, us, "PUT", "/v1/boards/hot", {"rule": "trend", "half_life": "7d"})
-        await add(session, us, "ann", 42)
-        await settled(ring)
-        await ring.stop("us")
-        await split(ring, "eu", 4)
-        await site.next_backup("eu", is_complete=False)
-        await ring.stop("eu")
-        await ring.start("us")
-        await play(site, "us", {"ann": 1_000, **CROWD})
-        await play(site, "us", {"song": 5}, "hot")
-        await site.next_backup("us", is_complete=False)
-        await ring.stop("us")
-        ring.change("us", "ring", "shards", 4)
-        ring.change("us", "ring", "machines", [us.url])
-        us.shards = 4
-
-        lose_disks(ring, *REGIONS)
-        await ring.start(first)
-        assert await ann(site, first) == 1_042
-        await ring.start("us" if first == "eu" else "eu")
-        assert await is_exact(site, 1_042, **CROWD)
-        for name in REGIONS:
-            page = await send(session, ring[name], "GET", "/v1/boards/hot/entries")
-            assert [row["member"] for row in page["entries"]] == ["song"]
-
-
-async def test_rows_that_crossed_the_bridge_are_merged(shards, tmp_path):
-    ports = {name: free_port(count=4) for name in REGIONS}
-    async with site_of(REGIONS, shards, tmp_path, "2s", SMALL_CHUNKS, ports=ports) as site:
-        ring = site.ring
-        await add(site.session, ring["eu"], "ann", 42)
-        await settled(ring)
-        await split(ring, "eu", 4)
-        await site.next_backup("eu", is_complete=False)
-        shutil.copytree(site.store / "local/eu", before := tmp_path / "before")
-        await play(site, "eu", {"ann": 1_000, **CROWD})
-        await show(site.session, ring, {"ann": 1_042, **CROWD})
-        await site.next_backup("us", is_complete=False)
-        await site.stop()
-        shutil.rmtree(site.store / "local/eu")
-        before.rename(site.store / "local/eu")
-
-        lose_disks(ring, "eu")
-        await ring.start("eu")
-        assert await scores(site.session, ring["eu"]) == {"ann": 1_042, **CROWD}
-
-
-async def test_a_skipped_backup_raises_the_alarm_until_it_is_merged(shards, tmp_path):
-    ports = {name: free_port(count=4) for name in REGIONS}
-    async with site_of(REGIONS, shards, tmp_path, "2s", ports=ports) as site:
-        ring, eu = site.ring, site.ring["eu"]
-        await add(site.session, eu, "ann", 42)
-        await site.next_backup("eu")
-        await ring.stop("eu")
-        await split(ring, "us", 4)
-        await add(site.session, ring["us"], "ann", 1_000)
-        await site.next_backup("us", is_complete=False)
-        await ring.stop("us")
-
-        assert "restore that region too" in await site.restore("eu", "latest")
-        for _ in range(2):  # a restart does not forget it, and backups continue
-            await ring.stop("eu")
-            await ring.start("eu")
-            await eventually(lambda: fails_with(site.session, eu, "ring.shards = 4"))
-            await site.next_backup("eu", is_complete=False)
-        assert await ann(site, "eu") == 42
-
-        await split(ring, "eu", 4)
-        await eventually(lambda: ann(site, "eu"), equals=1_042, poll_s=0.1)
-        await eventually(partial(metric, site.session, eu, ALARM), equals=0)

@@ -67,9 +67,10 @@ class Site:
         await eventually(later, poll_s=0.1)
         return later()[0]
 
-    async def restart_for_a_backup(self):
+    async def restart_for_a_backup(self, *names):
         """With a long interval that has just begun, so that no other backup follows."""
-        await self.stop()
+        for name in (names := names or [*self.ring.agents]):
+            await self.ring.stop(name)
         now_ms = time.time_ns() // 1_000_000
         begin_s, every_s = next(
             (begin_s, every_s)
@@ -78,10 +79,10 @@ class Site:
             if begin_s % every_s == 0
         )
         await eventually(lambda: time.time() > begin_s)
-        for name in self.ring.agents:
+        for name in names:
             self.ring.change(name, "backup", "every", f"{every_s}s")
-        await self.start()
-        for name in self.ring.agents:
+        await asyncio.gather(*map(self.ring.start, names))
+        for name in names:
             await eventually(lambda name=name: self.backups(name, now_ms), poll_s=0.1)
 
     async def start(self):
