@@ -1,19 +1,53 @@
-"""G-Counter and PN-Counter: an incarnation writes a `+` and a `-` slot, which only grow.
+"""G-Counter and PN-Counter: a vector with a `+` and a `-` slot per replica, which only grow.
 
 Shapiro, Preguica, Baquero, Zawirski: A comprehensive study of CRDTs (INRIA RR-7506, 2011),
-specifications 6 and 7. A slot's value is (total, greatest time at which it rose, b""). Only its
-incarnation writes a slot, so the maximum is the newest. Which slot is written is the caller's
-choice by incarnation: identity is an argument, never a field of the value.
+specifications 6 and 7. A G-Counter is a PN-Counter that is never decremented. A replica is an
+incarnation of an agent, and only it writes its slots, so the greater value of a slot is the newer.
 
-The score of a member is the sum of its `+` slots minus the sum of its `-` slots, minus what
-compensations take out of it (idempotency_record.py). The time at which the score was reached is the
-greatest time in the `+` slots that hold something: when the total last rose. A member that never
-rose (only zero or negative entries) reached its score at the greatest time in its slots.
+A slot's value is (total, greatest time at which it rose, b""). The counter reached its value at the
+greatest time in the `+` slots that hold something, which is when it last rose. If it never rose,
+that is the greatest time in any slot.
+
+An agent stores each slot as its own cell. It therefore updates and merges one slot at a time, and
+keeps the value up to date in total.py, which also subtracts duplicates and applies corrections.
+tests/property/test_convergence.py shows that this equals the functions below.
 """
 
 from __future__ import annotations
 
-from agent.crdt.cell import Value
+from collections.abc import Iterable, Mapping
+from typing import TypeAlias
+
+from agent.crdt.cell import Value, join
+from agent.crdt.slot import Kind, slot_of_replica
+
+Vector: TypeAlias = Mapping[bytes, Value]
+"""One member's counter, by slot."""
+
+_UP = int(Kind.UP)
+
+
+def update(vector: Vector, replica: int, amount: int, at_ms: int) -> Vector:
+    """The counter after a replica added `amount`, which may be negative, at `at_ms`."""
+    if vector and not amount:
+        return vector
+    slot = slot_of_replica(Kind.UP if amount >= 0 else Kind.DOWN, replica)
+    return {**vector, slot: add(vector.get(slot), abs(amount), at_ms)}
+
+
+def merge(mine: Vector, theirs: Vector) -> Vector:
+    """The counter with the updates of both: the maximum of each slot."""
+    return {**mine, **{slot: join(mine.get(slot), held) for slot, held in theirs.items()}}
+
+
+def value(slots: Iterable[tuple[bytes, Value]]) -> int:
+    """The increments of all replicas minus their decrements, from the items of a vector."""
+    return sum(held[0] if slot[0] == _UP else -held[0] for slot, held in slots)
+
+
+def last_rise_ms(slots: Iterable[tuple[bytes, Value]]) -> int | None:
+    """The time of the last increment; None if there was none."""
+    return max((held[1] for slot, held in slots if slot[0] == _UP and held[0] > 0), default=None)
 
 
 def add(slot_value: Value | None, amount: int, at_ms: int) -> Value:

@@ -20,10 +20,10 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple
 
-from agent.crdt import discount, hyperloglog, result
+from agent.crdt import counter, discount, hyperloglog, result
 from agent.crdt.adjustment import Action, adjustment_in
 from agent.crdt.cell import Value
-from agent.crdt.slot import TALLIED_KINDS, Kind
+from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind
 from agent.limits import INT64_MAX, INT64_MIN
 
 # Plain integers: this module is on the hot path.
@@ -232,12 +232,15 @@ def more_cells(total: Total | None, count: int) -> Total:
 def total_of(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
     """The total of a member from all of its cells; None if none counts."""
     total: Total | None = None
+    counters: list[tuple[bytes, Value]] = []  # the buckets of a sliding window repeat slots
     results: list[tuple[bytes, Value]] = []
     segments: dict[bytes, list[Value]] = {}
     cancelling: list[tuple[bytes, Value]] = []
     for slot, value in slots:
         kind = slot[0]
-        if kind in (_RESULT, _RETRACTION):
+        if kind in COUNTER_KINDS:
+            counters.append((slot, value))
+        elif kind in (_RESULT, _RETRACTION):
             results.append((slot, value))
         elif kind == _HLL:
             segments.setdefault(slot[9:], []).append(value)
@@ -250,7 +253,15 @@ def total_of(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
         return of_results(results)
     if segments:
         return _of_segments(segments.values())
+    if counters:
+        total = combine(total, _of_counters(counters))
     return with_overlap(total, discount.overlap(cancelling)) if cancelling else total
+
+
+def _of_counters(slots: list[tuple[bytes, Value]]) -> Total:
+    rise_ms = counter.last_rise_ms(slots)
+    reached_ms = max(value[1] for _, value in slots) if rise_ms is None else rise_ms
+    return total_with((counter.value(slots), reached_ms, rise_ms is not None, len(slots)))
 
 
 def _of_segments(segments: Iterable[list[Value]]) -> Total:

@@ -25,7 +25,7 @@ from agent.boards.rules.base import (
     strongest,
 )
 from agent.boards.rules.kept_results import KeptResults
-from agent.crdt import body, hybrid_clock
+from agent.crdt import body, hybrid_clock, max_register
 from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
@@ -35,6 +35,8 @@ from agent.limits import DATA_BYTES_MAX
 
 ValueOf: TypeAlias = Callable[[bytes], Value | None]
 """Looks up one member's cells by slot."""
+
+_SLOTS = {kind: slot_of_one(kind) for kind in (Kind.BEST, Kind.LATEST)}
 
 
 class Register(ScoringRule):
@@ -70,7 +72,7 @@ class Register(ScoringRule):
         at_ms = None if given_time(entry) is None else counting.time_of(entry)
         data = body.pack(entry.data, "data", DATA_BYTES_MAX)
         routes = counting.routes(place, counting.writer.now_ms if at_ms is None else at_ms)
-        slot, scores, superseded = slot_of_one(self.register), {}, []
+        slot, scores, superseded = _SLOTS[self.register], {}, []
         for route in routes.open:
             key = (route.space, member, slot)
             current = effect.values.get(key) or counting.cells.value(key)
@@ -172,9 +174,7 @@ class KeptBest(KeptResults):
 class Best(Register):
     """The best score that a member ever had; of equal ones the first.
 
-    Its cell is a max-register, (score, minus the time, data): the greater score wins, then the
-    earlier time, then the greater data bytes, so two regions can't disagree (rule T). Where lower
-    is better the score is stored negated. Repeating one's own best never moves the time.
+    Its cell is a max-register: see agent/crdt/max_register.py.
     """
 
     name = "best"
@@ -189,27 +189,23 @@ class Best(Register):
     ) -> Value:
         """A value that is greater where the score is better."""
         at_ms = counting.writer.now_ms if at_ms is None else at_ms
-        return (-score if self.settings.low else score, -at_ms, data)
+        return max_register.of(score, at_ms, data, low=self.settings.low)
 
     def value_for(self, standing: Standing) -> Value:
         """The value of a score that was first reached at that time."""
-        score, reached_ms, data = standing
-        return (-score if self.settings.low else score, -reached_ms, data)
+        return max_register.of(*standing, low=self.settings.low)
 
     def standing_in(self, value: Value) -> Standing:
         """The best score, and when it was first reached."""
-        major, minor, data = value
-        return Standing(-major if self.settings.low else major, -minor, data)
+        return tuple.__new__(Standing, max_register.value(value, low=self.settings.low))
 
     def adjusted(self, adjustment: Adjustment, value_of: ValueOf) -> Standing | None:
         """The better of the adjustment and the entries that it does not override."""
         value = value_of(
             adjustment.since_slot if adjustment.is_correction else Kind.BEST.to_bytes()
         )
-        base, sign = standing_set_by(adjustment), -1 if self.settings.low else 1
-        if value is None or (
-            base is not None and (sign * base.score, -base.reached_ms) > value[:2]
-        ):
+        base = standing_set_by(adjustment)
+        if value is None or (base is not None and self.value_for(base)[:2] > value[:2]):
             return base
         return self.standing_in(value)
 
