@@ -130,6 +130,21 @@ async def test_approval_wins_over_a_concurrent_disqualification(finals, game):
     await feeds_list(finals, "split", [1])
 
 
+async def test_approval_is_rejected_during_a_revision(finals, game):
+    day = await held_day(finals, game, "revising")
+    body = {"hash": (await finals.final("eu", "revising", day))["certificate"]["hash"]}
+    async with finals.parted("us"):  # so the revision cannot finish
+        await game.revise("revising", day)
+        for as_is in False, True:
+            path = f"/v1/boards/revising/windows/{day}/approve"
+            status, problem = await finals.ask("eu", "POST", path, body | {"as_is": as_is})
+            assert (status, problem.get("code")) == (409, "final_conflict")
+        assert [each.blocked_by for each in await game.reviews(board="revising")] == ["revising"]
+        assert await payable(finals, "eu", "revising") == []
+    await results(finals, game, "revising", day, 1)
+    await feeds_list(finals, "revising", [])
+
+
 async def test_league_moves_players_while_held_with_a_deadline(finals, game):
     options = {"groups": [league(3, 1)], "review": "manual"}
     await played(finals, "moves", descending(PLAYERS[:3]), {"certify_after": "1h"}, **options)
