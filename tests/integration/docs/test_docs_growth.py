@@ -65,6 +65,15 @@ async def until_status(url, text):
     await eventually(output, equals=True, poll_s=0.2)
 
 
+async def keeps_backing_up(url, store):
+    async def newest_backup_shards():
+        listed = await Cli().answers("backups", "list", store, "--region=eu2")
+        return listed["backups"][-1]["shards"]
+
+    await until_status(url, "Backups: eu2\nArchive: eu2\n")
+    await eventually(newest_backup_shards, equals=4, poll_s=0.2)
+
+
 @pytest.mark.timeout(400)
 async def test_one_region_grows_without_a_failed_write(tmp_path, monkeypatch):
     monkeypatch.delenv("TALLYRING_RING_SHARDS", raising=False)
@@ -76,7 +85,7 @@ async def test_one_region_grows_without_a_failed_write(tmp_path, monkeypatch):
     (tmp_path / "eu.toml").write_text(
         f'[agent]\nname = "eu"\nregion = "eu"\nlisten = "127.0.0.1:{ports["7401"]}"\n'
         'data_dir = "eu"\n[ring]\nname = "game"\nsecret_file = "ring.secret"\n'
-        '[redis]\nurl = "embedded"\n'
+        '[redis]\nurl = "embedded"\n[backup]\nto = "store"\n[archive]\nenabled = true\n'
     )
     operator, expected, is_over = Operator(tmp_path, ports), Counter(), asyncio.Event()
 
@@ -131,6 +140,7 @@ async def test_one_region_grows_without_a_failed_write(tmp_path, monkeypatch):
 
         await eventually(scores, equals=expected)
         await until_status(new, "Healthy: 1 region")
+        await keeps_backing_up(new, tmp_path / "store")
     finally:
         for config in [*operator.agents]:
             await operator.stop(config)
