@@ -112,14 +112,16 @@ class Segment:
         return self.size <= _HEADER.size
 
     def changes(self) -> Iterator[Changes]:
-        """Its commits, in order.
+        """Its commits, in order. A running agent may truncate a failed write meanwhile.
 
         Raises:
             StoreError: a record is damaged that was written whole.
         """
         at, size = _HEADER.size, os.fstat(self.file).st_size
         while at + _RECORD.size <= size:
-            length, of_length, checksum = _RECORD.unpack(os.pread(self.file, _RECORD.size, at))
+            if len(header := os.pread(self.file, _RECORD.size, at)) < _RECORD.size:
+                return
+            length, of_length, checksum = _RECORD.unpack(header)
             if of_length != _of_length(length):
                 if any(os.pread(self.file, size - at, at)):
                     raise StoreError(f"{self.path}: the record at byte {at} is corrupt")
@@ -128,7 +130,7 @@ class Segment:
             data = os.pread(self.file, length, at)
             at += length
             if len(data) < length or crc32(data) != checksum:
-                if at < size:  # what is behind it was written after it was durable
+                if len(data) == length and at < size:  # a later record shows it was durable
                     raise StoreError(f"{self.path}: the record before byte {at} is corrupt")
                 return  # cut off by a crash: nobody has an answer to it
             yield decode(data)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -72,3 +73,17 @@ def test_the_next_segment_is_found_where_one_is_flushed_meanwhile(
 
     monkeypatch.setattr(journal_module, "opened", flushed)
     assert [segment.first for segment in segments(tmp_path / "t.db")] == [8]
+
+
+@pytest.mark.parametrize("rewritten_bytes", [0, 5, 20])
+def test_a_reader_ends_at_a_write_that_a_full_disk_undid(tmp_path, rewritten_bytes):
+    journal = Journal(tmp_path / "t.db", Boot(3, 99))
+    journal.begin(7)
+    journal.append(CHANGES)
+    durable_bytes = journal.segment.size
+    for number in 8, 9:
+        journal.append(replace(CHANGES, number=number))
+    commits = opened(journal.segment.path).changes()
+    assert next(commits) == CHANGES
+    os.truncate(journal.segment.path, durable_bytes + rewritten_bytes)
+    assert [*commits] == []
