@@ -35,9 +35,9 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
             "a split is in progress: start the agent when 'tallyring ring split' has finished, and"
             " stop no other region meanwhile"
             if bridges_of(ring)
-            else "start the agent, restore connectivity or finish its split; it catches up"
-            f" automatically. If it is permanently lost, run 'tallyring ring remove {name}'"
-            f"{_last_error(ring, name)}",
+            else "start the agent or restore connectivity; it catches up automatically. If it was"
+            " stopped for a split, finish that and remove nothing. If it is permanently lost, run"
+            f" 'tallyring ring remove {name}'{_last_error(ring, name)}",
         )
         for name in _peers_in_state(ring, "down")
     ]
