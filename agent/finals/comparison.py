@@ -18,6 +18,7 @@ from agent.boards.finals.rewards import OVERALL, GroupPlace, GroupRanks
 from agent.boards.finals.rows import FinalRow
 from agent.finals.drafting import Listed
 from agent.store.lists.list_file import Paced
+from agent.store.scratch import temporary_database
 
 SHOWN_MAX = 1_000
 
@@ -121,7 +122,7 @@ def paired(
     before: Listed, after: Listed, pace: Paced
 ) -> Iterator[tuple[Iterator[Difference], int]]:
     """Every member of either list, and the number of rows without a name in the first."""
-    with closing(sqlite3.connect("", isolation_level=None)) as db:
+    with closing(temporary_database()) as db:
         db.execute("CREATE TABLE rows (member, side, row)")
         db.execute("BEGIN")
         old, new = _Side(db, 0, before, pace), _Side(db, 1, after, pace)

@@ -37,6 +37,7 @@ from agent.finals.steps import CopyStandings
 from agent.replica.features import SEATS
 from agent.replica.state import State
 from agent.store.lists.list_file import ListReader, Paced
+from agent.store.scratch import temporary_database
 
 Listed: TypeAlias = tuple[Rewards | None, Iterable[FinalRow]]
 """The rules of a list, and its rows."""
@@ -123,7 +124,7 @@ def _rows(
             elif rewards.leagues and draft.base is None and each[4]:
                 vacant.update(rewards.seats_in(_unpack(each[4])))
 
-    with closing(sqlite3.connect("", isolation_level=None)) as db:  # spills to disk by itself
+    with closing(temporary_database()) as db:
         members: Iterable[Ranked] = admitted()
         if draft.base is not None and rewards.groups:
             members = _Revision(db, draft, rewards, vacant).regrouped(draft.base, members, pace)

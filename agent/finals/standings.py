@@ -7,7 +7,6 @@ beside a large window.
 
 from __future__ import annotations
 
-import sqlite3
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing
@@ -26,6 +25,7 @@ from agent.projection.groups import erased_seat_holders
 from agent.replica.state import State
 from agent.store.lists.list_file import Paced
 from agent.store.reads import Snapshot
+from agent.store.scratch import temporary_database
 
 PAGE_CELLS = 64
 LATE_SHOWN_MAX = 1_000
@@ -110,7 +110,7 @@ class Ordered:
     """
 
     def __init__(self, snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> None:
-        self._db = sqlite3.connect("", isolation_level=None, check_same_thread=False)
+        self._db = temporary_database()
         self._lock = threading.Lock()  # closing SQLite during a read crashes the process
         try:
             self.summed = self._fill(snapshot, placed, state, pace)
@@ -209,7 +209,7 @@ def differences(
         partial(state.bans.hides, scope=placed.scope),
         state.erased.in_space(placed.space).closed,
     )
-    with closing(sqlite3.connect("", isolation_level=None)) as db:
+    with closing(temporary_database()) as db:
         db.execute(
             "CREATE TABLE rows (member BLOB PRIMARY KEY, score INTEGER, groups BLOB) WITHOUT ROWID"
         )

@@ -1,10 +1,11 @@
-"""Temporary folders in TMPDIR. The next run removes those of a process that was killed."""
+"""Temporary databases, and folders in TMPDIR. The next run removes a killed process's folders."""
 
 from __future__ import annotations
 
 import fcntl
 import os
 import shutil
+import sqlite3
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -13,6 +14,14 @@ from pathlib import Path
 from agent.store.lock import flush_lock
 
 PREFIX = "tallyring-scratch-"
+
+
+def temporary_database() -> sqlite3.Connection:
+    """Open a private database, which spills to disk by itself.
+
+    Any thread may close it, because a cancelled job leaves its generators to the event loop.
+    """
+    return sqlite3.connect("", isolation_level=None, check_same_thread=False)
 
 
 @contextmanager

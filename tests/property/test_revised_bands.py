@@ -1,6 +1,7 @@
 """A revision that only removes members costs no other member a top band or a promotion."""
 
 import random
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import msgpack
@@ -91,3 +92,15 @@ def test_removals_cost_nobody_else_a_top_band_or_a_promotion(seed):
                     assert now.band[-1] <= was.band[-1]
                 assert was.move != "up" or now.move == "up"
         before = after
+
+
+def test_another_thread_can_close_the_rows_of_a_cancelled_draft():
+    definition = check(Definition(rule="sum"))
+    encoding = ScoreEncoding(definition.tie_order, False, 0, 0, 1)
+    placed = SimpleNamespace(definition=definition, encoding=encoding, space=b"week")
+    draft = Draft(placed, lambda _member: False, b"key", None, current_rules=False)
+    _, rows = drafted(draft, [[(2, 0, b"ann", 0, None), (1, 0, b"bob", 0, None)]], unpaced)
+    with ThreadPoolExecutor(1) as thread:
+        assert thread.submit(next, rows).result().member == b"ann"
+    rows.close()
+    assert [*rows] == []
