@@ -125,6 +125,13 @@ def free_port(wanted: int | None = None, count: int = 1) -> int:
             return first
 
 
+def release_ports(ports: range) -> None:
+    """Let `free_port` choose ports again that it has returned to this process."""
+    for holder in [each for each in _held if each.getsockname()[1] in ports]:
+        _held.remove(holder)
+        holder.close()
+
+
 def _hold(port: int) -> bool:
     """Keep other searches away from a port; returns whether it was free."""
     address = ("127.0.0.1", port)

@@ -31,7 +31,13 @@ import aiohttp
 from agent.errors import StoreError
 from agent.store.lock import locked
 from cluster.expected import BoardSpec
-from cluster.local_ring.agent import AgentProcess, LocalAgent, free_port, has_loopback_addresses
+from cluster.local_ring.agent import (
+    AgentProcess,
+    LocalAgent,
+    free_port,
+    has_loopback_addresses,
+    release_ports,
+)
 from cluster.local_ring.proxy import Proxy
 
 READY_S = 60.0
@@ -54,7 +60,8 @@ class LocalRing:
         links: put a proxy in front of each agent.
         redis_urls: by name, a Redis to use instead of an embedded Valkey.
         settings: more settings for every agent: {"section": {"field": value}}.
-        ports: by name, the port to take if it is free; its Valkey's is ten above.
+        ports: by name, the port to take if it is free or from `free_port`; its Valkey's is ten
+            above.
     """
 
     def __init__(
@@ -108,6 +115,8 @@ class LocalRing:
         """Add an agent whose seeds are the present agents, and start it."""
         own_source = self._links and has_loopback_addresses()
         port = self._ports.get(name)
+        if port and all(abs(port - other.port) >= self._shards for other in self.agents.values()):
+            release_ports(range(port, port + self._shards))
         agent = LocalAgent(
             name=name,
             folder=self.folder / name,
