@@ -85,8 +85,13 @@ def score_rows(
     state = state_in(database)
     board, slot = state.catalog.board(BOARD), slot_of_replica(Kind.UP, state.inc)
     for window in windows:
-        placed = board.place(board.resolve(window, time.time_ns() // 1_000_000))
-        space, start_ms, inc, seq = placed.space, placed.window.start_ms, state.inc, state.seq + 1
+        board_window = board.place(board.resolve(window, time.time_ns() // 1_000_000))
+        space, start_ms, inc, seq = (
+            board_window.space,
+            board_window.window.start_ms,
+            state.inc,
+            state.seq + 1,
+        )
         for number in range(members):
             if owns(name := requests.member(number).encode()):
                 score, at_ms = 1 + number * SCORE_STEP % SCORES, start_ms + number % HOUR_MS

@@ -70,9 +70,9 @@ async def _find_board(call: RankCall, after: str | None = None) -> str:
     """Return the board's name, once its window includes `after`. Rejects invalid options."""
     request = RankRead(board=call.parts["board"], window=call.query["window"], after=after)
     board = (await dispatch(call.services, call.caller, find_window, request)).board
-    placed = call.services.window(board, request.window)
-    selected(placed, call.query["group"], is_page=True)
-    await compare_ranks(call.services, placed, call.query["compare"], ())
+    board_window = call.services.window(board, request.window)
+    selected(board_window, call.query["group"], is_page=True)
+    await compare_ranks(call.services, board_window, call.query["compare"], ())
     return board
 
 

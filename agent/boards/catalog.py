@@ -35,7 +35,7 @@ BoardCells: TypeAlias = Mapping[bytes, Value]
 
 
 # Spaces that were looked up: windows open and end, so they are many over time.
-PLACED_MAX = 20_000
+CACHED_WINDOWS_MAX = 20_000
 
 
 class SlidingWindow(NamedTuple):
@@ -226,10 +226,10 @@ class Board(CountedBoard):
                 encoding = encoding_of(definition, window, span_ms)
                 return BoardWindow(self, sliding.counted, window, encoding, None)
         counted = next(c for c in self.counted if c.series.name == window.name and c.shown)
-        return _placed(self, counted, window)
+        return _board_window(self, counted, window)
 
 
-def _placed(board: Board, counted: CountedSeries, window: Window) -> BoardWindow:
+def _board_window(board: Board, counted: CountedSeries, window: Window) -> BoardWindow:
     assert board.definition is not None
     series = counted.series
     expires_ms = None
@@ -319,12 +319,12 @@ def _slidings(
 class Catalog:
     """All boards by name. `with_rows` gives a new catalog; this one never changes."""
 
-    __slots__ = ("_boards", "_placed")
+    __slots__ = ("_boards", "_by_space")
 
     def __init__(self, boards: Mapping[str, Board] | None = None) -> None:
         self._boards = dict(boards or {})
         self._boards.setdefault(COUNTERS, board_of(COUNTERS, {}))
-        self._placed: dict[bytes, BoardWindow | None] = {}
+        self._by_space: dict[bytes, BoardWindow | None] = {}
 
     def __iter__(self) -> Iterator[Board]:
         """The boards in use, by name; retired and unreadable ones are left out."""
@@ -357,17 +357,17 @@ class Catalog:
             "unknown_board", f"board: {name[:80]!r} does not exist on this agent", hint=hint
         )
 
-    def placed(self, space: bytes) -> BoardWindow | None:
+    def window_of(self, space: bytes) -> BoardWindow | None:
         """The window of a board in use that a space belongs to; else None."""
         # Asked for each row that peers send: `lru_cache` takes twice the time with a key of bytes.
         try:
-            return self._placed[space]
+            return self._by_space[space]
         except KeyError:
             pass
-        if len(self._placed) >= PLACED_MAX:
-            self._placed.clear()
-        placed = self._placed[space] = self._place(space)
-        return placed
+        if len(self._by_space) >= CACHED_WINDOWS_MAX:
+            self._by_space.clear()
+        board_window = self._by_space[space] = self._place(space)
+        return board_window
 
     def _place(self, space: bytes) -> BoardWindow | None:
         decoded = None if is_own(space) else decode_space(space)
@@ -379,7 +379,7 @@ class Catalog:
             if counted.series.name == name and space.startswith(counted.prefix):
                 window = counted.series.window(decoded.window)
                 unopened = window is None or window.start_ms < counted.opens_ms
-                return None if unopened or window is None else _placed(board, counted, window)
+                return None if unopened or window is None else _board_window(board, counted, window)
         return None
 
     def changes_since(self, before: Catalog) -> dict[str, BoardCells]:

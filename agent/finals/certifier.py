@@ -189,7 +189,7 @@ class Host(Protocol):
     async def sum(self, space: bytes, window: PendingWindow, state: State) -> None:
         """Read this shard's sum into `window`."""
 
-    async def keep_out(self, placed: BoardWindow, final: Final) -> None:
+    async def keep_out(self, board_window: BoardWindow, final: Final) -> None:
         """Disqualify the members without a row whose ban has expired."""
 
     async def make_list(self, copy: CopyStandings) -> Copied | None:

@@ -26,10 +26,10 @@ def is_majority(count: int, agents: int) -> bool:
 
 def deadline_ms(space: bytes, state: State) -> int | None:
     """When a majority may certify a window; None without `certify_after`."""
-    placed = state.catalog.placed(space)
-    if placed is None or (after_ms := placed.counted.series.certify_after_ms) is None:
+    board_window = state.catalog.window_of(space)
+    if board_window is None or (after_ms := board_window.counted.series.certify_after_ms) is None:
         return None
-    return placed.closes_ms + after_ms
+    return board_window.closes_ms + after_ms
 
 
 def with_deadline(

@@ -54,7 +54,7 @@ class Draft(NamedTuple):
     base: the list that it replaces; None for the first version, or if that list is lost.
     """
 
-    placed: BoardWindow
+    board_window: BoardWindow
     hides: Callable[[bytes], bool]
     key: bytes
     base: ListReader | None
@@ -65,16 +65,16 @@ class Draft(NamedTuple):
     def order(self) -> Order:
         """What breaks ties. Older versions recorded it only in the lists of sharded rings."""
         certified = None if self.current_rules or not self.base else self.base.summary.header.order
-        return certified or order_of(self.placed.encoding)
+        return certified or order_of(self.board_window.encoding)
 
 
 def draft_of(
-    placed: BoardWindow, state: State, base: ListReader | None, *, current_rules: bool
+    board_window: BoardWindow, state: State, base: ListReader | None, *, current_rules: bool
 ) -> Draft:
     """A draft with the bans and the key of a state."""
-    hides = partial(state.bans.hides, scope=placed.scope)
-    is_erased = state.erased.in_space(placed.space).closed
-    return Draft(placed, hides, state.erased.key or b"", base, current_rules, is_erased)
+    hides = partial(state.bans.hides, scope=board_window.scope)
+    is_erased = state.erased.in_space(board_window.space).closed
+    return Draft(board_window, hides, state.erased.key or b"", base, current_rules, is_erased)
 
 
 def merged_list(
@@ -91,7 +91,7 @@ def merged_list(
 
 def drafted(draft: Draft, shards: Iterable[Iterable[Ranked]], pace: Paced) -> Listed:
     """The rules and the rows of a version. The rows are computed as they are read."""
-    rewards = rewards_in(draft.placed.definition)
+    rewards = rewards_in(draft.board_window.definition)
     if draft.base is not None:
         certified = draft.base.summary.header.rewards
         rewards = _without_new_leagues(rewards, certified) if draft.current_rules else certified
@@ -115,10 +115,10 @@ def _without_new_leagues(current: Rewards | None, certified: Rewards | None) -> 
 def _rows(
     draft: Draft, rewards: Rewards, shards: Iterable[Iterable[Ranked]], pace: Paced
 ) -> Iterator[FinalRow]:
-    placed, vacant = draft.placed, Counter[Group]()
+    board_window, vacant = draft.board_window, Counter[Group]()
 
     def admitted() -> Iterator[Ranked]:
-        for each in heapq.merge(*shards, reverse=not placed.encoding.low):
+        for each in heapq.merge(*shards, reverse=not board_window.encoding.low):
             if each[3] != NO_SCORE_MS and not draft.hides(each[2]):
                 yield each
             elif rewards.leagues and draft.base is None and each[4]:
@@ -133,9 +133,11 @@ def _rows(
         encoding, totals = ScoreEncoding(*draft.order), _BandTotals(draft, rewards, pace)
         members = totals.counted(members) if totals.before else members
         # The first row needs the vacant seats and the totals, which the last member can change.
-        if rewards.leagues or totals.before or draft.order != order_of(placed.encoding):
+        if rewards.leagues or totals.before or draft.order != order_of(board_window.encoding):
             members = _sorted(db, members, encoding, pace)
-        for row in ranked_rows(members, placed.space, draft.key, shared=encoding.ties == "shared"):
+        for row in ranked_rows(
+            members, board_window.space, draft.key, shared=encoding.ties == "shared"
+        ):
             seats = rewards.seats_in(row.groups) if vacant else ()
             counts = {seat[0]: vacant[seat] for seat in seats if vacant[seat]}
             kept = totals.of(row) if totals.before else None
@@ -205,7 +207,7 @@ class _Revision:
         self, db: sqlite3.Connection, draft: Draft, rewards: Rewards, vacant: Counter[Group]
     ) -> None:
         self._db, self._draft, self._rewards, self._vacant = db, draft, rewards, vacant
-        groupings = draft.placed.definition.groups or ()
+        groupings = draft.board_window.definition.groups or ()
         self._plain = {
             each.name for each in groupings if each.size is None and not rewards.league(each.name)
         }
@@ -246,7 +248,7 @@ class _Revision:
         query, key = "SELECT groups FROM certified WHERE member = ?", member
         if (row := self._db.execute(query, (key,)).fetchone()) is None:
             # An erasure after the cutoff may have removed the name from only some agents' lists.
-            salt = salt_of(self._draft.placed.space, member, self._draft.key)
+            salt = salt_of(self._draft.board_window.space, member, self._draft.key)
             key = sha256(salt + member).digest()
             row = self._db.execute(query, (key,)).fetchone()
         self._db.execute("DELETE FROM certified WHERE member = ?", (key,))

@@ -29,14 +29,16 @@ COMMIT_MEMBERS = 200
 
 
 def expired_bans_in(
-    snapshot: Snapshot, placed: BoardWindow, final: Final, pace: Paced
+    snapshot: Snapshot, board_window: BoardWindow, final: Final, pace: Paced
 ) -> Iterator[tuple[bytes, Ban]]:
     """The members with an `expired_ban`, with or without a row. This reads all bans."""
     after = b""
     while page := intact_after(snapshot, BANS_SPACE, after, PAGE_CELLS):
         for member, slots in page:
-            ban = expired_ban(slots, placed, final)
-            if ban is not None and not snapshot.state.erased.in_space(placed.space).closed(member):
+            ban = expired_ban(slots, board_window, final)
+            if ban is not None and not snapshot.state.erased.in_space(board_window.space).closed(
+                member
+            ):
                 yield member, ban
         after = page[-1][0]
         pace()
@@ -50,7 +52,7 @@ class ExpiredBans:
     ) -> None:
         self._queue, self._scans, self._lists, self._supply = queue, scans, lists, supply
 
-    async def find(self, placed: BoardWindow, final: Final) -> dict[bytes, Ban]:
+    async def find(self, board_window: BoardWindow, final: Final) -> dict[bytes, Ban]:
         """The members that a revision keeps out. Some of them may have no score.
 
         Raises:
@@ -58,10 +60,10 @@ class ExpiredBans:
         """
         with Job() as job:
             expired = await self._scans.read(
-                lambda snapshot: dict(expired_bans_in(snapshot, placed, final, job.rest))
+                lambda snapshot: dict(expired_bans_in(snapshot, board_window, final, job.rest))
             )
             for certificate in final.lists if expired else ():
-                held = Held(placed.space, certificate.hash, certificate.members)
+                held = Held(board_window.space, certificate.hash, certificate.members)
                 try:
                     expired = await asyncio.to_thread(self._without_row, held, expired, job)
                 except ValueError:
@@ -78,9 +80,11 @@ class ExpiredBans:
                 job.rest()
         return absent
 
-    async def keep_out(self, placed: BoardWindow, final: Final) -> None:
+    async def keep_out(self, board_window: BoardWindow, final: Final) -> None:
         """Disqualify the members that `find` returns."""
-        members = [*(await self.find(placed, final)).items()]
+        members = [*(await self.find(board_window, final)).items()]
         for start in range(0, len(members), COMMIT_MEMBERS):
             part = tuple(members[start : start + COMMIT_MEMBERS])
-            await self._queue.submit(ContinueBans(placed.scope, part, placed.expires_ms))
+            await self._queue.submit(
+                ContinueBans(board_window.scope, part, board_window.expires_ms)
+            )

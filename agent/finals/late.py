@@ -103,15 +103,17 @@ class LateChanges:
 
     async def _compare(self, held: Held) -> None:
         state = self._queue.state
-        placed, known = state.catalog.placed(held.space), self._compared.get(held.space)
-        if placed is None or state.marks.collects(held.space):
+        board_window, known = state.catalog.window_of(held.space), self._compared.get(held.space)
+        if board_window is None or state.marks.collects(held.space):
             return
-        moderation = state.bans.hidden_sum(placed.scope), len(state.erased)
+        moderation = state.bans.hidden_sum(board_window.scope), len(state.erased)
         is_known = known is not None and known[:2] == (held, moderation)
         if known is not None and is_known and not changed_since(state, held.space, known.late.lsn):
             return
         with Job() as job:
-            late = await self._scans.read(partial(self._differences, held, placed, state, job))
+            late = await self._scans.read(
+                partial(self._differences, held, board_window, state, job)
+            )
         self.scans += 1
         if held in self._lists and not self._queue.state.marks.collects(held.space):
             self._compared[held.space] = _Compared(held, moderation, late)
@@ -124,7 +126,12 @@ class LateChanges:
         return await self._supply.stored_chunk(held, number)
 
     def _differences(
-        self, held: Held, placed: BoardWindow, state: State, job: Job, snapshot: SqliteSnapshot
+        self,
+        held: Held,
+        board_window: BoardWindow,
+        state: State,
+        job: Job,
+        snapshot: SqliteSnapshot,
     ) -> LateList:
         numbers, own, count = range(chunk_count(held.members)), self._shards.own, self._shards.count
         header, rows = rows_in(job.wait(partial(self._chunk_of, held, each)) for each in numbers)
@@ -133,4 +140,4 @@ class LateChanges:
         )
         writers_of = partial(entry_writers, snapshot, held.space)
         groupings = () if header.rewards is None else header.rewards.groups
-        return differences(snapshot, placed, state, mine, job.rest, writers_of, groupings)
+        return differences(snapshot, board_window, state, mine, job.rest, writers_of, groupings)

@@ -51,24 +51,26 @@ class ListMaker:
             Unavailable: a shard did not respond, or the list to revise is being repaired.
             StoreError: the list cannot be written.
         """
-        placed, made = copy.window, None
-        sorting = Sorting(copy.state.agent, secrets.randbits(63), placed.space, copy.final.version)
+        board_window, made = copy.window, None
+        sorting = Sorting(
+            copy.state.agent, secrets.randbits(63), board_window.space, copy.final.version
+        )
         try:
             sorts = await self._sort_all(sorting)
-            is_same = all(each.basis == basis_of(placed) for each in sorts)
+            is_same = all(each.basis == basis_of(board_window) for each in sorts)
             if is_same and copy.fits(sum(int.from_bytes(each.total) for each in sorts)):
                 members = sum(each.members for each in sorts)
                 made = await self._write(copy, sorting, members)
         except TallyringError:
             await self._release_all(Release(sorting, None, ""))
             raise
-        hidden_sum = hex(copy.state.bans.hidden_sum(placed.scope))
+        hidden_sum = hex(copy.state.bans.hidden_sum(board_window.scope))
         await self._release_all(Release(sorting, made, hidden_sum))
         return None if made is None else Copied(made.hash, sorts[0].lsn)
 
     async def read(
         self,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         use: Callable[[list[Iterator[Ranked]], Job], Result],
         purpose: str,
     ) -> Result:
@@ -78,10 +80,10 @@ class ListMaker:
             Unavailable: a shard did not respond, or has another definition of the board.
         """
         sorting = Sorting(
-            f"{self._queue.state.agent} {purpose}", secrets.randbits(63), placed.space, 0
+            f"{self._queue.state.agent} {purpose}", secrets.randbits(63), board_window.space, 0
         )
         try:
-            if any(each.basis != basis_of(placed) for each in await self._sort_all(sorting)):
+            if any(each.basis != basis_of(board_window) for each in await self._sort_all(sorting)):
                 raise Unavailable("busy", "the board's definition is being changed")
             return await run_job(lambda job: use(self._shard_members(sorting, job), job))
         finally:

@@ -132,24 +132,26 @@ class OwnPart:
         ]
 
     def _total(self, query: PartQuery, state: State) -> int | None:
-        window, placed = self._windows.get(query.space), state.catalog.placed(query.space)
+        window, board_window = self._windows.get(query.space), state.catalog.window_of(query.space)
         state = self._cutoff.state_for(query.space, query.version, state)
-        if window is None or window.sum is None or placed is None:
+        if window is None or window.sum is None or board_window is None:
             return None
         # Commits update a sum only once some agent has closed the window.
-        is_followed = state.marks.closed_by_any(placed.counted.marks, placed.window.id)
-        return window.sum.total if is_followed and window.has_sum(state, placed) else None
+        is_followed = state.marks.closed_by_any(board_window.counted.marks, board_window.window.id)
+        return window.sum.total if is_followed and window.has_sum(state, board_window) else None
 
     async def sum(self, space: bytes, window: PendingWindow, state: State) -> None:
         """Read the sum of a closed window; the caller's `window` then follows the commits."""
-        placed = state.catalog.placed(space)
-        if placed is None or not state.marks.closed_by_any(placed.counted.marks, placed.window.id):
+        board_window = state.catalog.window_of(space)
+        if board_window is None or not state.marks.closed_by_any(
+            board_window.counted.marks, board_window.window.id
+        ):
             return
         self.scans += 1
-        digest_sum = window.begin_sum(state, placed)
+        digest_sum = window.begin_sum(state, board_window)
         with Job() as job:
             read = await self._scans.read(
-                partial(summed, placed=placed, state=state, pace=job.rest)
+                partial(summed, board_window=board_window, state=state, pace=job.rest)
             )
         digest_sum.read(read.total, read.lsn)
 
@@ -188,11 +190,11 @@ class OwnPart:
         sort, state = self._sorts.get(release.sorting.agent), self._queue.state
         if sort is None or sort.sorting != release.sorting:
             return
-        ordered, placed = sort.ordered, state.catalog.placed(release.sorting.space)
+        ordered, board_window = sort.ordered, state.catalog.window_of(release.sorting.space)
         self._discard(release.sorting.agent)
-        if release.made is None or ordered is None or placed is None:
+        if release.made is None or ordered is None or board_window is None:
             return
-        if release.hidden_sum == hex(state.bans.hidden_sum(placed.scope)):
+        if release.hidden_sum == hex(state.bans.hidden_sum(board_window.scope)):
             await self._queue.submit(MarkUnchanged(*release.made, ordered.summed.lsn, state.bans))
 
     def _discard(self, agent: str) -> None:
@@ -222,17 +224,17 @@ class OwnPart:
     async def _sort(self, sort: _Sort) -> None:
         agent, _, space, version = sort.sorting
         state = self._cutoff.state_for(space, version, self._queue.state)
-        placed, ordered = state.catalog.placed(space), None
+        board_window, ordered = state.catalog.window_of(space), None
         try:
-            if placed is not None:
+            if board_window is not None:
                 self.scans += 1
                 with Job() as job:
-                    read = partial(Ordered, placed=placed, state=state, pace=job.rest)
+                    read = partial(Ordered, board_window=board_window, state=state, pace=job.rest)
                     ordered = await self._scans.read(read)
         except StoreError as error:
             sort.error = f"cannot sort the standings: {error}"
         if self._sorts.get(agent) is sort:
-            sort.ordered, sort.basis = ordered, basis_of(placed)
+            sort.ordered, sort.basis = ordered, basis_of(board_window)
         elif ordered is not None:
             ordered.close()
         sort.ended.set()

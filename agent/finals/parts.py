@@ -49,12 +49,12 @@ class Part(NamedTuple):
     total: bytes | None = None
 
 
-def basis_of(placed: BoardWindow | None) -> bytes:
+def basis_of(board_window: BoardWindow | None) -> bytes:
     """What a shard's sum and the order of its rows depend on in the board's definition."""
-    if placed is None:
+    if board_window is None:
         return b""
-    groupings = sorted(grouping.slot for grouping in placed.definition.groups or ())
-    basis: bytes = msgpack.packb([order_of(placed.encoding), groupings])
+    groupings = sorted(grouping.slot for grouping in board_window.definition.groups or ())
+    basis: bytes = msgpack.packb([order_of(board_window.encoding), groupings])
     return basis
 
 
@@ -79,7 +79,7 @@ def part_of(
         outdated=tuple(state.ring.agents_lacking(ONE_LIST)),
         is_complete=state.caught_up and state.agent in names and not state.marks.collects(space),
         has_entries=has_entries,
-        basis=basis_of(state.catalog.placed(space)),
+        basis=basis_of(state.catalog.window_of(space)),
         total=None
         if total is None or not is_seated(state, space, total)
         else total.to_bytes(SUM_BYTES),
@@ -102,9 +102,9 @@ def are_settled(ring: Ring, parts: Sequence[Part], final: Final) -> bool:
     )
 
 
-def total_of(parts: Sequence[Part], placed: BoardWindow) -> int | None:
+def total_of(parts: Sequence[Part], board_window: BoardWindow) -> int | None:
     """The sum of the shards' sums; None unless all have one, under the same definition."""
-    basis = basis_of(placed)
+    basis = basis_of(board_window)
     totals = [part.total for part in parts if part.total is not None and part.basis == basis]
     return sum(map(int.from_bytes, totals)) if len(totals) == len(parts) else None
 

@@ -69,7 +69,7 @@ def previewed(
             yield row
 
     rewards, rows = drafted(draft._replace(hides=hides), shards, pace)
-    outcome = FinalHash(draft.placed.space, rewards)
+    outcome = FinalHash(draft.board_window.space, rewards)
     before = draft.base.summary.header.rewards, hashed(draft.base.rows())
     compared = compare(before, (rewards, hashed(rows)), pace)
     return Previewed(compared, kept_out, outcome.digest()[:OUTCOME_BYTES].hex())
@@ -83,7 +83,7 @@ class Preview:
     """
 
     id: str
-    placed: BoardWindow
+    board_window: BoardWindow
     final: Final
     current_rules: bool
     requested_s: float = 0.0
@@ -114,7 +114,7 @@ class Previews:
         self.loop = BackgroundLoop("previewing_revisions", self._turn, retry_s=1.0)
 
     async def wait_for(
-        self, placed: BoardWindow, final: Final, id_: str | None, *, current_rules: bool
+        self, board_window: BoardWindow, final: Final, id_: str | None, *, current_rules: bool
     ) -> Preview:
         """Wait briefly for a preview of a certified window. An unknown ID starts a new one.
 
@@ -122,11 +122,11 @@ class Previews:
             Unavailable: it has failed, or too many are running.
         """
         preview = self._previews.get(id_ or "")
-        terms = preview and (preview.placed.space, preview.current_rules)
-        if preview is None or terms != (placed.space, current_rules):
+        terms = preview and (preview.board_window.space, preview.current_rules)
+        if preview is None or terms != (board_window.space, current_rules):
             if sum(not each.ended.is_set() for each in self._previews.values()) >= PREVIEWS_MAX:
                 raise Unavailable("busy", f"{PREVIEWS_MAX} revisions are already being previewed")
-            preview = Preview(secrets.token_hex(8), placed, final, current_rules)
+            preview = Preview(secrets.token_hex(8), board_window, final, current_rules)
             self._previews[preview.id] = preview
             self.loop.wake()
         preview.requested_s = time.monotonic()
@@ -143,7 +143,7 @@ class Previews:
             elif not preview.ended.is_set():
                 try:
                     preview.result = await self._dry_run(
-                        preview.placed,
+                        preview.board_window,
                         preview.final,
                         "reads",
                         previewed,
@@ -155,15 +155,17 @@ class Previews:
         return KEPT_S if self._previews else None
 
     async def changes_prizes(
-        self, placed: BoardWindow, final: Final, only: set[bytes] | None
+        self, board_window: BoardWindow, final: Final, only: set[bytes] | None
     ) -> bool:
         """Whether a revision would change a band or a move. Call it for one window at a time."""
         compare_prizes = partial(changes_prizes, only=only)
-        return await self._dry_run(placed, final, "reviews", compare_prizes, current_rules=False)
+        return await self._dry_run(
+            board_window, final, "reviews", compare_prizes, current_rules=False
+        )
 
     async def _dry_run(
         self,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         final: Final,
         purpose: str,
         use: Callable[[Draft, Collection[bytes], list[Iterator[Ranked]], Paced], Result],
@@ -172,18 +174,21 @@ class Previews:
     ) -> Result:
         current = final.in_force
         assert current is not None
-        if any(placed.space.startswith(league.prefix) for league in leagues_of(placed.board)):
-            await self._await_seats(placed.space)
-        expired = await self._expired_bans.find(placed, final)
+        if any(
+            board_window.space.startswith(league.prefix)
+            for league in leagues_of(board_window.board)
+        ):
+            await self._await_seats(board_window.space)
+        expired = await self._expired_bans.find(board_window, final)
 
         def run(shards: list[Iterator[Ranked]], job: Job) -> Result:
-            with self._lists.open(Held(placed.space, current.hash, current.members)) as base:
+            with self._lists.open(Held(board_window.space, current.hash, current.members)) as base:
                 # This state has every erasure that the list and the sorted members reflect.
-                draft = draft_of(placed, self._queue.state, base, current_rules=current_rules)
+                draft = draft_of(board_window, self._queue.state, base, current_rules=current_rules)
                 return use(draft, expired, shards, job.rest)
 
         try:
-            return await self._maker.read(placed, run, purpose)
+            return await self._maker.read(board_window, run, purpose)
         except (ValueError, sqlite3.Error) as error:
             raise Unavailable("busy", str(error)) from error
 

@@ -64,7 +64,7 @@ def changes_prizes(
         expired: the members whom an expired ban keeps out.
         only: the members whose live scores count, if not all. The others keep their listed ones.
     """
-    base, composite = draft.base, draft.placed.encoding.composite
+    base, composite = draft.base, draft.board_window.encoding.composite
     assert base is not None
 
     def certified(*, with_aliases: bool) -> Iterator[Ranked]:

@@ -73,7 +73,7 @@ class Host(Protocol):
         """Commit an operation; returns whether it changed a cell."""
 
     async def changes_prizes(
-        self, placed: BoardWindow, final: Final, only: set[bytes] | None
+        self, board_window: BoardWindow, final: Final, only: set[bytes] | None
     ) -> bool:
         """Call `removed.changes_prizes` with the members of all shards."""
 
@@ -173,17 +173,19 @@ class Reviews:
 
     async def _changes_prizes(self, space: bytes, final: Final, shards: int) -> bool:
         host, pages = self._host, list[Moderated]()
-        placed = host.state().catalog.placed(space) if gets_final(space, host.state()) else None
-        if placed and not final.excluded:
-            return await host.changes_prizes(placed, final, None)
+        board_window = (
+            host.state().catalog.window_of(space) if gets_final(space, host.state()) else None
+        )
+        if board_window and not final.excluded:
+            return await host.changes_prizes(board_window, final, None)
         for shard in range(shards):
             after: bytes | None = b""
             while after is not None:
                 pages.append(await host.moderated(shard, space, after))
                 after = pages[-1].last
-        if placed:  # the late entries of excluded agents are no moderator's act
+        if board_window:  # the late entries of excluded agents are no moderator's act
             acts = (each for its in pages for each in (its.totals, its.reinstated, its.corrected))
-            return await host.changes_prizes(placed, final, set[bytes]().union(*acts))
+            return await host.changes_prizes(board_window, final, set[bytes]().union(*acts))
         check = partial(may_be_outdated, space=space, bans=host.state().bans, pages=pages)
         if (is_outdated := await host.read_list(_list_of(space, final), check)) is None:
             raise Unavailable("busy", "the list is being fetched")
@@ -197,6 +199,6 @@ def _list_of(space: bytes, final: Final) -> Held:
 
 def _inputs(space: bytes, state: State, shards: Sequence[Progress]) -> object:
     """Differs once the result of a dry run may differ."""
-    placed = state.catalog.placed(space)
+    board_window = state.catalog.window_of(space)
     cells = [(each.changed[space], each.epoch) for each in shards]
-    return placed and placed.definition, state.bans, cells
+    return board_window and board_window.definition, state.bans, cells

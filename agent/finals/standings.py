@@ -33,7 +33,7 @@ WRITER_CELLS_MAX = 100_000  # examined per member, which can have millions of li
 
 
 def standings(
-    snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced
+    snapshot: Snapshot, board_window: BoardWindow, state: State, pace: Paced
 ) -> Iterator[tuple[bytes, Standing, dict[str, str] | None]]:
     """Read every member of a window with its standing and groups, except for erased ones.
 
@@ -41,11 +41,11 @@ def standings(
     `trend` boards, whose members have no cells of their own.
     """
     rule, space, erased = (
-        placed.board.scoring,
-        placed.space,
-        state.erased.in_space(placed.space).closed,
+        board_window.board.scoring,
+        board_window.space,
+        state.erased.in_space(board_window.space).closed,
     )
-    groupings = placed.definition.groups
+    groupings = board_window.definition.groups
     leagues, after = {each.name for each in groupings or () if each.tiers}, b""
     if rule.many_cells and groupings and leagues:  # the loop reads only members with totals
         for name in erased_seat_holders(snapshot, space):
@@ -94,10 +94,10 @@ class Summed(NamedTuple):
     lsn: int
 
 
-def summed(snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> Summed:
+def summed(snapshot: Snapshot, board_window: BoardWindow, state: State, pace: Paced) -> Summed:
     """The sum over the digests of a window's standings."""
     total, members = 0, 0
-    for name, standing, groups in standings(snapshot, placed, state, pace):
+    for name, standing, groups in standings(snapshot, board_window, state, pace):
         total += standing_digest(name, standing, groups)
         members += 1
     return Summed(total % SUM_MODULUS, members, snapshot.newest_lsn)
@@ -109,12 +109,14 @@ class Ordered:
     They stay on disk until `close`, which any thread may call.
     """
 
-    def __init__(self, snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> None:
+    def __init__(
+        self, snapshot: Snapshot, board_window: BoardWindow, state: State, pace: Paced
+    ) -> None:
         self._db = temporary_database()
         self._lock = threading.Lock()  # closing SQLite during a read crashes the process
         try:
-            self.summed = self._fill(snapshot, placed, state, pace)
-            way = "ASC" if placed.encoding.low else "DESC"
+            self.summed = self._fill(snapshot, board_window, state, pace)
+            way = "ASC" if board_window.encoding.low else "DESC"
             self._rows = self._db.execute(
                 f"SELECT * FROM rows ORDER BY score {way}, tie {way}, member {way}"  # noqa: S608 -- constants
             )
@@ -122,12 +124,14 @@ class Ordered:
             self._db.close()
             raise
 
-    def _fill(self, snapshot: Snapshot, placed: BoardWindow, state: State, pace: Paced) -> Summed:
-        composite, total = placed.encoding.composite, 0
+    def _fill(
+        self, snapshot: Snapshot, board_window: BoardWindow, state: State, pace: Paced
+    ) -> Summed:
+        composite, total = board_window.encoding.composite, 0
 
         def rows() -> Iterator[Ranked]:
             nonlocal total
-            for name, standing, groups in standings(snapshot, placed, state, pace):
+            for name, standing, groups in standings(snapshot, board_window, state, pace):
                 total += standing_digest(name, standing, groups)
                 reached_ms, packed = standing.reached_ms, msgpack.packb(groups) if groups else None
                 yield standing.score, composite(0, reached_ms), name, reached_ms, packed
@@ -179,7 +183,7 @@ NOTHING_LATE = LateList(0, (), 0)
 
 def differences(
     snapshot: Snapshot,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     state: State,
     rows: Iterable[FinalRow],
     pace: Paced,
@@ -194,7 +198,7 @@ def differences(
         groupings: those of the final. One that the board no longer has is not compared, nor are
             seats, which a revision keeps.
     """
-    plain = (each.name for each in placed.definition.groups or () if each.size is None)
+    plain = (each.name for each in board_window.definition.groups or () if each.size is None)
     compared = [name for name in plain if name in groupings]
 
     def packed(groups: dict[str, str] | None) -> bytes | None:
@@ -206,8 +210,8 @@ def differences(
         return data
 
     hides, erased = (
-        partial(state.bans.hides, scope=placed.scope),
-        state.erased.in_space(placed.space).closed,
+        partial(state.bans.hides, scope=board_window.scope),
+        state.erased.in_space(board_window.space).closed,
     )
     with closing(temporary_database()) as db:
         db.execute(
@@ -223,7 +227,7 @@ def differences(
         changed: list[Late] = []
         writers: set[int] = set()
         count = 0
-        for name, standing, groups in standings(snapshot, placed, state, pace):
+        for name, standing, groups in standings(snapshot, board_window, state, pace):
             if standing.reached_ms == NO_SCORE_MS:
                 continue
             was = db.execute("SELECT score, groups FROM rows WHERE member = ?", (name,)).fetchone()

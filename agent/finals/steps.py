@@ -120,17 +120,17 @@ class PendingWindow:
     copy_after_s: float = 0.0
     others: Sequence[Part] | None = ()
 
-    def begin_sum(self, state: State, placed: BoardWindow | None = None) -> DigestSum:
+    def begin_sum(self, state: State, board_window: BoardWindow | None = None) -> DigestSum:
         """Start collecting commits for a new sum. The caller must then call its `read`."""
-        self.sum = DigestSum(len(state.erased), placed and _grouped_by(placed))
+        self.sum = DigestSum(len(state.erased), board_window and _grouped_by(board_window))
         return self.sum
 
-    def has_sum(self, state: State, placed: BoardWindow) -> bool:
+    def has_sum(self, state: State, board_window: BoardWindow) -> bool:
         """Whether the sum is known, for the present erasures and groupings."""
         if self.sum is None or not self.sum.usable or self.sum.erased != len(state.erased):
             return False
         # By identity: groupings that were removed and added again may have missed changes.
-        return self.sum.grouped_by is _grouped_by(placed)
+        return self.sum.grouped_by is _grouped_by(board_window)
 
     def said(self, step: Step, *, stored: bool) -> None:
         """Discard the copy that a step has shown to be out of date."""
@@ -142,8 +142,8 @@ class PendingWindow:
         return self.differ_since is not None and now_s - self.differ_since >= DISAGREE_S
 
 
-def _grouped_by(placed: BoardWindow) -> Definition | None:
-    return placed.definition if placed.definition.groups else None
+def _grouped_by(board_window: BoardWindow) -> Definition | None:
+    return board_window.definition if board_window.definition.groups else None
 
 
 def follow(pending: Mapping[bytes, PendingWindow], commit: Commit) -> None:
@@ -254,24 +254,24 @@ def next_action(
         lost: the hashes of the lists that no agent has provided. A revision does without them.
     """
     final = final if gets_final(space, state) else final.ended()
-    placed, key, digest = state.catalog.placed(space), state.erased.key, None
+    board_window, key, digest = state.catalog.window_of(space), state.erased.key, None
     current = final.in_force
     base = None if current is None or current.hash in lost else current
-    if placed is not None and may_publish and may_say(space, final, state):
+    if board_window is not None and may_publish and may_say(space, final, state):
         if base is not None and base.hash not in held:
             return FetchRows(base)
         if key is None:
             # Only one agent makes the key, because each erased name is hashed with every key.
             if final.required(state.ring.names())[:1] == [state.agent]:
                 return MakeKey()
-        elif not pending.has_sum(state, placed):
-            return SumStandings(placed)
-        elif (total := _total(placed, final, pending, state)) is not None:
-            digest, state = _digest_to_say(placed, final, state, key, pending, total, base)
+        elif not pending.has_sum(state, board_window):
+            return SumStandings(board_window)
+        elif (total := _total(board_window, final, pending, state)) is not None:
+            digest, state = _digest_to_say(board_window, final, state, key, pending, total, base)
             if current is not None:
-                basis = current.hash, state.bans.hidden_sum(placed.scope)
+                basis = current.hash, state.bans.hidden_sum(board_window.scope)
                 if basis != pending.bans_checked:
-                    return KeepOut(placed, final, basis)
+                    return KeepOut(board_window, final, basis)
     is_voting = _is_voting(space, final, state)
     if is_voting and not (may_publish and state.caught_up):
         return Wait()
@@ -302,7 +302,7 @@ def _agreement_step(
     may_publish: bool,
 ) -> Action:
     """The action for `next_step`, by which all required agents agree on one copy."""
-    placed, key = state.catalog.placed(space), state.erased.key
+    board_window, key = state.catalog.window_of(space), state.erased.key
     hashes = {of: copy.hash for of, copy in pending.copied.items()}
     step = next_step(final, state.agent, state.ring.names(), digest, hashes, held)
     match step:
@@ -314,10 +314,10 @@ def _agreement_step(
             assert final.in_force is not None
             return FetchRows(final.in_force)
         case Step.COPY:
-            assert placed is not None
+            assert board_window is not None
             assert key is not None
             assert digest is not None
-            return CopyStandings(placed, final, state, key, digest, pending.others or ())
+            return CopyStandings(board_window, final, state, key, digest, pending.others or ())
         case Step.THAW:
             return Say(step, SayFinal(space, Kind.FROZEN, final.version, b""))
         case Step.ADOPT if not may_publish and state.agent in final.excluded:
@@ -383,19 +383,21 @@ def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
     return Say(step, mark, certificate)
 
 
-def _total(placed: BoardWindow, final: Final, pending: PendingWindow, state: State) -> int | None:
+def _total(
+    board_window: BoardWindow, final: Final, pending: PendingWindow, state: State
+) -> int | None:
     """The sum over all shards; None while one of them is unknown, or may lack entries or seats."""
     assert pending.sum is not None
-    if not is_seated(state, placed.space, pending.sum.total):
+    if not is_seated(state, board_window.space, pending.sum.total):
         return None
     if pending.others is None or not are_settled(state.ring, pending.others, final):
         return None
-    elsewhere = total_of(pending.others, placed)
+    elsewhere = total_of(pending.others, board_window)
     return None if elsewhere is None else pending.sum.total + elsewhere
 
 
 def _digest_to_say(
-    placed: BoardWindow,
+    board_window: BoardWindow,
     final: Final,
     state: State,
     key: bytes,
@@ -411,11 +413,11 @@ def _digest_to_say(
     others = pending.others or ()
     if pending.bans is not None:
         then = replace(state, bans=pending.bans)
-        agreed = digest_now(placed, final, then, key, total, others, base)
+        agreed = digest_now(board_window, final, then, key, total, others, base)
         said = [final.said(Kind.DIGEST, name) for name in final.required(state.ring.names())]
         if said.count(agreed) == len(said):
             return agreed, then
-    return digest_now(placed, final, state, key, total, others, base), state
+    return digest_now(board_window, final, state, key, total, others, base), state
 
 
 def mark_of_digest(
@@ -424,14 +426,14 @@ def mark_of_digest(
     """A digest or frozen mark. It is not written if the window has changed since it was read."""
     if step == Step.SAY:
         return SayFinal(space, Kind.DIGEST, final.version, digest, state.lsn)
-    copy, placed = pending.copied[digest], state.catalog.placed(space)
-    assert placed is not None
+    copy, board_window = pending.copied[digest], state.catalog.window_of(space)
+    assert board_window is not None
     agents = (
         tuple(final.required(all_agents(state.ring, pending.others))) if pending.others else None
     )
-    review = final.review_of_next(placed.definition)
+    review = final.review_of_next(board_window.definition)
     mark = frozen_body(
-        digest, FrozenCopy(copy.hash, placed.definition.score_format, agents, review)
+        digest, FrozenCopy(copy.hash, board_window.definition.score_format, agents, review)
     )
     return SayFinal(space, Kind.FROZEN, final.version, mark, copy.lsn)
 
@@ -449,8 +451,10 @@ def _certificate(
 
 def gets_final(space: bytes, state: State) -> bool:
     """Whether a window gets final standings, and has not expired."""
-    placed = state.catalog.placed(space)
-    return placed is not None and certifiable(placed) and not state.marks.collects(space)
+    board_window = state.catalog.window_of(space)
+    return (
+        board_window is not None and certifiable(board_window) and not state.marks.collects(space)
+    )
 
 
 def is_closed(space: bytes, agent: str, state: State) -> bool:
@@ -496,7 +500,7 @@ def may_say(space: bytes, final: Final, state: State) -> bool:
 
 
 def digest_now(
-    placed: BoardWindow,
+    board_window: BoardWindow,
     final: Final,
     state: State,
     key: bytes,
@@ -505,18 +509,18 @@ def digest_now(
     base: Certificate | None = None,
 ) -> bytes:
     """The digest of a window's standings. `total` is the sum of its members' digests."""
-    hidden = state.bans.hidden_sum(placed.scope)
+    hidden = state.bans.hidden_sum(board_window.scope)
     required = final.required(all_agents(state.ring, others))
-    rewards = rewards_in(placed.definition)
+    rewards = rewards_in(board_window.definition)
     return content_digest(
         final.version,
         required,
-        placed.encoding,
+        board_window.encoding,
         key,
         hidden,
         total,
         rewards,
         is_sharded=state.shard is not None,
         base=base and (base.hash, final.current_rules),
-        review=final.review_of_next(placed.definition),
+        review=final.review_of_next(board_window.definition),
     )

@@ -50,14 +50,14 @@ class Leaving:
         self._departure: Departure | None = None  # once writes are no longer accepted
         self._finals: dict[str, int] = {}  # peers fetch no lists from a removed agent
         self.phase: Phase | None = None
-        self._look(peers.state)
+        self._follow_status(peers.state)
 
     def committed(self, commit: Commit) -> None:
         """Called after each commit. Starts the departure once this agent's status is LEAVING."""
         if commit.state.ring is not self._ring:
-            self._look(commit.state)
+            self._follow_status(commit.state)
 
-    def _look(self, state: State) -> None:
+    def _follow_status(self, state: State) -> None:
         self._ring = state.ring
         me = state.ring.agents.get(state.agent)
         if me is None or self.phase is not None:

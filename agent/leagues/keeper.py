@@ -278,11 +278,11 @@ class Keeper:
         """The windows to search, oldest first: late or being revised, then one uncertified."""
         state, windows = self._host.state(), {}
         for space in sorted(progress.windows):
-            placed, decision = state.catalog.placed(space), decisions.get(space)
-            if placed is None or not gets_final(space, state):
+            board_window, decision = state.catalog.window_of(space), decisions.get(space)
+            if board_window is None or not gets_final(space, state):
                 continue
             if decision is None or decision.is_revising or space in self._late:
-                windows[space] = placed.window
+                windows[space] = board_window.window
             if decision is None:
                 break
         return windows

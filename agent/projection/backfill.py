@@ -96,7 +96,7 @@ class Backfill:
         fillings = [*islice(self.windows.rebuild_queue.small(SMALL_MEMBERS_MAX), SMALL_WINDOWS_MAX)]
         if not fillings:
             return 0
-        windows = [(each.placed, self._window_of(each).has_details) for each in fillings]
+        windows = [(each.board_window, self._window_of(each).has_details) for each in fillings]
         chunks = await self._parts.read(_first_chunks, windows=windows)
         try:
             written = await self._write([*zip(fillings, chunks, strict=False)])
@@ -134,8 +134,8 @@ class Backfill:
         await self._writer.write(change)
 
     async def _count(self, fillings: list[Filling]) -> None:
-        placed = [filling.placed for filling in fillings]
-        totals = await self._parts.read(_counts_of, placed=placed)
+        windows = [filling.board_window for filling in fillings]
+        totals = await self._parts.read(_counts_of, windows=windows)
         for filling, total in zip(fillings, totals, strict=False):  # the rest: in the next slice
             filling.total = total
 
@@ -150,15 +150,15 @@ class Backfill:
         Everything that is read here is written before the log is read again. Otherwise it could
         overwrite newer values. (Computed windows may lag.)
         """
-        if filling.since is None and filling.placed.computed:
+        if filling.since is None and filling.board_window.computed:
             window = self._window_of(filling)
             window.outdated, window.begun_s = False, asyncio.get_running_loop().time()
             filling.since = self._included()
-            day = filling.placed.day
+            day = filling.board_window.day
             filling.at_ms = self._parts.clock.now_ms() if day is None else day.start_ms - 1
-            if filling.placed.slides:
-                buckets = filling.placed.spaces(filling.at_ms)
-                filling.scan = SlidingScan(filling.placed, buckets)
+            if filling.board_window.slides:
+                buckets = filling.board_window.spaces(filling.at_ms)
+                filling.scan = SlidingScan(filling.board_window, buckets)
         chunk = await self._writer.keep(partial(self._read, filling, filling.after))
         for left in range(SCAN_CHUNKS, 0, -1):
             if chunk.last is None:
@@ -173,12 +173,12 @@ class Backfill:
     async def _read(self, filling: Filling, after: bytes) -> Members:
         if filling.scan is not None:
             read = partial(filling.scan.next, cells_max=SCAN_CELLS_MAX)
-        elif filling.placed.computed:
+        elif filling.board_window.computed:
             read = partial(read_trend, filling=filling, after=after)
         else:
             read = partial(
                 read_members,
-                placed=filling.placed,
+                board_window=filling.board_window,
                 after=after,
                 cells_max=SCAN_CELLS_MAX,
                 details=self._window_of(filling).has_details,
@@ -212,7 +212,7 @@ class Backfill:
                 if not self.windows.policy.erased.closed(name):
                     change.put(self._writer.client.keys.counter(name), value)
             # Redis stores members once more for each grouping, and their details.
-            stored += pairs * (1 + len(filling.placed.definition.groups or ()))
+            stored += pairs * (1 + len(filling.board_window.definition.groups or ()))
             if window.has_details:
                 stored += (each for row in part.indexed for each in (row.data, row.member))
         if change:
@@ -235,7 +235,7 @@ class Backfill:
         cursor, keys = await self._writer.keys(cursor, names_of.counters)
         names = [key.removeprefix(names_of.counter_prefix) for key in keys]
         # Banned counters are in no set, but their values are served.
-        policy, scope = self.windows.policy, filling.placed.scope
+        policy, scope = self.windows.policy, filling.board_window.scope
         hidden = [n for n in names if policy.hides(n, scope) and not policy.erased.closed(n)]
         counted = frozenset[bytes]()
         if hidden:
@@ -278,7 +278,7 @@ class Backfill:
             logger.debug(
                 "window_filled", board=window.id[0], window=window.id[1], members=filling.members
             )
-            if window.placed.computed:
+            if window.board_window.computed:
                 self._counts.computed += 1
                 self._computed_windows.computed(window, filling.at_ms)
 
@@ -287,7 +287,7 @@ class Backfill:
         existing = await self._writer.client.existing([filling.key for filling in fillings])
         kept = []
         for filling, is_there in zip(fillings, existing, strict=True):
-            only_groups = filling.placed.definition.groups and not filling.members
+            only_groups = filling.board_window.definition.groups and not filling.members
             if is_there or not filling.filled or only_groups:
                 kept.append(filling)
             else:
@@ -321,10 +321,10 @@ class Backfill:
         return not self._swept
 
 
-def _counts_of(snapshot: SqliteSnapshot, placed: list[BoardWindow]) -> list[int]:
+def _counts_of(snapshot: SqliteSnapshot, windows: list[BoardWindow]) -> list[int]:
     """The number of members of the first windows, as many as can be counted in COUNT_S."""
     began_s, counts = time.monotonic(), list[int]()
-    for each in placed:
+    for each in windows:
         counts.append(count_scanned(snapshot, each))
         if time.monotonic() - began_s >= COUNT_S:
             break
@@ -348,5 +348,5 @@ def _first_chunks(
 
 
 def _counted(snapshot: SqliteSnapshot, filling: Filling, names: list[bytes]) -> frozenset[bytes]:
-    space = filling.placed.space
+    space = filling.board_window.space
     return frozenset(member for _, member in snapshot.totals_of((space, name) for name in names))

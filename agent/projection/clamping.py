@@ -34,7 +34,7 @@ async def check_clamping(parts: Parts, windows: MaterialisedWindows) -> None:
         if offset == 0 and window.filling is None:
             window.reached_limit = False
         clamped, has_more = await _check_page(parts, window, offset)
-        if clamped and window.placed.encoding.headroom and not window.wide:
+        if clamped and window.board_window.encoding.headroom and not window.wide:
             windows.widen(window)
         elif clamped:
             windows.clamped.add(id_)
@@ -50,25 +50,28 @@ async def check_clamping(parts: Parts, windows: MaterialisedWindows) -> None:
 
 async def _check_page(parts: Parts, window: MaterialisedWindow, offset: int) -> tuple[bool, bool]:
     """Whether a page of the members at the limit has a clamped one, and whether more follow."""
-    encoding = window.placed.encoding.in_redis(wide=window.wide)
+    encoding = window.board_window.encoding.in_redis(wide=window.wide)
     limit = encoding.score_limit
     page = ("BYSCORE", "LIMIT", offset, MEMBERS_PER_CHECK)
     members: list[bytes] = []
     for bounds in ((str(limit << encoding.b), "+inf"), ("-inf", f"({(1 - limit) << encoding.b}")):
         members += await parts.writer.client.command("ZRANGE", window.key, *bounds, *page)
-    if not members or window.placed.board.scoring.sketched:  # a sketch has no exact scores
+    if not members or window.board_window.board.scoring.sketched:  # a sketch has no exact scores
         return bool(members), False
     scores = await parts.read(
-        _exact_scores, placed=window.placed, members=members, now_ms=parts.clock.now_ms()
+        _exact_scores,
+        board_window=window.board_window,
+        members=members,
+        now_ms=parts.clock.now_ms(),
     )
     return any(abs(score) > limit for score in scores), len(members) >= MEMBERS_PER_CHECK
 
 
 def _exact_scores(
-    snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[bytes], now_ms: int
+    snapshot: SqliteSnapshot, board_window: BoardWindow, members: Sequence[bytes], now_ms: int
 ) -> list[int]:
-    if placed.slides:
-        rule, spaces, standings = placed.board.scoring, placed.spaces(now_ms), []
+    if board_window.slides:
+        rule, spaces, standings = board_window.board.scoring, board_window.spaces(now_ms), []
         for member in members:
             buckets = [
                 [cell for cell in snapshot.slots_of(space, member) if is_value(cell[1])]
@@ -76,5 +79,5 @@ def _exact_scores(
             ]
             standings.append(rule.standing_of(rule.pooled(buckets)))
     else:
-        standings = read_standings(snapshot, placed, members)
+        standings = read_standings(snapshot, board_window, members)
     return [standing.score for standing in standings if standing is not None]

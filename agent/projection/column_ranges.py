@@ -29,14 +29,14 @@ class ColumnRanges:
 
     def adopt(self, window: MaterialisedWindow) -> None:
         """Schedule a scan of a set that an earlier process wrote."""
-        if window.placed.definition.score_format.guard_bits:
+        if window.board_window.definition.score_format.guard_bits:
             self._cursors[window.id] = 0
 
     def observe(self, window: MaterialisedWindow, pairs: Sequence[bytes]) -> None:
         """Check scores that are being written; composites and members alternate."""
-        if window.placed.definition.score_format.guard_bits:
+        if window.board_window.definition.score_format.guard_bits:
             rows = zip(pairs[1::2], map(int, pairs[::2]), strict=True)
-            self._find(window, rows, window.placed.encoding.b)
+            self._find(window, rows, window.board_window.encoding.b)
 
     def forget(self, id_: WindowId) -> None:
         """Stop tracking a window."""
@@ -62,7 +62,7 @@ class ColumnRanges:
         for id_ in list(islice(self._cursors, WINDOWS_PER_CHECK)):
             self._cursors[id_] = self._cursors.pop(id_)
             window = find(id_)
-            if window is None or not window.placed.definition.score_format.guard_bits:
+            if window is None or not window.board_window.definition.score_format.guard_bits:
                 self.forget(id_)
             elif window.filling is not None:
                 self._cursors[id_] = 0
@@ -70,7 +70,7 @@ class ColumnRanges:
                 await self._check_window(client, window)
 
     async def _check_window(self, client: RankClient, window: MaterialisedWindow) -> None:
-        b = window.placed.encoding.in_redis(wide=window.wide).b
+        b = window.board_window.encoding.in_redis(wide=window.wide).b
         if window.id in self.exceeded:
             member, _ = self.exceeded[window.id]
             composite = await client.command("ZSCORE", window.key, member)
@@ -89,7 +89,7 @@ class ColumnRanges:
         self, window: MaterialisedWindow, rows: Iterable[tuple[bytes, float]], b: int
     ) -> bool:
         """Remember the first member that is out of range; return whether there is one."""
-        score_format = window.placed.definition.score_format
+        score_format = window.board_window.definition.score_format
         for member, composite in rows:
             column = score_format.column_out_of_range(int(composite) >> b)
             if column is not None:

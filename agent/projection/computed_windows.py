@@ -44,11 +44,11 @@ class ComputedWindows:
             window = windows.find(waiting)
             if running >= AT_ONCE_MAX:
                 return
-            if window is None or not window.placed.computed:
+            if window is None or not window.board_window.computed:
                 del windows.outdated[waiting]
                 continue
             section = self._parts.section
-            interval_s = section.sliding_s if window.placed.slides else section.trend_s
+            interval_s = section.sliding_s if window.board_window.slides else section.trend_s
             if window.filling is None and now_s - window.begun_s >= interval_s:
                 del windows.outdated[waiting]
                 windows.rebuild_queue.begin(window, served=True)
@@ -56,7 +56,7 @@ class ComputedWindows:
 
     def computed(self, window: MaterialisedWindow, at_ms: int) -> None:
         """Schedule the next computation of a fading window, which was computed for `at_ms`."""
-        half_life_ms = window.placed.definition.half_life_ms
+        half_life_ms = window.board_window.definition.half_life_ms
         if half_life_ms is not None and window.members:
             wait_ms = max(half_life_ms // FADES_IN_PARTS, int(self._parts.section.trend_s * 1000))
             self._fading.put(window.id, at_ms + wait_ms)
@@ -66,21 +66,21 @@ def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Memb
     """The heaviest members of a trend's window, all in one page."""
     if after:
         return Members([], [], None)
-    return trend_members(snapshot, filling.placed, filling.at_ms)
+    return trend_members(snapshot, filling.board_window, filling.at_ms)
 
 
-def trend_members(snapshot: SqliteSnapshot, placed: BoardWindow, at_ms: int) -> Members:
+def trend_members(snapshot: SqliteSnapshot, board_window: BoardWindow, at_ms: int) -> Members:
     """The heaviest members of a trend's window at a time, without hidden ones."""
     hides = policy_of(snapshot.state).hides
 
     def hidden(member: bytes) -> bool:
-        return hides(member, placed.scope)
+        return hides(member, board_window.scope)
 
-    stored = snapshot.slots_of(placed.space, SKETCH_MEMBER)
+    stored = snapshot.slots_of(board_window.space, SKETCH_MEMBER)
     slots = [cell for cell in stored if is_value(cell[1])]
-    b, limit = placed.encoding.b, placed.encoding.score_limit
+    b, limit = board_window.encoding.b, board_window.encoding.score_limit
     pairs, clamped = list[bytes](), 0
-    for member, composite in placed.board.scoring.top(slots, at_ms, hidden, b):
+    for member, composite in board_window.board.scoring.top(slots, at_ms, hidden, b):
         score = composite >> b
         clamped += score > limit
         is_exact = composite <= limit  # otherwise a double has no room for the fraction

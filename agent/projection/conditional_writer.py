@@ -73,7 +73,7 @@ class ConditionalWriter:
         batch = self.watermark.batch + 1
         return replace(self.watermark, batch=batch, lease_until_ms=self.lease_until_ms())
 
-    async def look(self) -> tuple[Fields, Fields]:
+    async def read_watermarks(self) -> tuple[Fields, Fields]:
         """Read the live watermark, and that of a rebuild of everything."""
         live, progress = await self.client.hashes(
             [self.client.keys.watermark, self.client.keys.progress]
@@ -176,7 +176,7 @@ class ConditionalWriter:
         lease.
         """
         for _ in range(GIVE_UP_TRIES):
-            live, progress = await self.look()
+            live, progress = await self.read_watermarks()
             key, fields = (
                 (self.client.keys.watermark, live)
                 if live

@@ -157,20 +157,24 @@ def changes_in(
     members: list[Projected] = []
     clamped = 0
     for space, rows in by_space.items():
-        placed = catalog.placed(space)
-        if placed is None or not placed.counted.shown or placed.board.scoring.sketched:
+        board_window = catalog.window_of(space)
+        if (
+            board_window is None
+            or not board_window.counted.shown
+            or board_window.board.scoring.sketched
+        ):
             continue
-        rule, encoding = placed.board.scoring, placed.encoding
+        rule, encoding = board_window.board.scoring, board_window.encoding
         kinds, limit = rule.kinds, encoding.score_limit
         counters, start = counted[space], len(members)
-        clamped += _project_counters(placed, counters, members)
+        clamped += _project_counters(board_window, counters, members)
         changed = {row[1]: row for row in rows if row[2][0] in kinds and row[1] not in counters}
         adjusted = rule.register is not None and (
-            placed.board.has_adjusted_registers
+            board_window.board.has_adjusted_registers
             or not ADJUSTMENT_KINDS.isdisjoint([row[2][0] for row in rows])
         )
         if adjusted and snapshot is not None:
-            stored = read_standings(snapshot, placed, [*changed])
+            stored = read_standings(snapshot, board_window, [*changed])
             standings.update(zip(changed.values(), stored, strict=True))
         for member, row in changed.items():
             if adjusted and row in standings:
@@ -184,7 +188,7 @@ def changes_in(
             members.append(_projected(space, member, encoding, standing))
             if standing is not None and not -limit <= standing[0] <= limit:
                 clamped += 1
-        if placed.definition.groups:
+        if board_window.definition.groups:
             add_changed_groups(rows, members, start)
     newest = {row[:3]: row for row in own}
     own = [row for row in own if newest[row[:3]] is row]
@@ -192,10 +196,15 @@ def changes_in(
 
 
 def _project_counters(
-    placed: BoardWindow, counters: Mapping[bytes, OwnCounter], members: list[Projected]
+    board_window: BoardWindow, counters: Mapping[bytes, OwnCounter], members: list[Projected]
 ) -> int:
     """Append the members of these counters; returns how many of their scores are clamped."""
-    space, rule, encoding, clamped = placed.space, placed.board.scoring, placed.encoding, 0
+    space, rule, encoding, clamped = (
+        board_window.space,
+        board_window.board.scoring,
+        board_window.encoding,
+        0,
+    )
     limit, plain = encoding.score_limit, rule.plain_total
     for member, counter in counters.items():
         if plain and 0 < (score := counter[0]) <= limit:  # the most frequent case
@@ -219,22 +228,22 @@ def _projected(
 
 def read_members(
     snapshot: SqliteSnapshot,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     after: bytes,
     cells_max: int,
     *,
     details: bool = False,
 ) -> Members:
     """The next members of a window in the order of their names, from about `cells_max` cells."""
-    rule, encoding, space = placed.board.scoring, placed.encoding, placed.space
-    if details or placed.definition.groups:
-        return _read_indexed(snapshot, placed, after, cells_max)
+    rule, encoding, space = board_window.board.scoring, board_window.encoding, board_window.space
+    if details or board_window.definition.groups:
+        return _read_indexed(snapshot, board_window, after, cells_max)
     if rule.many_cells:
-        return _read_totals(snapshot, placed, after, cells_max)
+        return _read_totals(snapshot, board_window, after, cells_max)
     members = intact_after(snapshot, space, after, cells_max)
     pairs: list[bytes] = []
     counters: list[bytes] = []
-    scope, counting = placed.scope, placed.board.name == COUNTERS
+    scope, counting = board_window.scope, board_window.board.name == COUNTERS
     limit, composite = encoding.score_limit, encoding.composite
     kinds = rule.kinds - ADJUSTMENT_KINDS if rule.plain_total else frozenset[Kind]()
     clamped, hides = 0, policy_of(snapshot.state).hides
@@ -265,20 +274,20 @@ def as_indexed(policy: Policy, scope: str, member: Projected) -> Projected:
 
 
 def _read_indexed(
-    snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, cells_max: int
+    snapshot: SqliteSnapshot, board_window: BoardWindow, after: bytes, cells_max: int
 ) -> Members:
     """As `read_members`. Members without a score are indexed too, as they may get one later."""
-    rule, encoding, space = placed.board.scoring, placed.encoding, placed.space
+    rule, encoding, space = board_window.board.scoring, board_window.encoding, board_window.space
     if rule.many_cells:
         members = read_projected(
-            snapshot, [(placed, names_after(snapshot, space, after, cells_max))]
+            snapshot, [(board_window, names_after(snapshot, space, after, cells_max))]
         )
     else:
         members = []
         for name, slots in intact_after(snapshot, space, after, cells_max):
             members.append(_projected(space, name, encoding, rule.standing_of(slots)))
             members[-1].groups = {slot: value[2] for slot, value in slots if slot[0] in GROUP_KINDS}
-    shown = map(partial(as_indexed, policy_of(snapshot.state), placed.scope), members)
+    shown = map(partial(as_indexed, policy_of(snapshot.state), board_window.scope), members)
     indexed = [each for each in shown if each.composite or any((each.groups or {}).values())]
     pairs = [part for each in indexed if each.composite for part in (each.composite, each.member)]
     clamped = sum(abs(each.score) > encoding.score_limit for each in indexed)
@@ -299,21 +308,28 @@ def intact_after(
 
 
 def _read_totals(
-    snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, limit: int
+    snapshot: SqliteSnapshot, board_window: BoardWindow, after: bytes, limit: int
 ) -> Members:
-    totals, rule = snapshot.totals_after(placed.space, after, limit), placed.board.scoring
+    totals, rule = (
+        snapshot.totals_after(board_window.space, after, limit),
+        board_window.board.scoring,
+    )
     standings = [(member, rule.standing(total)) for member, total in totals]
-    pairs, clamped = scored(snapshot, placed, standings)
+    pairs, clamped = scored(snapshot, board_window, standings)
     return Members(pairs, [], totals[-1][0] if totals else None, clamped)
 
 
 def scored(
     snapshot: SqliteSnapshot,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     standings: Iterable[tuple[bytes, Standing | None]],
 ) -> tuple[list[bytes], int]:
     """(scores and members as ZADD takes them, how many scores were clamped)."""
-    encoding, scope, hides = placed.encoding, placed.scope, policy_of(snapshot.state).hides
+    encoding, scope, hides = (
+        board_window.encoding,
+        board_window.scope,
+        policy_of(snapshot.state).hides,
+    )
     pairs: list[bytes] = []
     clamped = 0
     for member, standing in standings:
@@ -325,12 +341,12 @@ def scored(
 
 
 def read_standings(
-    snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[bytes]
+    snapshot: SqliteSnapshot, board_window: BoardWindow, members: Sequence[bytes]
 ) -> list[Standing | None]:
     """The standings of members in a window that is not computed."""
-    rule = placed.board.scoring
-    keys = [*zip(repeat(placed.space), members)]
-    if isinstance(rule, Register) and _current_board(snapshot, placed).has_adjusted_registers:
+    rule = board_window.board.scoring
+    keys = [*zip(repeat(board_window.space), members)]
+    if isinstance(rule, Register) and _current_board(snapshot, board_window).has_adjusted_registers:
         return _read_adjusted(snapshot, rule, keys)
     if rule.register is not None:
         slot = slot_of_one(rule.register)
@@ -341,9 +357,9 @@ def read_standings(
     return [*map(rule.standing, map(totals.get, keys))]
 
 
-def _current_board(snapshot: SqliteSnapshot, placed: BoardWindow) -> Board:
-    """The window's board as of a snapshot, which may have more markers than `placed` knows."""
-    return snapshot.state.catalog.find(placed.board.name) or placed.board
+def _current_board(snapshot: SqliteSnapshot, board_window: BoardWindow) -> Board:
+    """The board as of a snapshot, which may have more markers than `board_window.board`."""
+    return snapshot.state.catalog.find(board_window.board.name) or board_window.board
 
 
 def _read_adjusted(
@@ -366,47 +382,50 @@ def read_projected(
 ) -> list[Projected]:
     """Members of windows as Redis should hold them; also those without a score."""
     projected: list[Projected] = []
-    for placed, names in windows:
-        standings = zip(names, read_standings(snapshot, placed, names), strict=True)
-        members = [_projected(placed.space, name, placed.encoding, own) for name, own in standings]
-        if placed.definition.groups:
-            add_stored_groups(snapshot, placed, members)
+    for board_window, names in windows:
+        standings = zip(names, read_standings(snapshot, board_window, names), strict=True)
+        members = [
+            _projected(board_window.space, name, board_window.encoding, own)
+            for name, own in standings
+        ]
+        if board_window.definition.groups:
+            add_stored_groups(snapshot, board_window, members)
         projected += members
     return projected
 
 
-def count_scanned(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
+def count_scanned(snapshot: SqliteSnapshot, board_window: BoardWindow) -> int:
     """How many members `read_members` scans in a window, banned ones included."""
-    if placed.board.scoring.many_cells:
-        return snapshot.count_totals(placed.space, NEVER_MS)
-    return snapshot.count_members(placed.space, TOTAL_MEMBERS_MAX)
+    if board_window.board.scoring.many_cells:
+        return snapshot.count_totals(board_window.space, NEVER_MS)
+    return snapshot.count_members(board_window.space, TOTAL_MEMBERS_MAX)
 
 
-def count_ranked(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
+def count_ranked(snapshot: SqliteSnapshot, board_window: BoardWindow) -> int:
     """How many members a window's sorted set should have."""
-    space, state = placed.space, snapshot.state
-    rule = placed.board.scoring
-    has_unlikes = rule.keeps_actors and placed.counted.is_pooled  # cells that rank no member
-    if rule.selective or has_unlikes or _current_board(snapshot, placed).has_removals:
-        return _count_scored(snapshot, placed)
-    if placed.definition.results:
+    space, state = board_window.space, snapshot.state
+    rule = board_window.board.scoring
+    has_unlikes = rule.keeps_actors and board_window.counted.is_pooled  # cells that rank no member
+    if rule.selective or has_unlikes or _current_board(snapshot, board_window).has_removals:
+        return _count_scored(snapshot, board_window)
+    if board_window.definition.results:
         count = snapshot.count_totals(space, NEVER_MS)
     else:
         count = snapshot.count_members(space, TOTAL_MEMBERS_MAX)
         count -= len(snapshot.rows_of_member(space, DIVISIONS_MEMBER, 1))
-        count -= len(erased_seat_holders(snapshot, space)) if placed.definition.groups else 0
+        count -= len(erased_seat_holders(snapshot, space)) if board_window.definition.groups else 0
     if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
-        return _count_scored(snapshot, placed)
+        return _count_scored(snapshot, board_window)
     erased = state.erased.in_space(space)
-    away = [name for name in state.bans.hidden(placed.scope) if not erased.closed(name)]
-    standings = read_standings(snapshot, placed, away)
+    away = [name for name in state.bans.hidden(board_window.scope) if not erased.closed(name)]
+    standings = read_standings(snapshot, board_window, away)
     return count - sum(standing is not None for standing in standings)
 
 
-def _count_scored(snapshot: SqliteSnapshot, placed: BoardWindow) -> int:
+def _count_scored(snapshot: SqliteSnapshot, board_window: BoardWindow) -> int:
     count, after = 0, b""
     while True:
-        page = read_members(snapshot, placed, after, COUNTED_CELLS)
+        page = read_members(snapshot, board_window, after, COUNTED_CELLS)
         count += len(page.scores_and_members) // 2
         if page.last is None:
             return count

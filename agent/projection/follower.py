@@ -68,7 +68,7 @@ class Follower:
             return False
         vv, above_lsn, upto_lsn = self._vv, -1, self._head_lsn
         known = self.windows.find(window)
-        if known is not None and known.placed.computed:
+        if known is not None and known.board_window.computed:
             if known.included is not None:
                 vv, upto_lsn = known.included.vv, known.included.lsn
         elif known is not None and known.filling is not None:
@@ -134,15 +134,15 @@ class Follower:
         shown: list[tuple[BoardWindow, list[bytes]]] = []
         for id_, members in members_of.items():
             window = self.windows.find(id_)
-            if window is None or window.placed.computed:
+            if window is None or window.board_window.computed:
                 continue
-            scope = window.placed.scope
+            scope = window.board_window.scope
             hidden = {name for name in members if self.windows.policy.hides(name, scope)}
             for member in hidden:
                 self.windows.remove_member(window, member, change)
             # Banned members keep their groups.
             is_erased = self.windows.policy.erased.in_scope(scope).closed
-            shown.append((window.placed, [name for name in members if not is_erased(name)]))
+            shown.append((window.board_window, [name for name in members if not is_erased(name)]))
         self.windows.put(change, await self._parts.read(read_projected, windows=shown))
         if change:
             await self._writer.write(change)
@@ -173,7 +173,7 @@ class Follower:
         # Both are taken before the snapshot, so that it includes what they claim.
         state, now_ms = self._parts.state(), self._parts.now_ms()
         after, catalog = self._writer.watermark.lsn, self.windows.policy.catalog
-        view = self._parts.async_store.store.look()
+        view = self._parts.async_store.store.current_view()
         changes = None
         batches = [] if after == view.state.lsn else view.recent.since(after)
         if batches is not None:

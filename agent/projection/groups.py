@@ -36,10 +36,13 @@ def add_changed_groups(rows: Iterable[Row], members: list[Projected], start: int
 
 
 def add_stored_groups(
-    snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[Projected]
+    snapshot: SqliteSnapshot, board_window: BoardWindow, members: Sequence[Projected]
 ) -> None:
     """Set all groups of these members of a window."""
-    space, slots = placed.space, [grouping.slot for grouping in placed.definition.groups or ()]
+    space, slots = (
+        board_window.space,
+        [grouping.slot for grouping in board_window.definition.groups or ()],
+    )
     values = snapshot.values_of((space, each.member, slot) for each in members for slot in slots)
     for each in members:
         stored = {slot: values.get((space, each.member, slot)) for slot in slots}
@@ -65,9 +68,11 @@ def erased_seat_holders(snapshot: Snapshot, space: bytes) -> set[bytes]:
         after = rows[-1].member, rows[-1].slot
 
 
-def index_updates(placed: BoardWindow, members: Iterable[Projected]) -> list[IndexUpdate]:
+def index_updates(board_window: BoardWindow, members: Iterable[Projected]) -> list[IndexUpdate]:
     """The updates of a window's group index for these members; the last of each member wins."""
-    prefixes = [(each.slot, f"{each.name}:".encode()) for each in placed.definition.groups or ()]
+    prefixes = [
+        (each.slot, f"{each.name}:".encode()) for each in board_window.definition.groups or ()
+    ]
     updates: dict[bytes, IndexUpdate] = {}
     for each in members:
         member, composite, groups = each.member, each.composite, each.groups

@@ -55,7 +55,7 @@ class Memory:
         """Whether the server evicts keys."""
         return self.limit_bytes > 0 and self.policy not in ("", NO_EVICTION)
 
-    async def look(self) -> None:
+    async def read_settings(self) -> None:
         """Read the server's memory settings; log a warning when it begins to evict."""
         info = await self._client.optional("INFO", "memory")
         if info is None:  # evictions are noticed all the same
@@ -73,7 +73,7 @@ class Memory:
         """Raise OutOfMemoryError if members can't be written without an eviction."""
         if not self.limit_bytes:
             return
-        await self.look()
+        await self.read_settings()
         size = sum(map(len, scores_and_members)) + len(scores_and_members) // 2 * MEMBER_BYTES
         if self.limit_bytes and self._used_bytes + size > FILLED_MAX * self.limit_bytes:
             raise OutOfMemoryError("maxmemory leaves no room for another window")

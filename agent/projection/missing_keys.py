@@ -62,9 +62,9 @@ class MissingKeys:
             vanished = vanished or window.id in unindexed
             if not has_meta or vanished or (not has_set and passed and not window.shrank):
                 lost.append(window)
-            elif not has_set and not window.placed.computed:
+            elif not has_set and not window.board_window.computed:
                 window.shrank = False
-                asked[window.id] = window.placed
+                asked[window.id] = window.board_window
             elif not has_set and window.members != 0:
                 self._windows.mark_outdated(window)
         if asked:
@@ -74,8 +74,8 @@ class MissingKeys:
 
     async def _lost_indexes(self, windows: list[MaterialisedWindow]) -> set[WindowId]:
         """Windows that lack their weights or a key of their group index, which a set implies."""
-        implied = {w: index_keys(w.key) for w in windows if w.placed.definition.groups} | {
-            w: (w.key + WEIGHTS_SUFFIX,) for w in windows if w.placed.encoding.is_fractional
+        implied = {w: index_keys(w.key) for w in windows if w.board_window.definition.groups} | {
+            w: (w.key + WEIGHTS_SUFFIX,) for w in windows if w.board_window.encoding.is_fractional
         }
         keys = [key for window, others in implied.items() for key in (window.key, *others)]
         existing = {*compress(keys, await self._writer.client.existing(keys) if keys else [])}
@@ -107,7 +107,7 @@ def with_members(
     """(the newest lsn, the windows that have a member among their first cells)."""
     having = [
         id_
-        for id_, placed in windows.items()
-        if read_members(snapshot, placed, b"", CELLS_MAX).scores_and_members
+        for id_, board_window in windows.items()
+        if read_members(snapshot, board_window, b"", CELLS_MAX).scores_and_members
     ]
     return snapshot.newest_lsn, having

@@ -25,23 +25,25 @@ class Scanned(NamedTuple):
 
 
 def scan_by_name(
-    snapshot: SqliteSnapshot, placed: BoardWindow, after: bytes, now_ms: int
+    snapshot: SqliteSnapshot, board_window: BoardWindow, after: bytes, now_ms: int
 ) -> Iterator[list[Scanned]]:
     """Yield the members above a name, in non-empty steps of about STEP_CELLS cells."""
-    rule, space = placed.board.scoring, placed.space
+    rule, space = board_window.board.scoring, board_window.space
     if rule.sketched:
-        pairs = trend_members(snapshot, placed, now_ms).scores_and_members
+        pairs = trend_members(snapshot, board_window, now_ms).scores_and_members
         rows = [
-            Scanned(member, Standing(placed.encoding.score_of(composite), NEVER_MS), composite)
+            Scanned(
+                member, Standing(board_window.encoding.score_of(composite), NEVER_MS), composite
+            )
             for member, composite in sorted(zip(pairs[1::2], map(int, pairs[::2]), strict=True))
             if member > after
         ]
         yield from [rows] if rows else ()
         return
-    sliding = SlidingScan(placed, placed.spaces(now_ms), after)
+    sliding = SlidingScan(board_window, board_window.spaces(now_ms), after)
     standings: Sequence[tuple[bytes, Standing | None]]
     while True:
-        if placed.slides:
+        if board_window.slides:
             standings = sliding.standings(snapshot, STEP_CELLS)
         elif rule.many_cells:
             totals = snapshot.totals_after(space, after, STEP_CELLS)
@@ -51,14 +53,16 @@ def scan_by_name(
             standings = [(member, rule.standing_of(slots)) for member, slots in cells]
         if not standings:
             return
-        yield [_scanned(placed, *each) for each in standings]
+        yield [_scanned(board_window, *each) for each in standings]
         after = standings[-1][0]
 
 
-def _scanned(placed: BoardWindow, member: bytes, standing: Standing | None) -> Scanned:
+def _scanned(board_window: BoardWindow, member: bytes, standing: Standing | None) -> Scanned:
     if standing is None:
         return Scanned(member, None)
-    composite = placed.encoding.composite(standing.score, standing.reached_ms)
-    if placed.slides:  # as in its ranks, which have only the sort key
-        standing = Standing(standing.score, placed.encoding.reached_ms_of(composite) or NEVER_MS)
+    composite = board_window.encoding.composite(standing.score, standing.reached_ms)
+    if board_window.slides:  # as in its ranks, which have only the sort key
+        standing = Standing(
+            standing.score, board_window.encoding.reached_ms_of(composite) or NEVER_MS
+        )
     return Scanned(member, standing, composite)

@@ -46,14 +46,14 @@ class Policy:
         """Whether an erasure applies to a member in a scope."""
         return self.erased.in_scope(scope).closed(member)
 
-    def placed(self, space: bytes, now_ms: int) -> BoardWindow | None:
+    def window_of(self, space: bytes, now_ms: int) -> BoardWindow | None:
         """The window whose set has a space's members at a time; None where there is no set."""
-        placed = self.catalog.placed(space)
-        if placed is None or not placed.counted.shown:
+        board_window = self.catalog.window_of(space)
+        if board_window is None or not board_window.counted.shown:
             return None
-        if placed.expires_ms is not None and placed.expires_ms <= now_ms:
+        if board_window.expires_ms is not None and board_window.expires_ms <= now_ms:
             return None
-        return None if self.marks.collects(space) else placed
+        return None if self.marks.collects(space) else board_window
 
 
 def policy_of(state: State) -> Policy:

@@ -74,10 +74,10 @@ class PolicyChanges:
     async def _erase(self, name: bytes, before: Included, change: Change) -> Change:
         """Remove a name from all windows of players; returns the change to continue with."""
         for window in (*self._windows.of(""), *self._windows.copies.values()):
-            if window.placed.board.has_items:
+            if window.board_window.board.has_items:
                 continue
             self._windows.remove_member(window, name, change)
-            if window.placed.computed and window.placed.day is None:
+            if window.board_window.computed and window.board_window.day is None:
                 self._windows.fall_behind(window, before, change)
             change = await self._flush_full(change)
         change.unlink(self._writer.client.keys.counter(name))
@@ -101,11 +101,11 @@ class PolicyChanges:
         windows = self._windows
         for member, scope in filter(None, map(ban_in, rows)):
             for window in windows.of(board_in(scope)):
-                if windows.policy.hides(member, window.placed.scope):
+                if windows.policy.hides(member, window.board_window.scope):
                     windows.remove_member(window, member, change)
-                elif not window.placed.computed:
-                    restored.append((window.placed, [member]))
-                if window.placed.computed:
+                elif not window.board_window.computed:
+                    restored.append((window.board_window, [member]))
+                if window.board_window.computed:
                     windows.fall_behind(window, before, change)
                 change = await self._flush_full(change)
         for start in range(0, len(restored), RESTORED_MAX):

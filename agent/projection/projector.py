@@ -276,7 +276,7 @@ class Projector:
             return self._theirs
         return self._writer.watermark if self.follows else None
 
-    def look(self) -> None:
+    def recheck(self) -> None:
         """Check at once whether Redis still has the expected watermark."""
         if self._follower is not None:
             self._follower.touch()
@@ -290,9 +290,14 @@ class Projector:
         """Whether Redis evicted the members of a window up to `lsn`, and kept its meta."""
         windows = self.windows
         window = None if windows is None else windows.find(id_)
-        if windows is None or window is None or window.placed.computed or not self.memory.evicts:
+        if (
+            windows is None
+            or window is None
+            or window.board_window.computed
+            or not self.memory.evicts
+        ):
             return False
-        read = partial(with_members, windows={id_: window.placed})
+        read = partial(with_members, windows={id_: window.board_window})
         newest_lsn, having = await self._parts.async_store.read(read)
         return bool(having) and newest_lsn <= lsn  # otherwise they may be on their way
 
@@ -311,7 +316,7 @@ class Projector:
         if self._follower is None:
             return []
         windows = self._follower.windows.of(board)
-        return [window.placed for window in windows if not window.placed.computed]
+        return [window.board_window for window in windows if not window.board_window.computed]
 
     def rebuild(self, boards: Iterable[str] = ()) -> str | None:
         """Refill boards, or all; returns the rebuild's id, or None while another agent projects."""
@@ -375,9 +380,9 @@ class Projector:
 
     async def _decide_and_follow(self) -> None:
         """Read the watermark, decide, and follow the log until the watermark is another one."""
-        live, progress = await self._writer.look()
+        live, progress = await self._writer.read_watermarks()
         if self._phase != Phase.WAITING:  # then memory is read at each check, not for each reader
-            await self.memory.look()
+            await self.memory.read_settings()
         state = self._parts.state()
         claim = self._claim(state)
         decision = self._decide(live, progress, state)
@@ -470,8 +475,8 @@ class Projector:
         return head
 
     async def _look_at_server(self) -> None:
-        await self.server_clock.look()
-        await self.memory.look()
+        await self.server_clock.measure_offset()
+        await self.memory.read_settings()
         state, name = self._parts.state(), self._config.name
         await write_identity_marker(self._client, name, state.log, state.boot.number, replace=False)
 

@@ -35,7 +35,7 @@ class RebuildQueue:
     def begin(self, window: MaterialisedWindow, *, served: bool) -> None:
         """Add a window; it is filled under a new key."""
         key = window.keys.filling(*window.id, secrets.token_hex(6))
-        filling = Filling(window.placed, key, served, wide=window.needs_wide)
+        filling = Filling(window.board_window, key, served, wide=window.needs_wide)
         window.filling = filling
         if not filling.is_routine:
             self._counts.refills += 1
@@ -49,14 +49,14 @@ class RebuildQueue:
             return False
         window.unlink(filling.key, change)
         restarted = Filling(
-            filling.placed, filling.key, filling.served, filling.in_place, window.needs_wide
+            filling.board_window, filling.key, filling.served, filling.in_place, window.needs_wide
         )
         self._fillings[self._fillings.index(filling)] = window.filling = restarted
         self._to_count(restarted)
         return True
 
     def _to_count(self, filling: Filling) -> None:
-        if not filling.placed.computed:
+        if not filling.board_window.computed:
             self._uncounted.append(filling)
 
     def abandon(self, window: MaterialisedWindow, change: Change) -> None:
@@ -127,10 +127,10 @@ class RebuildQueue:
             ):
                 change.move(source, target)
         change.unlink(window.meta)
-        fields = meta_of(filling.placed, wide=filling.wide) | window.filled_in(self.tenure)
+        fields = meta_of(filling.board_window, wide=filling.wide) | window.filled_in(self.tenure)
         if window.outdated and filling.since is not None:
             fields[AS_OF] = as_of_text(filling.since.as_of)
-        if filling.placed.day is not None:
+        if filling.board_window.day is not None:
             fields[AS_OF] = as_of_text({TAKEN: window.taken_ms or self._clock.now_ms()})
         change.fields(window.meta, fields)
         window.expire(change, self._clock)
@@ -141,6 +141,6 @@ class RebuildQueue:
         assert filling is not None
         self._fillings.remove(filling)
         window.filling, window.wide, window.regrouping = None, filling.wide, False
-        if window.placed.computed:
+        if window.board_window.computed:
             window.members = filling.members
             window.included = filling.since if window.outdated else None

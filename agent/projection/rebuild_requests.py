@@ -147,7 +147,7 @@ class Rebuilds:
                 rebuild.windows += 1
                 rebuild.members += members
 
-    def look(self, id_: str | None, windows: MaterialisedWindows | None) -> RebuildState | None:
+    def progress(self, id_: str | None, windows: MaterialisedWindows | None) -> RebuildState | None:
         """The progress of a rebuild; None where this agent does not know it (any more)."""
         rebuild = None if id_ is None else self._rebuilds.get(id_)
         if id_ is None or rebuild is None:
@@ -177,7 +177,7 @@ def progress_of(fillings: Iterable[Filling]) -> tuple[int, int | None]:
     """(members written, members there will be or None if not known), without computed windows."""
     done, total, known = 0, 0, True
     for filling in fillings:
-        if not filling.placed.computed:
+        if not filling.board_window.computed:
             done += filling.members
             total += max(filling.members, filling.total or 0)  # there may be more by now
             known = known and filling.total is not None
@@ -185,4 +185,4 @@ def progress_of(fillings: Iterable[Filling]) -> tuple[int, int | None]:
 
 
 def _is_pending(window: MaterialisedWindow) -> bool:
-    return window.filling is not None or (window.placed.computed and window.outdated)
+    return window.filling is not None or (window.board_window.computed and window.outdated)

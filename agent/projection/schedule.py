@@ -50,13 +50,13 @@ def next_look_ms(
         newest = sliding.counted.series.at(now_ms)
         if newest is not None:
             times.append(newest.end_ms)
-    for placed, stored in windows:
-        if placed.slides:
+    for board_window, stored in windows:
+        if board_window.slides:
             continue
         if stored:
-            times.append(placed.expires_ms or 0)
-        elif placed.ends:
-            times.append(placed.closes_ms)
+            times.append(board_window.expires_ms or 0)
+        elif board_window.ends:
+            times.append(board_window.closes_ms)
     return min((time for time in times if time > now_ms), default=None)
 
 

@@ -30,7 +30,7 @@ class ServerClock:
         offset_ms = self.offset_ms or 0
         return offset_ms if abs(offset_ms) > CLOCK_OFF_MS else 0
 
-    async def look(self) -> None:
+    async def measure_offset(self) -> None:
         """Measure the offset; log a warning when it becomes large."""
         began_ms = self._now_ms()
         response = await self._client.optional("TIME")

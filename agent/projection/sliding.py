@@ -23,21 +23,23 @@ PAGE_CELLS_MIN = 50  # of one bucket, at a time
 class SlidingScan:
     """A scan over all members of a sliding window; `spaces`: of its buckets, oldest first."""
 
-    def __init__(self, placed: BoardWindow, spaces: Sequence[bytes], after: bytes = b"") -> None:
-        self._placed = placed
+    def __init__(
+        self, board_window: BoardWindow, spaces: Sequence[bytes], after: bytes = b""
+    ) -> None:
+        self._board_window = board_window
         self._buckets = [_Bucket(space, after) for space in spaces]
 
     def next(self, snapshot: SqliteSnapshot, cells_max: int) -> Members:
         """The next members, from about `cells_max` cells."""
         standings = self.standings(snapshot, cells_max)
-        pairs, clamped = scored(snapshot, self._placed, standings)
+        pairs, clamped = scored(snapshot, self._board_window, standings)
         return Members(pairs, [], standings[-1][0] if standings else None, clamped)
 
     def standings(
         self, snapshot: SqliteSnapshot, cells_max: int
     ) -> list[tuple[bytes, Standing | None]]:
         """As `next`, including the members that are hidden or have no score."""
-        rule = self._placed.board.scoring
+        rule = self._board_window.board.scoring
         page = max(PAGE_CELLS_MIN, cells_max // len(self._buckets))
         standings = []
         cells = 0

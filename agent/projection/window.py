@@ -64,7 +64,7 @@ class Filling:
     scan: the scan over the buckets of a sliding window.
     """
 
-    placed: BoardWindow
+    board_window: BoardWindow
     key: str
     served: bool = False
     in_place: bool = False
@@ -86,7 +86,7 @@ class Filling:
     @property
     def counts(self) -> bool:
         """Whether the window is that of the counters, whose values are strings as well."""
-        return self.placed.board.name == COUNTERS
+        return self.board_window.board.name == COUNTERS
 
     @property
     def ready(self) -> bool:
@@ -96,17 +96,17 @@ class Filling:
     @property
     def id(self) -> WindowId:
         """The window's id."""
-        return self.placed.board.name, self.placed.redis_id
+        return self.board_window.board.name, self.board_window.redis_id
 
     @property
     def is_routine(self) -> bool:
         """Whether this is a refresh or the day's copy of a window, and not a rebuild."""
-        return self.refreshes or self.placed.day is not None
+        return self.refreshes or self.board_window.day is not None
 
     @property
     def refreshes(self) -> bool:
         """Whether this refreshes a computed window, whose present set is served meanwhile."""
-        return self.served and self.placed.computed
+        return self.served and self.board_window.computed
 
 
 @dataclass(slots=True, eq=False)
@@ -130,7 +130,7 @@ class MaterialisedWindow:
     members: how many the last computation wrote; None: not known.
     """
 
-    placed: BoardWindow
+    board_window: BoardWindow
     keys: Keys
     stored: bool
     has_details: bool = False
@@ -149,7 +149,7 @@ class MaterialisedWindow:
     @property
     def id(self) -> WindowId:
         """The board's name and the window's id."""
-        return self.placed.board.name, self.placed.redis_id
+        return self.board_window.board.name, self.board_window.redis_id
 
     @property
     def key(self) -> str:
@@ -163,9 +163,9 @@ class MaterialisedWindow:
 
     def keys_of(self, set_key: str) -> tuple[str, ...]:
         """One of its sorted sets, with any weights, group index and details of that set."""
-        if self.placed.encoding.is_fractional:
+        if self.board_window.encoding.is_fractional:
             return set_key, set_key + WEIGHTS_SUFFIX
-        index = index_keys(set_key) if self.placed.definition.groups else ()
+        index = index_keys(set_key) if self.board_window.definition.groups else ()
         return (set_key, *index, *([set_key + DETAILS_SUFFIX] if self.has_details else ()))
 
     def unlink(self, set_key: str, change: Change) -> None:
@@ -175,7 +175,7 @@ class MaterialisedWindow:
 
     def filled_in(self, tenure: str) -> dict[str, str]:
         """The meta fields that say how a complete set was filled."""
-        if self.placed.encoding.is_fractional:
+        if self.board_window.encoding.is_fractional:
             return {TENURE: tenure, WEIGHTS: "1"}
         return {TENURE: tenure, DETAILS: "1"} if self.has_details else {TENURE: tenure}
 
@@ -189,7 +189,7 @@ class MaterialisedWindow:
 
         It is relative, because the clocks of Redis and of this agent may differ by days.
         """
-        expires_ms = self.placed.expires_ms
+        expires_ms = self.board_window.expires_ms
         if expires_ms is None or not clock.expiring:
             return None
         return max(0, expires_ms - clock.now_ms()) + EXPIRY_MARGIN_MS
@@ -200,6 +200,6 @@ class MaterialisedWindow:
         if ttl_ms is not None:
             for key in (*self.keys_of(self.key), self.meta):
                 change.expire(key, ttl_ms)
-        elif self.placed.expires_ms is not None:  # the clock was not manual before
+        elif self.board_window.expires_ms is not None:  # the clock was not manual before
             for key in (*self.keys_of(self.key), self.meta):
                 change.persist(key)

@@ -30,12 +30,14 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
     previous: dict[str, dict[str, tuple[int, int]]] = {}
     for name in names:
         try:
-            placed = board.place(board.resolve(name, now_ms))
+            board_window = board.place(board.resolve(name, now_ms))
         except NotFound:
             continue
-        if placed.ends and placed.counted.series.repeats:
-            current, previous[name] = _periods(placed.counted.series, placed.window, now_ms)
-        elif placed.expires_ms is None or now_ms < placed.expires_ms:
+        if board_window.ends and board_window.counted.series.repeats:
+            current, previous[name] = _periods(
+                board_window.counted.series, board_window.window, now_ms
+            )
+        elif board_window.expires_ms is None or now_ms < board_window.expires_ms:
             ahead = board.resolve(name, now_ms + AHEAD_MS)  # a sliding window may move
             current = {ahead.id: ahead.end_ms}
         else:

@@ -131,13 +131,13 @@ class MaterialisedWindows:
         """Add all windows that Redis should have, by the spaces with cells; see `adopt`."""
         by_board: dict[str, list[bytes]] = {}
         for space in spaces:
-            placed = self.policy.catalog.placed(space)
-            if placed is not None:
-                by_board.setdefault(placed.board.name, []).append(space)
+            board_window = self.policy.catalog.window_of(space)
+            if board_window is not None:
+                by_board.setdefault(board_window.board.name, []).append(space)
         for board in self.policy.catalog:
             expected = self._expected(board, by_board.get(board.name, ()))
-            for placed, stored in expected.values():
-                self._enter(placed, stored=stored)
+            for board_window, stored in expected.values():
+                self._enter(board_window, stored=stored)
             self._schedule(board)
 
     def _expected(
@@ -147,9 +147,9 @@ class MaterialisedWindows:
         now_ms = self._now_ms()
         windows: dict[str, tuple[BoardWindow, bool]] = {}
         for space in spaces:
-            placed = self.policy.placed(space, now_ms)
-            if placed is not None and placed.board.name == board.name:
-                windows[placed.window.id] = (placed, True)
+            board_window = self.policy.window_of(space, now_ms)
+            if board_window is not None and board_window.board.name == board.name:
+                windows[board_window.window.id] = (board_window, True)
         for counted in board.counted:
             if counted.shown:
                 for window in open_windows(counted.series, now_ms + AHEAD_MS):
@@ -159,17 +159,17 @@ class MaterialisedWindows:
             windows[sliding.name] = (board.place(sliding.window(now_ms)), True)
         return windows
 
-    def _enter(self, placed: BoardWindow, *, stored: bool) -> MaterialisedWindow:
-        has_details = self._details and needs_details(placed)
-        window = MaterialisedWindow(placed, self._keys, stored, has_details)
+    def _enter(self, board_window: BoardWindow, *, stored: bool) -> MaterialisedWindow:
+        has_details = self._details and needs_details(board_window)
+        window = MaterialisedWindow(board_window, self._keys, stored, has_details)
         name, window_id = window.id
         self._boards.setdefault(name, {})[window_id] = window
-        if not window.placed.slides:
-            self._by_space[window.placed.space] = window
+        if not window.board_window.slides:
+            self._by_space[window.board_window.space] = window
         return window
 
     def _schedule(self, board: Board) -> None:
-        known = ((window.placed, window.stored) for window in self.of(board.name))
+        known = ((window.board_window, window.stored) for window in self.of(board.name))
         self._next_looks.put(board.name, next_look_ms(board, known, self._now_ms()))
 
     def _write_index(self, name: str, change: Change) -> None:
@@ -190,8 +190,8 @@ class MaterialisedWindows:
         del self._boards[name][window_id]
         if not self._boards[name]:
             del self._boards[name]
-        if self._by_space.get(window.placed.space) is window:
-            del self._by_space[window.placed.space]
+        if self._by_space.get(window.board_window.space) is window:
+            del self._by_space[window.board_window.space]
         self.outdated.pop(window.id, None)
         self.clamped.discard(window.id)
         self.column_ranges.forget(window.id)
@@ -210,7 +210,7 @@ class MaterialisedWindows:
         change = Change()
         for window in self.of(""):
             meta = texts(metas.get(window.id, {}))
-            if not fits(meta, window.placed):
+            if not fits(meta, window.board_window):
                 self._begin(window, change)
             else:
                 self._go_on(window, meta, included, change)
@@ -235,19 +235,19 @@ class MaterialisedWindows:
     ) -> None:
         """Serve the set that Redis has, and queue the window if that set is old."""
         window.expire(change, self.clock)
-        window.wide = window.needs_wide = is_wide(meta, window.placed)
+        window.wide = window.needs_wide = is_wide(meta, window.board_window)
         if window.stored:
             self.clamp_suspects[window.id] = 0
             self.column_ranges.adopt(window)
         ours = meta.get(TENURE) == self.rebuild_queue.tenure
-        if not window.placed.computed:
+        if not window.board_window.computed:
             had_details = meta.get(DETAILS) == "1"
             if had_details and not window.has_details:  # they would become stale
                 change.unlink(window.key + DETAILS_SUFFIX)
                 change.fields(window.meta, {DETAILS: "0"})
             if not ours or (window.has_details and not had_details):
                 self.rebuild_queue.begin(window, served=True)
-            if meta.get(GROUPS, "") != layout_of(window.placed.definition.groups):
+            if meta.get(GROUPS, "") != layout_of(window.board_window.definition.groups):
                 self._regroup(window, change)
             return
         as_of = as_of_in(meta[AS_OF]) if AS_OF in meta else None
@@ -256,9 +256,9 @@ class MaterialisedWindows:
             change.fields(window.meta, {AS_OF: as_of_text(as_of)})
         if as_of is not None:
             window.included = Included({}, -1, as_of)
-        expected = meta_of(window.placed, wide=window.wide)
+        expected = meta_of(window.board_window, wide=window.wide)
         moved = any(meta.get(name) != value for name, value in expected.items())
-        if as_of is not None or moved or window.placed.definition.half_life_ms:
+        if as_of is not None or moved or window.board_window.definition.half_life_ms:
             self.mark_outdated(window)
 
     def mark_outdated(self, window: MaterialisedWindow, *, at_once: bool = True) -> None:
@@ -272,12 +272,12 @@ class MaterialisedWindows:
         """Begin a window that Redis does not have, or has with another meaning."""
         self.rebuild_queue.abandon(window, change)
         change.unlink(window.meta)
-        if window.stored or window.placed.board.name == COUNTERS:
+        if window.stored or window.board_window.board.name == COUNTERS:
             self.rebuild_queue.begin(window, served=False)
             return
         window.unlink(window.key, change)
         change.fields(
-            window.meta, meta_of(window.placed) | window.filled_in(self.rebuild_queue.tenure)
+            window.meta, meta_of(window.board_window) | window.filled_in(self.rebuild_queue.tenure)
         )
         window.expire(change, self.clock)
 
@@ -291,7 +291,7 @@ class MaterialisedWindows:
         if not serve:
             change.unlink(window.meta)
             self.rebuild_queue.begin(window, served=False)
-        elif window.placed.computed:
+        elif window.board_window.computed:
             self.mark_outdated(window)
         else:  # marked in Redis, so that the next agent fills it if this one dies
             change.fields(window.meta, {TENURE: NO_TENURE})
@@ -302,13 +302,13 @@ class MaterialisedWindows:
         """Rebuild the group index after the groupings changed; other ranks are still served."""
         for key in index_keys(window.key):
             change.unlink(key)
-        layout = layout_of(window.placed.definition.groups)
+        layout = layout_of(window.board_window.definition.groups)
         is_filling = self.rebuild_queue.restart(window, change)
         window.regrouping = is_filling or (window.stored and bool(layout))
         if window.served:
             change.fields(
                 window.meta,
-                {GROUPS: REBUILDING} if window.regrouping else index_meta(window.placed),
+                {GROUPS: REBUILDING} if window.regrouping else index_meta(window.board_window),
             )
         if window.regrouping:
             self.refill(window, change, serve=True)
@@ -337,37 +337,37 @@ class MaterialisedWindows:
             for window in self.of(name):
                 if window.id[1] not in expected:
                     self.remove(window, change)
-            for placed, stored in expected.values():
-                self._become(placed, stored, change)
+            for board_window, stored in expected.values():
+                self._become(board_window, stored, change)
             self._schedule(board)
             self._write_index(name, change)
 
-    def _become(self, placed: BoardWindow, stored: bool, change: Change) -> None:
+    def _become(self, board_window: BoardWindow, stored: bool, change: Change) -> None:
         """Begin a window, or change it to the present definition of its board."""
-        window = self.find((placed.board.name, placed.window.id))
+        window = self.find((board_window.board.name, board_window.window.id))
         if (
             window is not None
-            and window.placed.encoding.b == placed.encoding.b
-            and fits(meta_of(window.placed), placed)
+            and window.board_window.encoding.b == board_window.encoding.b
+            and fits(meta_of(window.board_window), board_window)
         ):
             expired_ms, layout = (
-                window.placed.expires_ms,
-                layout_of(window.placed.definition.groups),
+                window.board_window.expires_ms,
+                layout_of(window.board_window.definition.groups),
             )
-            window.placed = placed
+            window.board_window = board_window
             window.stored = window.stored or stored
             if window.filling is not None:
-                window.filling.placed = placed
-            if layout != layout_of(placed.definition.groups):
+                window.filling.board_window = board_window
+            if layout != layout_of(board_window.definition.groups):
                 self._regroup(window, change)
-            if placed.expires_ms != expired_ms:
+            if board_window.expires_ms != expired_ms:
                 window.expire(change, self.clock)
-            if window.placed.computed:
+            if window.board_window.computed:
                 self.mark_outdated(window)
             return
         if window is not None:
             self.remove(window, change)
-        self._begin(self._enter(placed, stored=stored), change)
+        self._begin(self._enter(board_window, stored=stored), change)
 
     def update_due(self, change: Change) -> bool:
         """Begin, widen and end the windows that are due; returns whether that was all."""
@@ -382,18 +382,18 @@ class MaterialisedWindows:
             if board is None or board.definition is None:
                 continue
             for window in self.of(name):
-                placed = window.placed
-                if placed.slides:
+                board_window = window.board_window
+                if board_window.slides:
                     continue
-                ends_ms = placed.expires_ms if window.stored else placed.closes_ms
+                ends_ms = board_window.expires_ms if window.stored else board_window.closes_ms
                 if ends_ms is not None and ends_ms <= now_ms:
                     self.remove(window, change)
-            for placed, stored in self._expected(board, ()).values():
-                known = self.find((name, placed.window.id))
+            for board_window, stored in self._expected(board, ()).values():
+                known = self.find((name, board_window.window.id))
                 if known is None:
-                    self._become(placed, stored, change)
-                elif placed.window != known.placed.window:  # a sliding window moved on
-                    known.placed = placed
+                    self._become(board_window, stored, change)
+                elif board_window.window != known.board_window.window:  # a sliding window moved on
+                    known.board_window = board_window
                     self.mark_outdated(known)
             self._schedule(board)
             self._write_index(name, change)
@@ -403,11 +403,11 @@ class MaterialisedWindows:
         """Remove the windows that a retention mark says are collected."""
         series = decode_space(row.member)
         for window in self.of(series.board) if series is not None and series.board else ():
-            counted = window.placed.counted
+            counted = window.board_window.counted
             if (
                 counted.marks == row.member
-                and not window.placed.slides
-                and self.policy.marks.collects(window.placed.space)
+                and not window.board_window.slides
+                and self.policy.marks.collects(window.board_window.space)
             ):
                 self.remove(window, change)
                 self._write_index(window.id[0], change)
@@ -415,15 +415,15 @@ class MaterialisedWindows:
     def changed_spaces(self, spaces: Iterable[bytes], before: Included, change: Change) -> None:
         """Mark windows computed from changed spaces as outdated; they include `before` still."""
         for space in spaces:
-            placed = self.policy.catalog.placed(space)
-            if placed is None:
+            board_window = self.policy.catalog.window_of(space)
+            if board_window is None:
                 continue
-            for sliding in placed.board.slidings:
-                if sliding.counted.prefix == placed.counted.prefix:
-                    window = self.find((placed.board.name, sliding.name))
+            for sliding in board_window.board.slidings:
+                if sliding.counted.prefix == board_window.counted.prefix:
+                    window = self.find((board_window.board.name, sliding.name))
                     if window is not None:
                         self.fall_behind(window, before, change)
-            if placed.board.scoring.sketched:
+            if board_window.board.scoring.sketched:
                 window = self._at(space, change)
                 if window is not None:
                     self.fall_behind(window, before, change)
@@ -439,15 +439,15 @@ class MaterialisedWindows:
         """The window of a changed space; it begins where it is the first change."""
         window = self._by_space.get(space)
         if window is None:
-            placed = self.policy.placed(space, self._now_ms())
-            if placed is None:
+            board_window = self.policy.window_of(space, self._now_ms())
+            if board_window is None:
                 return None
-            window = self._enter(placed, stored=False)
+            window = self._enter(board_window, stored=False)
             self._begin(window, change)
-            self._write_index(placed.board.name, change)
+            self._write_index(board_window.board.name, change)
         if not window.stored:
             window.stored = True
-            self._next_looks.sooner(window.id[0], window.placed.expires_ms)
+            self._next_looks.sooner(window.id[0], window.board_window.expires_ms)
         return window
 
     def put(self, change: Change, members: Iterable[Projected]) -> int:
@@ -459,8 +459,8 @@ class MaterialisedWindows:
             window = self._at(space, change)
             if window is None:
                 continue
-            name, keys = window.placed.board.name, self._sets_of(window)
-            scope, pairs = window.placed.scope, list[bytes]()
+            name, keys = window.board_window.board.name, self._sets_of(window)
+            scope, pairs = window.board_window.scope, list[bytes]()
             for row in self._indexed(window, keys, run, change):
                 if row.composite is None or (hides_any and hides(row.member, scope)):
                     window.shrank = True
@@ -485,9 +485,9 @@ class MaterialisedWindows:
         self, window: MaterialisedWindow, keys: list[str], rows: Iterable[Projected], change: Change
     ) -> Iterable[Projected]:
         """Write members beside a window's sets; returns those with new scores."""
-        if not window.placed.definition.groups and not window.has_details:
+        if not window.board_window.definition.groups and not window.has_details:
             return rows
-        rows, policy, scope = [*rows], self.policy, window.placed.scope
+        rows, policy, scope = [*rows], self.policy, window.board_window.scope
         suspects = rows if policy.bans or policy.erased else ()
         hidden = {row.member for row in suspects if policy.hides(row.member, scope)}
         for key in keys:
@@ -505,10 +505,10 @@ class MaterialisedWindows:
         """Add the steps that update a set's group index and details, before `set_scores`."""
         if not rows:
             return
-        if window.placed.definition.groups and not (window.regrouping and key == window.key):
-            if window.placed.day is not None:  # a search of the set then finds every name
+        if window.board_window.definition.groups and not (window.regrouping and key == window.key):
+            if window.board_window.day is not None:  # a search of the set then finds every name
                 rows = [row for row in rows if row.composite is not None]
-            updates = index_updates(window.placed, rows)
+            updates = index_updates(window.board_window, rows)
             updates = [self._hidden(window, u[0], u[2]) if u[0] in hidden else u for u in updates]
             change.index(key, updates)
         if window.has_details:
@@ -528,17 +528,19 @@ class MaterialisedWindows:
         self, window: MaterialisedWindow, member: bytes, groups: IndexGroups
     ) -> IndexUpdate:
         """A banned member stays in its groups without a score, because its seat still counts."""
-        is_erased = self.policy.erases(member, window.placed.scope)
+        is_erased = self.policy.erases(member, window.board_window.scope)
         return removal(member) if is_erased else (member, NO_SCORE, groups)
 
     def set_scores(
         self, window: MaterialisedWindow, key: str, pairs: list[bytes], change: Change
     ) -> None:
         """Add the steps that set scores in one of a window's sets."""
-        if window.placed.day is None:
+        if window.board_window.day is None:
             self.column_ranges.observe(window, pairs)
         change.add(key, self._encoded(window, key, pairs))
-        if (encoding := window.placed.encoding).is_fractional:  # only `all`, which never expires
+        if (
+            encoding := window.board_window.encoding
+        ).is_fractional:  # only `all`, which never expires
             weights = list(pairs)
             weights[::2] = [b"%r" % (int(each) / (1 << encoding.b)) for each in pairs[::2]]
             change.add(key + WEIGHTS_SUFFIX, weights)
@@ -548,10 +550,10 @@ class MaterialisedWindows:
 
     def _encoded(self, window: MaterialisedWindow, key: str, pairs: list[bytes]) -> list[bytes]:
         """Scores and members as one set stores them; notes scores that it can't hold."""
-        declared, filling = window.placed.encoding, window.filling
+        declared, filling = window.board_window.encoding, window.filling
         composites = list(map(int, pairs[::2]))
         greatest = max(declared.score_of(max(composites)), -declared.score_of(min(composites)))
-        if greatest >= declared.score_limit and window.placed.day is None:
+        if greatest >= declared.score_limit and window.board_window.day is None:
             window.reached_limit = True
             self.clamp_suspects.setdefault(window.id, 0)
         if declared.is_fractional:
@@ -571,7 +573,7 @@ class MaterialisedWindows:
 
     def describe(self, window: MaterialisedWindow, change: Change) -> None:
         """Add the steps that rewrite a complete window's meta and expiry."""
-        fields = meta_of(window.placed, wide=window.wide)
+        fields = meta_of(window.board_window, wide=window.wide)
         fields |= window.filled_in(self.rebuild_queue.tenure)
         if window.included is not None:
             fields[AS_OF] = as_of_text(window.included.as_of)
@@ -596,9 +598,9 @@ class MaterialisedWindows:
         window.shrank = True
         for key in (window.key,) if window.filling is None else (window.key, window.filling.key):
             change.remove(key, member)
-            if window.placed.encoding.is_fractional:
+            if window.board_window.encoding.is_fractional:
                 change.remove(key + WEIGHTS_SUFFIX, member)
-            if window.placed.definition.groups:
+            if window.board_window.definition.groups:
                 change.index(key, [self._hidden(window, member, groups=False)])
             if window.has_details:
                 change.details(key, {member: None})

@@ -78,37 +78,39 @@ class YesterdayCopies:
         expected = _expected(catalog, days)
         new_day_boards = {key[0] for key, day in days.items() if self._days.get(key, day) != day}
         for id_, copy in [*self._copies.items()]:
-            if id_ not in expected or meta_of(expected[id_]) != meta_of(copy.placed):
+            if id_ not in expected or meta_of(expected[id_]) != meta_of(copy.board_window):
                 await self._remove(copy)
         keys = self._writer.client.keys
         new = [
-            MaterialisedWindow(placed, keys, stored=True)
-            for id_, placed in expected.items()
+            MaterialisedWindow(board_window, keys, stored=True)
+            for id_, board_window in expected.items()
             if id_ not in self._copies
         ]
         was_due, self._due = self._due, {}
         read_metas = partial(self._writer.client.hashes, [copy.meta for copy in new])
         for copy, fields in zip(new, await self._writer.keep(read_metas), strict=True):
-            meta, placed = texts(fields), copy.placed
+            meta, board_window = texts(fields), copy.board_window
             if is_rebuilding:  # Redis may hold other data, and the current ranks come first
                 await self._remove(copy)
-            elif fits(meta, placed) and meta.get(GROUPS, "") == layout_of(placed.definition.groups):
+            elif fits(meta, board_window) and meta.get(GROUPS, "") == layout_of(
+                board_window.definition.groups
+            ):
                 self._copies[copy.id] = copy
                 if meta.get(TENURE) != self._windows.rebuild_queue.tenure:
                     self._purge_cursors[copy.id] = 0  # the other agent may have missed an erasure
             else:
                 await self._remove(copy)
-                due = _Due(copy, self._parts.now_ms(), placed.board.name in new_day_boards)
+                due = _Due(copy, self._parts.now_ms(), board_window.board.name in new_day_boards)
                 self._due[copy.id] = was_due.get(copy.id, due)._replace(copy=copy)
         self._updated_for, self._days = (catalog, is_rebuilding), days
         self._next_day_ms = min((day.end_ms for day in days.values()), default=NEVER_MS)
 
     def _take(self, copy: MaterialisedWindow, *, is_new_day: bool) -> None:
-        day = copy.placed.day
+        day = copy.board_window.day
         assert day is not None
         # A sliding window is computed from earlier buckets. A manual clock skips the day's start,
         # and waits for the copies.
-        if copy.placed.slides or (is_new_day and not self._parts.clock.expiring):
+        if copy.board_window.slides or (is_new_day and not self._parts.clock.expiring):
             copy.taken_ms = day.start_ms
         self._copies[copy.id] = copy
         self._windows.rebuild_queue.begin(copy, served=False)
@@ -137,7 +139,7 @@ class YesterdayCopies:
             return False
         id_, cursor = self._purge_cursors.popitem()
         copy, erased, change = self._copies[id_], self._windows.policy.erased, Change()
-        if erased := erased.in_scope(copy.placed.scope):
+        if erased := erased.in_scope(copy.board_window.scope):
             scan = "ZSCAN", copy.key, cursor, "COUNT", PURGE_MEMBERS
             cursor, rows = await self._writer.client.command(*scan)
             for member in filter(erased.closed, (member for member, _ in rows)):

@@ -10,15 +10,23 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
 
 
-def sort_keys_suffice(placed: BoardWindow) -> bool:
+def sort_keys_suffice(board_window: BoardWindow) -> bool:
     """Whether a window's members have no data, and its sort keys have times in milliseconds."""
-    encoding = placed.encoding
-    return encoding.b > 0 and encoding.tick_ms == 1 and placed.definition.rule_type.register is None
+    encoding = board_window.encoding
+    return (
+        encoding.b > 0
+        and encoding.tick_ms == 1
+        and board_window.definition.rule_type.register is None
+    )
 
 
-def needs_details(placed: BoardWindow) -> bool:
+def needs_details(board_window: BoardWindow) -> bool:
     """Whether a window has a hash of details when the setting is on."""
-    return not (placed.computed or placed.board.name == COUNTERS or sort_keys_suffice(placed))
+    return not (
+        board_window.computed
+        or board_window.board.name == COUNTERS
+        or sort_keys_suffice(board_window)
+    )
 
 
 def pack_details(score: int, reached_ms: int, data: bytes) -> bytes:

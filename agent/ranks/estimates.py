@@ -44,7 +44,7 @@ logger = structlog.get_logger()
 class _Window:
     """A large window that was read recently. `sizes` are those of its shards at `checked_s`."""
 
-    placed: BoardWindow
+    board_window: BoardWindow
     sampled: Sampled | None = None
     reads: int = 0
     sample_due_s: float = -math.inf
@@ -80,10 +80,12 @@ class EstimatingRanks(Ranks):
         """Include the queues of estimates."""
         return max(super().backlog_s(), self._local.backlog_s())
 
-    async def about(self, placed: BoardWindow, member: str, *, profiles: bool = False) -> View:
+    async def estimate(
+        self, board_window: BoardWindow, member: str, *, profiles: bool = False
+    ) -> View:
         """A member's rank: an estimate where that is within 1%, otherwise exact."""
         # The window keeps the board alive, so its ID identifies the definition.
-        key, now_s = (id(placed.board), placed.window, placed.day), self._clock()
+        key, now_s = (id(board_window.board), board_window.window, board_window.day), self._clock()
         if window := self._windows.get(key):
             window.reads += 1
             if window.reads >= READS_MIN and now_s >= window.sample_due_s and not self._due.full():
@@ -92,9 +94,9 @@ class EstimatingRanks(Ranks):
             if view := await self._estimate(window, member.encode(), profiles, now_s):
                 return view
             window.check_due_s = now_s + CHECK_S
-        view = await self.member(placed, member, 0, profiles=profiles)
+        view = await self.member(board_window, member, 0, profiles=profiles)
         if view.total > EXACT_RANKS:
-            window = self._windows[key] = self._windows.get(key) or _Window(placed)
+            window = self._windows[key] = self._windows.get(key) or _Window(board_window)
             window.sizes = {shard: each.size for shard, each in view.reading.sets.items()}
             window.checked_s = now_s
         elif window:
@@ -104,20 +106,20 @@ class EstimatingRanks(Ranks):
     async def _estimate(
         self, window: _Window, member: bytes, profiles: bool, now_s: float
     ) -> View | None:
-        placed, sampled = window.placed, window.sampled
+        board_window, sampled = window.board_window, window.sampled
         if sampled is None or now_s >= min(
             sampled.taken_s + AGE_MAX_MS / 1000, window.checked_s + CHECK_MAX_S, window.check_due_s
         ):
             return None
         home = shard_of(member, len(self.sets.shards))
         step = Step("local_rank", home, member)
-        view = await self._local.ask(self.sets.source(placed, profiles), step)
+        view = await self._local.ask(self.sets.source(board_window, profiles), step)
         total = sum(window.sizes.values()) - window.sizes[home] + view.reading.sets[home].size
         reading = replace(view.reading, as_of=least_as_of(sampled.as_of, view.as_of))
         if view.member_at is None:
             return View(reading, total)
         ((composite, _, _),) = view.rows
-        key = composite if placed.encoding.low else -composite
+        key = composite if board_window.encoding.low else -composite
         rank = sampled.histogram.estimate(key, home, view.ranks[0], total)
         return View(reading, total, rank - 1, view.rows, (rank,), 0, exact=False) if rank else None
 
@@ -128,7 +130,7 @@ class EstimatingRanks(Ranks):
     async def _refresh(self, window: _Window) -> None:
         sampled = None
         try:
-            sampled = await fetch_samples(self.sets, self._client, window.placed, self._clock)
+            sampled = await fetch_samples(self.sets, self._client, window.board_window, self._clock)
         except (RedisError, OSError, Refused):
             window.reads = 0  # reads become exact, and report the cause if it affects them
         except Exception:  # such as a corrupt score; it must not stop the process

@@ -52,9 +52,12 @@ def layout_of(groupings: Sequence[Grouping] | None) -> str:
     return ",".join(each.name if each.size is None else f"{each.name}/" for each in groupings or ())
 
 
-def index_meta(placed: BoardWindow) -> dict[str, str]:
+def index_meta(board_window: BoardWindow) -> dict[str, str]:
     """The meta fields of a group index. `group_b` is the declared `b`, which sort keys use."""
-    return {GROUPS: layout_of(placed.definition.groups), "group_b": str(placed.encoding.b)}
+    return {
+        GROUPS: layout_of(board_window.definition.groups),
+        "group_b": str(board_window.encoding.b),
+    }
 
 
 def group_name(grouping: str, value: bytes) -> bytes:

@@ -34,11 +34,11 @@ class GroupSizes(NamedTuple):
 
 
 async def group_sizes(
-    ranks: Ranks, placed: BoardWindow, grouping: Grouping, after: bytes, limit: int
+    ranks: Ranks, board_window: BoardWindow, grouping: Grouping, after: bytes, limit: int
 ) -> GroupSizes:
     """The next `limit` groups by value, without those that have no ranked member."""
-    prefix, source = f"{grouping.name}:".encode(), ranks.sets.source(placed, is_grouped=True)
-    selection = Selection(layout_of(placed.definition.groups), 0, prefix)
+    prefix, source = f"{grouping.name}:".encode(), ranks.sets.source(board_window, is_grouped=True)
+    selection = Selection(layout_of(board_window.definition.groups), 0, prefix)
     step = Step("groups", NO_SHARD, after, 0, limit + 1, group=selection)
 
     async def read() -> Reading:
@@ -48,7 +48,11 @@ async def group_sizes(
             raise NoIndex
         return reading
 
-    reading, totals, vacant = await when_indexed(placed, read), Counter[bytes](), Counter[bytes]()
+    reading, totals, vacant = (
+        await when_indexed(board_window, read),
+        Counter[bytes](),
+        Counter[bytes](),
+    )
     for name, size, vacant_seats in reading.results[0]:
         totals[name.removeprefix(prefix)] += size
         vacant[name.removeprefix(prefix)] += vacant_seats

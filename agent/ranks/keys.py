@@ -132,35 +132,35 @@ class Keys:
         return [(board, id_) for id_ in windows]
 
 
-def meta_of(placed: BoardWindow, *, wide: bool = False) -> dict[str, str]:
+def meta_of(board_window: BoardWindow, *, wide: bool = False) -> dict[str, str]:
     """The meta of a window. Sets with equal metas have numbers with equal meanings."""
-    encoding, window = placed.encoding, placed.window
+    encoding, window = board_window.encoding, board_window.window
     return {
         "b": str(encoding.stored_b(wide=wide)),
         "ties": encoding.ties,
         "epoch_ms": str(encoding.epoch_ms),
         "tick_ms": str(encoding.tick_ms),
         "order": "low" if encoding.low else "high",
-        "generation": str(placed.board.generation),
-        "shape": placed.counted.prefix[-8:].hex(),  # of a space without a window's id
+        "generation": str(board_window.board.generation),
+        "shape": board_window.counted.prefix[-8:].hex(),  # of a space without a window's id
         "window": window.id,
         "start_ms": str(window.start_ms),
         "end_ms": str(window.end_ms),
-        **placed.definition.score_format.redis_meta(),  # determined by the shape
-        **(index_meta(placed) if placed.definition.groups else {}),
+        **board_window.definition.score_format.redis_meta(),  # determined by the shape
+        **(index_meta(board_window) if board_window.definition.groups else {}),
     }
 
 
-def is_wide(meta: Mapping[str, str], placed: BoardWindow) -> bool:
+def is_wide(meta: Mapping[str, str], board_window: BoardWindow) -> bool:
     """Whether a meta describes a set that uses the window's headroom."""
-    encoding = placed.encoding
+    encoding = board_window.encoding
     return encoding.headroom > 0 and meta.get("b") == str(encoding.b - encoding.headroom)
 
 
-def fits(meta: Mapping[str, str], placed: BoardWindow) -> bool:
+def fits(meta: Mapping[str, str], board_window: BoardWindow) -> bool:
     """Whether a meta describes the numbers of this window, as its board is defined now."""
-    moving = MOVING_FIELDS if placed.slides else ()
-    expected = meta_of(placed, wide=is_wide(meta, placed))
+    moving = MOVING_FIELDS if board_window.slides else ()
+    expected = meta_of(board_window, wide=is_wide(meta, board_window))
     return all(meta.get(name) == expected[name] for name in META_FIELDS if name not in moving)
 
 

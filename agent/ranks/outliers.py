@@ -45,33 +45,35 @@ class Outliers:
     as_of: Mapping[str, int | None]
 
 
-async def read_outliers(ranks: Ranks, placed: BoardWindow, offset: int, limit: int) -> Outliers:
+async def read_outliers(
+    ranks: Ranks, board_window: BoardWindow, offset: int, limit: int
+) -> Outliers:
     """At most `limit` of the flagged members after the best `offset`."""
-    head, low = await ranks.page(placed, 0, 0), placed.encoding.low
+    head, low = await ranks.page(board_window, 0, 0), board_window.encoding.low
     if head.total < MEMBERS_MIN:
         return Outliers((), head.total, 0, None, head.as_of)
     places = [-(-quarter * head.total // 4) for quarter in (1, 2, 3)]  # from the lowest score
     if not low:
         places = [head.total + 1 - place for place in places]
-    score_format = placed.definition.score_format
-    quartiles = map(score_format.leading, await _scores_at(ranks, placed, places))
+    score_format = board_window.definition.score_format
+    quartiles = map(score_format.leading, await _scores_at(ranks, board_window, places))
     fence = fence_of(*sorted(quartiles), low=low)
     threshold = score_format.greatest_with(fence.fence)
-    (beyond,) = await ranks.count_better(placed, [threshold])
+    (beyond,) = await ranks.count_better(board_window, [threshold])
     count = min(limit, beyond.first - offset)
-    rows = (await ranks.page(placed, offset, count)).entries if count > 0 else ()
+    rows = (await ranks.page(board_window, offset, count)).entries if count > 0 else ()
     sign = -1 if low else 1  # scores may have changed between the reads
     entries = tuple(row for row in rows if sign * row.score > sign * threshold)
     return Outliers(entries, head.total, beyond.first, fence, head.as_of)
 
 
-async def _scores_at(ranks: Ranks, placed: BoardWindow, places: Sequence[int]) -> list[int]:
+async def _scores_at(ranks: Ranks, board_window: BoardWindow, places: Sequence[int]) -> list[int]:
     """Bisect for the worst scores that fewer than `place` members beat."""
-    limit, worse = placed.encoding.score_limit, 1 if placed.encoding.low else -1
+    limit, worse = board_window.encoding.score_limit, 1 if board_window.encoding.low else -1
     scores = [-worse * limit] * len(places)
     for bit in range(limit.bit_length(), -1, -1):
         probes = [score + worse * 2**bit for score in scores]
-        for index, view in enumerate(await ranks.count_better(placed, probes)):
+        for index, view in enumerate(await ranks.count_better(board_window, probes)):
             if view.first < places[index]:
                 scores[index] = probes[index]
     return scores

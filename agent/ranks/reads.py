@@ -82,7 +82,7 @@ class Ranks:
 
     def page(
         self,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         offset: int,
         limit: int,
         group: Selection | None = None,
@@ -100,11 +100,11 @@ class Ranks:
                     hint="to page further, pass `next` from the previous page as `cursor`",
                 )
         step = Step("range", NO_SHARD, offset, skipped, offset + limit - skipped, group=group)
-        return self._run(placed, step, profiles)
+        return self._run(board_window, step, profiles)
 
     def page_from(
         self,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         cursor: Cursor,
         limit: int,
         group: Selection | None = None,
@@ -114,11 +114,11 @@ class Ranks:
         """At most `limit` members after a row, or before it; best first in both cases."""
         above, below = (limit, 0) if cursor.backward else (0, limit)
         step = Step("around", NO_SHARD, cursor.member, above, below, group=group)
-        return self._run(placed, step.at(cursor.composite, placed.encoding), profiles)
+        return self._run(board_window, step.at(cursor.composite, board_window.encoding), profiles)
 
     async def member(
         self,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         member: str,
         neighbors: int,
         group: Selection | None = None,
@@ -132,18 +132,20 @@ class Ranks:
         name, kind = member.encode(), "around" if neighbors else "rank"
         home = shard_of(name, len(self.sets.shards))
         step = Step(kind, home, name, neighbors, neighbors, None, None, group)
-        view = await self._run(placed, step, profiles)
+        view = await self._run(board_window, step, profiles)
         if view.member_at is None and group is not None and group.name:
-            return await self.page(placed, 0, 0, group)
+            return await self.page(board_window, 0, 0, group)
         return view
 
-    async def about(self, placed: BoardWindow, member: str, *, profiles: bool = False) -> View:
+    async def estimate(
+        self, board_window: BoardWindow, member: str, *, profiles: bool = False
+    ) -> View:
         """A member without neighbors; over several shards its rank may be an estimate."""
-        return await self.member(placed, member, 0, profiles=profiles)
+        return await self.member(board_window, member, 0, profiles=profiles)
 
     def members(
         self,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         members: Sequence[str],
         group: Selection | None = None,
         *,
@@ -152,47 +154,47 @@ class Ranks:
         """Several members without neighbors. With `group`, it may raise NoIndex."""
         names, count = map(str.encode, members), len(self.sets.shards)
         steps = [Step("rank", shard_of(name, count), name, group=group) for name in names]
-        return self._views(self.sets.source(placed, profiles, group is not None), steps)
+        return self._views(self.sets.source(board_window, profiles, group is not None), steps)
 
     async def among(
-        self, placed: BoardWindow, members: Sequence[bytes], *, profiles: bool = False
+        self, board_window: BoardWindow, members: Sequence[bytes], *, profiles: bool = False
     ) -> View:
         """Up to AMONG_MAX distinct members, ranked among themselves."""
         assert 0 < len(members) <= AMONG_MAX
-        steps, reading = await self._read_members(placed, "scores", members, profiles)
+        steps, reading = await self._read_members(board_window, "scores", members, profiles)
         rows = [
             (reading.composite(step.home, stored), member, step.home)
             for step, scores in zip(steps, reading.results, strict=True)
             for member, stored in zip(step.subject, scores, strict=False)  # no scores without a set
             if stored
         ]
-        rows.sort(reverse=not placed.encoding.low)
-        is_shared = placed.encoding.ties == "shared"
+        rows.sort(reverse=not board_window.encoding.low)
+        is_shared = board_window.encoding.ties == "shared"
         ranks = shared_ranks(rows, 0, {}) if is_shared else range(1, len(rows) + 1)
         return View(reading, len(rows), 0, rows, ranks)
 
-    async def count_better(self, placed: BoardWindow, scores: Sequence[int]) -> list[View]:
+    async def count_better(self, board_window: BoardWindow, scores: Sequence[int]) -> list[View]:
         """For each score, a view without rows whose `first` counts strictly better scores."""
-        encoding = placed.encoding
+        encoding = board_window.encoding
         best_tie, bound = 0 if encoding.low else (1 << encoding.b) - 1, encoding.score_limit + 1
         steps = [
             Step("better", score=max(-bound, min(each, bound)), tie=best_tie) for each in scores
         ]
-        reading = await self.sets.read(self.sets.source(placed), steps)
+        reading = await self.sets.read(self.sets.source(board_window), steps)
         counts = (sum(part.ahead for part in reading.parts(at)) for at in range(len(steps)))
         return [View(reading, reading.total, count) for count in counts]
 
-    def local_size(self, placed: BoardWindow) -> Awaitable[Reading]:
+    def local_size(self, board_window: BoardWindow) -> Awaitable[Reading]:
         """Read only the size of this shard's set, and what it includes."""
-        return self.sets.read(self.sets.source(placed), (), shards=(self.sets.own,))
+        return self.sets.read(self.sets.source(board_window), (), shards=(self.sets.own,))
 
-    def _run(self, placed: BoardWindow, step: Step, profiles: bool) -> Awaitable[View]:
+    def _run(self, board_window: BoardWindow, step: Step, profiles: bool) -> Awaitable[View]:
         """Run a step together with the concurrent ones of its window."""
-        source = self.sets.source(placed, profiles, step.group is not None)
+        source = self.sets.source(board_window, profiles, step.group is not None)
         queue = source, _rows_of(step) > SMALL_ROWS_MAX
         if step.group is None:
             return self._coalescer.ask(queue, step)
-        return when_indexed(placed, partial(self._coalescer.ask, queue, step))
+        return when_indexed(board_window, partial(self._coalescer.ask, queue, step))
 
     async def _views(self, source: Source, steps: Sequence[Step]) -> list[View]:
         """Run the distinct steps in batches that do not block Redis for long."""
@@ -226,7 +228,7 @@ class Ranks:
         if any(
             each.encoding.b != second.sets[shard].encoding.b for shard, each in first.sets.items()
         ):
-            window = source.placed.window.id
+            window = source.board_window.window.id
             raise Unavailable("rebuilding", f"window {window!r} was rebuilt during the read")
         for index, parts in zip(anchored, second.results, strict=True):
             first.results[index] += parts
@@ -241,13 +243,13 @@ class Ranks:
         """Last round of a split read: add the details and profiles of the rows that it shows."""
         if members := {row[1] for view in views for row in view.rows}:
             _, other = await self._read_members(
-                source.placed, "lookup", members, source.has_profiles
+                source.board_window, "lookup", members, source.has_profiles
             )
             reading.details |= other.details
             reading.profiles |= other.profiles
 
     async def _read_members(
-        self, placed: BoardWindow, kind: str, members: Iterable[bytes], profiles: bool
+        self, board_window: BoardWindow, kind: str, members: Iterable[bytes], profiles: bool
     ) -> tuple[list[Step], Reading]:
         """Run one step in each shard that has some of the members."""
         by_shard: dict[int, list[bytes]] = {}
@@ -255,10 +257,12 @@ class Ranks:
             by_shard.setdefault(shard_of(member, len(self.sets.shards)), []).append(member)
         steps = [Step(kind, shard, names) for shard, names in by_shard.items()]
         shards = sorted({self.sets.own, *by_shard} - {NO_SHARD})
-        return steps, await self.sets.read(self.sets.source(placed, profiles), steps, shards=shards)
+        return steps, await self.sets.read(
+            self.sets.source(board_window, profiles), steps, shards=shards
+        )
 
 
-async def when_indexed(placed: BoardWindow, read: Callable[[], Awaitable[Result]]) -> Result:
+async def when_indexed(board_window: BoardWindow, read: Callable[[], Awaitable[Result]]) -> Result:
     """Repeat a read of groups while it raises NoIndex, and finally fail with `rebuilding`."""
     for _ in range(INDEX_TRIES):
         try:
@@ -266,8 +270,8 @@ async def when_indexed(placed: BoardWindow, read: Callable[[], Awaitable[Result]
         except NoIndex:
             await asyncio.sleep(INDEX_RETRY_S)
     raise rebuilding(
-        f"the groups of window {placed.window.id!r} of board {placed.board.name!r} are being"
-        " rebuilt"
+        f"the groups of window {board_window.window.id!r} of board {board_window.board.name!r}"
+        " are being rebuilt"
     )
 
 

@@ -43,15 +43,15 @@ class Sampled(NamedTuple):
 
 
 async def fetch_samples(
-    sets: SortedSets, client: RankClient, placed: BoardWindow, clock: Callable[[], float]
+    sets: SortedSets, client: RankClient, board_window: BoardWindow, clock: Callable[[], float]
 ) -> Sampled | None:
     """Load recent samples, or take new ones; None while another process is taking them.
 
     Raises as `SortedSets.read` and `RankClient`.
     """
-    meaning = repr((FORMAT, sets.owners, placed.encoding.b, meta_of(placed)))
+    meaning = repr((FORMAT, sets.owners, board_window.encoding.b, meta_of(board_window)))
     digest = hashlib.sha256(meaning.encode()).hexdigest()[:16]
-    key = Keys().samples(placed.board.name, placed.set_id, digest)
+    key = Keys().samples(board_window.board.name, board_window.set_id, digest)
     ((node, _),) = await client.by_node([0])
     taken_s, stored = clock(), list[_Stored]()
     ttl_ms, packed, is_claimed = await SHARE.call(
@@ -67,17 +67,21 @@ async def fetch_samples(
         stored = []
         while rest := sets.shards[len(stored) :]:
             count = 1 if clock() < taken_s + HURRY_S else max(1, len(sets.shards) // HURRIED_CALLS)
-            stored += await _sample(sets, placed, rest[:count])
+            stored += await _sample(sets, board_window, rest[:count])
         if (ttl_ms := int(AGE_MAX_MS - 1000 * (clock() - taken_s))) > 0:
             await SHARE.call(node, (key,), ("put", ttl_ms, msgspec.msgpack.encode(stored)))
-    histogram = Histogram([each.sample for each in stored], shared=placed.encoding.ties == "shared")
+    histogram = Histogram(
+        [each.sample for each in stored], shared=board_window.encoding.ties == "shared"
+    )
     return Sampled(histogram, least_as_of(*(each.as_of for each in stored)), taken_s)
 
 
-async def _sample(sets: SortedSets, placed: BoardWindow, shards: Sequence[int]) -> list[_Stored]:
+async def _sample(
+    sets: SortedSets, board_window: BoardWindow, shards: Sequence[int]
+) -> list[_Stored]:
     steps = [Step("sample", shard, sample_positions(len(sets.shards))) for shard in shards]
-    reading = await sets.read(sets.source(placed), steps, shards=shards)
-    stored, sign = [], 1 if placed.encoding.low else -1
+    reading = await sets.read(sets.source(board_window), steps, shards=shards)
+    stored, sign = [], 1 if board_window.encoding.low else -1
     for shard, scores in zip(shards, reading.results, strict=True):
         keys, its_set = (
             [sign * reading.composite(shard, each) for each in scores],

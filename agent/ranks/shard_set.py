@@ -61,7 +61,11 @@ class ShardSet(msgspec.Struct):
 
 
 def shard_set_in(
-    placed: BoardWindow, owner: tuple[str, str], watermark: bytes, packed_meta: bytes, size: int
+    board_window: BoardWindow,
+    owner: tuple[str, str],
+    watermark: bytes,
+    packed_meta: bytes,
+    size: int,
 ) -> ShardSet:
     """Decode one shard's part of a reply. `owner` is the expected (ring, region).
 
@@ -73,14 +77,14 @@ def shard_set_in(
         raise rebuilding(f"Redis belongs to ring {claimed[0]!r}, region {claimed[1]!r}")
     meta = _parse_meta(packed_meta)
     if meta is None:
-        return ShardSet(size, progress, lease_until_ms, as_of, placed.encoding)
-    encoding = meta.encoding_for(placed)
+        return ShardSet(size, progress, lease_until_ms, as_of, board_window.encoding)
+    encoding = meta.encoding_for(board_window)
     return ShardSet(
         size,
         progress,
         lease_until_ms,
         as_of if meta.as_of is None else meta.as_of,
-        encoding or placed.encoding,
+        encoding or board_window.encoding,
         has_meta=True,
         populated=meta.populated,
         is_outdated=encoding is None,
@@ -122,11 +126,11 @@ class _Meta:
     _checked: BoardWindow | None = None
     _encoding: ScoreEncoding | None = None
 
-    def encoding_for(self, placed: BoardWindow) -> ScoreEncoding | None:
+    def encoding_for(self, board_window: BoardWindow) -> ScoreEncoding | None:
         """The set's encoding; None if the meta does not describe this window."""
-        if placed is not self._checked:
-            self._encoding = encoding_in(self.fields) if fits(self.fields, placed) else None
-            self._checked = placed
+        if board_window is not self._checked:
+            self._encoding = encoding_in(self.fields) if fits(self.fields, board_window) else None
+            self._checked = board_window
         return self._encoding
 
 

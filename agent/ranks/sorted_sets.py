@@ -48,25 +48,29 @@ class Source:
 
     def __init__(
         self,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         shards: tuple[int, ...],
         has_details: bool,
         has_profiles: bool,
         is_grouped: bool,
     ) -> None:
-        self.placed, self.shards = placed, shards
+        self.board_window, self.shards = board_window, shards
         self.has_details, self.has_profiles, self.is_grouped = has_details, has_profiles, is_grouped
         self.sets: Mapping[int, ShardSet] = {}
         self._cleared_s = time.monotonic()
         self._keys: list[list[bytes]] = []
         for keys in map(Keys, shards):
-            set_key = keys.board(placed.board.name, placed.set_id)
-            names = [keys.watermark, set_key, keys.meta(placed.board.name, placed.set_id)]
+            set_key = keys.board(board_window.board.name, board_window.set_id)
+            names = [
+                keys.watermark,
+                set_key,
+                keys.meta(board_window.board.name, board_window.set_id),
+            ]
             names += [set_key + DETAILS_SUFFIX] if has_details else []
             names += [profile_keys(keys.shard).served] if has_profiles else []
             names += index_keys(set_key) if is_grouped else ()
             self._keys.append([*map(str.encode, names)])
-        order = placed.encoding.b, placed.encoding.low, placed.encoding.ties
+        order = board_window.encoding.b, board_window.encoding.low, board_window.encoding.ties
         self._options = pack((*order, has_details, has_profiles, is_grouped))
 
     def known(self) -> Mapping[int, ShardSet]:
@@ -116,7 +120,7 @@ class Watermarks(Protocol):
     def watermark(self) -> Watermark | None:
         """The newest watermark known in Redis; None where none is known."""
 
-    def look(self) -> None:
+    def recheck(self) -> None:
         """Check at once whether Redis still has the expected watermark."""
 
 
@@ -174,17 +178,25 @@ class SortedSets:
         self._known: Watermark | None = None  # kept while the primary is down
 
     def source(
-        self, placed: BoardWindow, has_profiles: bool = False, is_grouped: bool = False
+        self, board_window: BoardWindow, has_profiles: bool = False, is_grouped: bool = False
     ) -> Source:
         """The source of a window's reads."""
         # The source keeps the board alive, so its ID identifies the definition.
-        key = id(placed.board), placed.window, placed.day, has_profiles, is_grouped
+        key = (
+            id(board_window.board),
+            board_window.window,
+            board_window.day,
+            has_profiles,
+            is_grouped,
+        )
         source = self._sources.get(key)
         if source is None:
             if len(self._sources) >= SOURCES_MAX:
                 del self._sources[next(iter(self._sources))]
-            has_details = self._has_details and needs_details(placed) and placed.day is None
-            source = Source(placed, self.shards, has_details, has_profiles, is_grouped)
+            has_details = (
+                self._has_details and needs_details(board_window) and board_window.day is None
+            )
+            source = Source(board_window, self.shards, has_details, has_profiles, is_grouped)
             self._sources[key] = source
         return source
 
@@ -215,20 +227,20 @@ class SortedSets:
                     break
             else:
                 return reading
-            if await self._is_complete(source.placed, reading.sets):
+            if await self._is_complete(source.board_window, reading.sets):
                 return reading
-        raise rebuilding(f"{_name(source.placed)} is being rebuilt")
+        raise rebuilding(f"{_name(source.board_window)} is being rebuilt")
 
     def require_newest(self) -> None:
         """From now on, serve nothing older than what this shard has projected so far."""
         if (watermark := self.watermarks.watermark) is not None:
             self._floors[self.own] = Progress.of(watermark)
 
-    async def require_newest_of(self, placed: BoardWindow, shard: int) -> None:
+    async def require_newest_of(self, board_window: BoardWindow, shard: int) -> None:
         """From now on, serve nothing older than what another shard's process serves."""
         assert self.ask_owner is not None
         before = self._floors.get(shard)
-        _, lsn = await self.ask_owner(placed, shard)
+        _, lsn = await self.ask_owner(board_window, shard)
         floor = self._floors.get(shard)
         if floor is None or floor is before or floor.lsn < lsn:
             self._floors[shard] = Progress(None, lsn)
@@ -311,8 +323,8 @@ class SortedSets:
             for shard in stale:
                 if shard != self.own:
                     with suppress(Unavailable):
-                        await self.require_newest_of(source.placed, shard)
-        self.watermarks.look()
+                        await self.require_newest_of(source.board_window, shard)
+        self.watermarks.recheck()
         raise rebuilding("Redis has lost recent updates")
 
     def _is_recent(self, sets: Mapping[int, ShardSet]) -> bool:
@@ -386,7 +398,7 @@ class SortedSets:
     ) -> Reading:
         """Decode a reply to a call that had the stamps of `known`."""
         changed = {
-            shard: shard_set_in(source.placed, self.owners[shard], watermark, meta, size)
+            shard: shard_set_in(source.board_window, self.owners[shard], watermark, meta, size)
             for shard, watermark, meta, size in reply.heads
         }
         if changed:
@@ -399,49 +411,53 @@ class SortedSets:
             reply.profiles or {},
             is_split,
             source.is_grouped,
-            source.placed.encoding,
+            source.board_window.encoding,
             sets,
             sum(each.size for each in sets.values()),
             sets[self.own].progress.lsn if self.own in sets else 0,
             times[0] if len(times) == 1 else least_as_of(*times),
         )
 
-    async def _is_complete(self, placed: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
+    async def _is_complete(self, board_window: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""
         unconfirmed = []
         for shard, each in sets.items():
-            if each.is_outdated or (placed.day is not None and not each.has_meta):
-                raise rebuilding(f"{_name(placed)} is being rebuilt")
+            if each.is_outdated or (board_window.day is not None and not each.has_meta):
+                raise rebuilding(f"{_name(board_window)} is being rebuilt")
             if each.size:
                 continue
             if each.populated:
-                raise rebuilding(f"Redis has evicted or lost {_name(placed)}")
-            if self._own is not None and shard == self.own and placed.day is None:
-                await _check_empty(self._own, placed, each.progress.lsn, has_meta=each.has_meta)
+                raise rebuilding(f"Redis has evicted or lost {_name(board_window)}")
+            if self._own is not None and shard == self.own and board_window.day is None:
+                await _check_empty(
+                    self._own, board_window, each.progress.lsn, has_meta=each.has_meta
+                )
             elif each.populated is None:
                 unconfirmed.append(shard)
         if not unconfirmed:
             return True
         assert self.ask_owner is not None
-        states = await asyncio.gather(*(self.ask_owner(placed, each) for each in unconfirmed))
+        states = await asyncio.gather(*(self.ask_owner(board_window, each) for each in unconfirmed))
         return not any(size for size, _ in states)
 
 
-async def _check_empty(own: OwnShard, placed: BoardWindow, lsn: int, *, has_meta: bool) -> None:
+async def _check_empty(
+    own: OwnShard, board_window: BoardWindow, lsn: int, *, has_meta: bool
+) -> None:
     """Raise `rebuilding` unless this shard's set is absent because the window is empty."""
-    window = placed.board.name, placed.window.id
+    window = board_window.board.name, board_window.window.id
     if has_meta:
         if await own.projector.is_evicted(window, lsn):
-            raise rebuilding(f"Redis has evicted {_name(placed)}")
+            raise rebuilding(f"Redis has evicted {_name(board_window)}")
         return
-    single = placed.window.name == placed.counted.series.name
-    start = placed.space if single else placed.counted.prefix
+    single = board_window.window.name == board_window.counted.series.name
+    start = board_window.space if single else board_window.counted.prefix
     spaces = await own.async_store.read(lambda snapshot: snapshot.spaces_of(start))
     if start in spaces if single else spaces:
         if own.projector.lacks_room(window):
-            raise rebuilding(f"Redis has no memory for {_name(placed)}")
-        raise rebuilding(f"{_name(placed)} is being rebuilt")
+            raise rebuilding(f"Redis has no memory for {_name(board_window)}")
+        raise rebuilding(f"{_name(board_window)} is being rebuilt")
 
 
-def _name(placed: BoardWindow) -> str:
-    return f"window {placed.window.id!r} of board {placed.board.name!r}"
+def _name(board_window: BoardWindow) -> str:
+    return f"window {board_window.window.id!r} of board {board_window.board.name!r}"

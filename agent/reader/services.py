@@ -40,7 +40,7 @@ class WatermarkPoller:
             "watermark", self._turn, retry_s=POLL_S, survives=(RedisError, OSError, TallyringError)
         )
 
-    def look(self) -> None:
+    def recheck(self) -> None:
         """Poll again soon."""
         self.loop.wake()
 

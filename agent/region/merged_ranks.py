@@ -39,10 +39,10 @@ SHARD_SIZE: ShardCall[ShardMembers, ShardSize]
 SHARD_SIZE = ShardCall("size", ShardMembers, ShardSize, is_read=True)
 
 
-def about(placed: BoardWindow) -> tuple[str, int, int, str]:
+def window_reference(board_window: BoardWindow) -> tuple[str, int, int, str]:
     """A window as calls to other shards name it."""
-    board = placed.board
-    return board.name, board.generation, board.version, placed.window.id
+    board = board_window.board
+    return board.name, board.generation, board.version, board_window.window.id
 
 
 def region_ranks(
@@ -50,8 +50,10 @@ def region_ranks(
 ) -> Ranks:
     """The rank reads over all shards of a region; see `SortedSets` for the arguments."""
 
-    async def ask_owner(placed: BoardWindow, shard: int) -> tuple[int, int]:
-        size = await SHARD_SIZE.ask(shards, shard, ShardMembers(*about(placed), []))
+    async def ask_owner(board_window: BoardWindow, shard: int) -> tuple[int, int]:
+        size = await SHARD_SIZE.ask(
+            shards, shard, ShardMembers(*window_reference(board_window), [])
+        )
         return size.total, size.lsn
 
     parts = config, store.reads, own, watermarks, store.replica

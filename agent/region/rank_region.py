@@ -91,36 +91,41 @@ class RankRegion(ABC):
         """A window of a board in use; see `window_of`."""
         state = self.state
         board = state.catalog.board(name)
-        placed = self.windows.get((name, text))
-        if placed is not None and placed.board is board:
-            window = placed.window
+        board_window = self.windows.get((name, text))
+        if board_window is not None and board_window.board is board:
+            window = board_window.window
             if window.start_ms <= self.board_now_ms() < window.end_ms:
-                return placed
-        placed = window_of(self, state, board, text)
-        if not placed.slides and self.board_now_ms() < placed.window.end_ms:
+                return board_window
+        board_window = window_of(self, state, board, text)
+        if not board_window.slides and self.board_now_ms() < board_window.window.end_ms:
             if len(self.windows) >= OPEN_WINDOWS_MAX:
                 self.windows.clear()
-            self.windows[name, text] = placed
-        return placed
+            self.windows[name, text] = board_window
+        return board_window
 
 
 def window_of(region: RankRegion, state: Policy, board: Board, text: str | None) -> BoardWindow:
     """A window by name (the one open now) or id, by default the first one; or `unknown_window`."""
     now_ms = region.board_now_ms()
-    placed = board.place(board.resolve(text, now_ms))
-    if is_gone(state, placed, now_ms):
-        over = placed.expires_ms if placed.expires_ms is not None else placed.window.end_ms
+    board_window = board.place(board.resolve(text, now_ms))
+    if is_gone(state, board_window, now_ms):
+        over = (
+            board_window.expires_ms
+            if board_window.expires_ms is not None
+            else board_window.window.end_ms
+        )
         raise NotFound(
             "unknown_window",
-            f"window: {placed.window.id!r} of board {board.name!r} expired at {rfc3339(over)}",
+            f"window: {board_window.window.id!r} of board {board.name!r}"
+            f" expired at {rfc3339(over)}",
             hint="`keep` in the board definition sets how long windows are retained after their"
             " grace period",
         )
-    return placed
+    return board_window
 
 
-def is_gone(state: Policy, placed: BoardWindow, now_ms: int) -> bool:
+def is_gone(state: Policy, board_window: BoardWindow, now_ms: int) -> bool:
     """Whether a window has expired by this process's clock, or was collected in all regions."""
-    if placed.expires_ms is not None and placed.expires_ms <= now_ms:
+    if board_window.expires_ms is not None and board_window.expires_ms <= now_ms:
         return True
-    return not placed.slides and state.marks.collects(placed.space)
+    return not board_window.slides and state.marks.collects(board_window.space)

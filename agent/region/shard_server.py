@@ -60,17 +60,17 @@ async def _lag(region: Region, _request: None) -> dict[str, int | None]:
 @SHARD_SIZE
 async def _size(region: Region, request: ShardMembers) -> ShardSize:
     """The size of this shard's sorted set, and what it includes."""
-    reading = await region.ranks.local_size(_placed(region, request))
+    reading = await region.ranks.local_size(_requested_window(region, request))
     return ShardSize((), reading.total, reading.lsn, reading.as_of)
 
 
 @SHARD_STANDINGS
 async def _standings(region: Region, request: ShardMembers) -> list[Standing | None]:
     """The standings of members of this shard."""
-    return await region.standings.here(_placed(region, request), request.members)
+    return await region.standings.here(_requested_window(region, request), request.members)
 
 
-def _placed(region: Region, request: ShardMembers) -> BoardWindow:
+def _requested_window(region: Region, request: ShardMembers) -> BoardWindow:
     """Resolve the window; raises `rebuilding` if this shard has another definition."""
     board = region.queue.state.catalog.find(request.board)
     if (

@@ -13,7 +13,7 @@ from agent.boards.rules.base import Standing
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
 from agent.ranks.coalesce import Coalescer
-from agent.region.merged_ranks import ShardMembers, about
+from agent.region.merged_ranks import ShardMembers, window_reference
 from agent.region.shard_client import ShardCall, Shards
 from agent.shards import shard_of
 from agent.store.async_store import AsyncStore
@@ -36,40 +36,42 @@ class Standings:
             self._read_together, TOGETHER_MAX
         )
 
-    async def of(self, placed: BoardWindow, members: Sequence[bytes]) -> _Standings:
+    async def of(self, board_window: BoardWindow, members: Sequence[bytes]) -> _Standings:
         """The standing of each member; None if it has none or its shard is unreachable."""
         places: dict[int, list[int]] = {}
         for at, member in enumerate(members if self._shards.count > 1 else members[:1]):
             places.setdefault(shard_of(member, self._shards.count), []).append(at)
         if len(places) == 1:
-            return await self._of_shard(placed, next(iter(places)), members)
+            return await self._of_shard(board_window, next(iter(places)), members)
         standings: _Standings = [None] * len(members)
-        parts = (self._of_shard(placed, s, [members[i] for i in at]) for s, at in places.items())
+        parts = (
+            self._of_shard(board_window, s, [members[i] for i in at]) for s, at in places.items()
+        )
         for at_each, part in zip(places.values(), await asyncio.gather(*parts), strict=True):
             for at, standing in zip(at_each, part, strict=True):
                 standings[at] = standing
         return standings
 
-    def here(self, placed: BoardWindow, members: Sequence[bytes]) -> Awaitable[_Standings]:
+    def here(self, board_window: BoardWindow, members: Sequence[bytes]) -> Awaitable[_Standings]:
         """The standings of members of this shard."""
-        return self._of_shard(placed, self._shards.own, members)
+        return self._of_shard(board_window, self._shards.own, members)
 
     def _of_shard(
-        self, placed: BoardWindow, shard: int, members: Sequence[bytes]
+        self, board_window: BoardWindow, shard: int, members: Sequence[bytes]
     ) -> Awaitable[_Standings]:
-        return self._coalescer.ask((shard, placed.space), (placed, members))
+        return self._coalescer.ask((shard, board_window.space), (board_window, members))
 
     async def _read_together(
         self, subject: tuple[int, bytes], requests: Sequence[_Request]
     ) -> list[_Standings]:
-        shard, placed = subject[0], requests[-1][0]
+        shard, board_window = subject[0], requests[-1][0]
         members = [*chain.from_iterable(map(itemgetter(1), requests))]
         if self._async_store is not None and shard == self._shards.own:
-            read = partial(read_standings, placed=placed, members=members)
+            read = partial(read_standings, board_window=board_window, members=members)
             standings = await self._async_store.read_briefly(read)
         else:
             try:
-                request = ShardMembers(*about(placed), members)
+                request = ShardMembers(*window_reference(board_window), members)
                 standings = await SHARD_STANDINGS.ask(self._shards, shard, request)
             except Unavailable:  # ranks are served anyway, with what Redis has
                 standings = [None] * len(members)

@@ -102,15 +102,15 @@ async def _wait_until_ranked(region: Region, awaited: Awaited) -> bool:
     if not position.covered(state):  # it came over the bridge, so no vector in Redis covers it
         lsn = state.lsn
     while True:
-        placed = region.window(board, window)  # each time: the board may be reset meanwhile
+        board_window = region.window(board, window)  # each time: the board may be reset meanwhile
         left_s = until_s - clock()
         if left_s <= 0 or not await region.projector.wait_for(
-            placed.board.name, placed.window.id, left_s, lsn=lsn, stamp=stamp
+            board_window.board.name, board_window.window.id, left_s, lsn=lsn, stamp=stamp
         ):
             raise _too_stale(region, position)
         region.ranks.sets.require_newest()
         try:
-            await region.ranks.local_size(placed)
+            await region.ranks.local_size(board_window)
         except Unavailable as error:
             if error.code != "rebuilding":
                 raise

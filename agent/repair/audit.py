@@ -359,7 +359,7 @@ class Auditor:
         windows: Sequence[BoardWindow | None] = self._projector.followed_windows(part.name)
         if not windows:  # comparing the default window gives the reason
             windows = [None if board is None else board.place(board.resolve(None, self._now_ms()))]
-        results = [await self._compare(placed) for placed in windows]
+        results = [await self._compare(board_window) for board_window in windows]
         part.compared = sum(result.members for result in results)
         part.differences = sum(result.count for result in results)
         unsettled = sum(result.unsettled for result in results)
@@ -376,13 +376,13 @@ class Auditor:
             and part.differences > 0
             and self._projector.rebuild([part.name]) is not None
         )
-        for placed, result in zip(windows, results, strict=True):
+        for board_window, result in zip(windows, results, strict=True):
             if result.count:
-                left = await self._remaining_after_repair(placed) if repaired else None
-                self._report_ranks(placed, result, left)
+                left = await self._remaining_after_repair(board_window) if repaired else None
+                self._report_ranks(board_window, result, left)
 
     def _report_ranks(
-        self, placed: BoardWindow | None, result: Comparison, left: set[bytes] | None
+        self, board_window: BoardWindow | None, result: Comparison, left: set[bytes] | None
     ) -> None:
         """Report a window's differences. `left` are those after a repair; None if unknown."""
         report = self.report
@@ -390,11 +390,11 @@ class Auditor:
             report.add(
                 AuditDifference(
                     kind=DifferenceKind.RANK,
-                    board=PROFILES if placed is None else placed.board.name,
+                    board=PROFILES if board_window is None else board_window.board.name,
                     member=each.member.decode(errors="backslashreplace"),
                     slot=""
-                    if placed is None or placed.counted.series.endless
-                    else placed.window.id,
+                    if board_window is None or board_window.counted.series.endless
+                    else board_window.window.id,
                     other="redis",
                     here=each.in_sqlite,
                     there=each.in_redis,
@@ -406,26 +406,26 @@ class Auditor:
         report.found += unlisted
         report.mended += unlisted if left is not None and not left else 0
 
-    async def _compare(self, placed: BoardWindow | None) -> Comparison:
+    async def _compare(self, board_window: BoardWindow | None) -> Comparison:
         """Compare a window, waiting up to FILLING_S if it is being rebuilt."""
         deadline_s = asyncio.get_running_loop().time() + FILLING_S
         while True:
             log = self._peers.state.log
             comparer = (
                 ProfileComparer(self._async_store, self._client, log)
-                if placed is None
-                else WindowComparer(self._async_store, self._client, placed, log)
+                if board_window is None
+                else WindowComparer(self._async_store, self._client, board_window, log)
             )
             result = await comparer.compare_all()
             if result.reason != Reason.FILLING or asyncio.get_running_loop().time() > deadline_s:
                 return result
             await asyncio.sleep(POLL_S)
 
-    async def _remaining_after_repair(self, placed: BoardWindow | None) -> set[bytes] | None:
+    async def _remaining_after_repair(self, board_window: BoardWindow | None) -> set[bytes] | None:
         """The members that still differ after a window was rebuilt; None if that is unknown."""
         deadline_s = asyncio.get_running_loop().time() + RANKS_RECHECK_S
         while True:
-            result = await self._compare(placed)
+            result = await self._compare(board_window)
             if not (result.count or result.reason):
                 return set()
             if asyncio.get_running_loop().time() > deadline_s:

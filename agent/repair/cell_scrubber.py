@@ -39,7 +39,7 @@ from agent.repair.page_compare import (
 from agent.repair.range_calls import CELLS_MAX, Ranges
 from agent.repair.recount import Recount, Recounting
 from agent.replica.collection import DeleteCells
-from agent.replica.received import Mend, Repair
+from agent.replica.received import RepairCorrupt, RepairMissing
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in
@@ -288,7 +288,7 @@ class CellScrubber:
             fields = log_fields(pair, self._peers.state.erased)
             logger.error("acknowledged_cell_missing", **fields, peer=peer)
         rows = tuple(pair.there for pair in pairs if pair.there is not None)
-        changed = (await self._peers.queue.submit(Repair(rows, peer))).changed
+        changed = (await self._peers.queue.submit(RepairMissing(rows, peer))).changed
         self.counts.repaired += changed
         return changed
 
@@ -355,7 +355,7 @@ class CellScrubber:
         if result.flips or result.missing:
             logger.error("root_or_cell_count_wrong", missing_cells=result.missing)
         if result:
-            await self._peers.queue.submit(Mend(correction=result.correction()))
+            await self._peers.queue.submit(RepairCorrupt(correction=result.correction()))
             self.counts.sums += len(result.sums) + len(result.totals)
         await self._quarantine(result.impossible)
 

@@ -22,10 +22,10 @@ STRAYS = Script("group_strays.lua")
 STRAYS_PAGE = 500  # elements per script call
 
 
-def expected_groups(placed: BoardWindow, member: Projected) -> str | None:
+def expected_groups(board_window: BoardWindow, member: Projected) -> str | None:
     """The description that `indexed_groups` should give a member."""
     groups = member.groups or {}
-    groupings = placed.definition.groups or ()
+    groupings = board_window.definition.groups or ()
     names = [group_name(each.name, groups.get(each.slot, b"")) for each in groupings]
     if not groupings or not (member.composite or any(names)):
         return None

@@ -42,7 +42,7 @@ from agent.gossip.wire import check_tables, pack_rows, read_row
 from agent.limits import INT64_MIN, MEMBER_BYTES_MAX, SLOT_BYTES_MAX, SPACE_BYTES_MAX
 from agent.repair.page_compare import Page, PageAnswer, PeerRow, Position, answer_page
 from agent.repair.verdict import PeerCell, Wanted, peer_cell
-from agent.replica.received import Repair
+from agent.replica.received import RepairMissing
 from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
 
@@ -208,7 +208,7 @@ class Ranges:
         changed = 0
         if intact_rows:
             changed = (
-                await self._peers.queue.submit(Repair(intact_rows, call.sender.agent))
+                await self._peers.queue.submit(RepairMissing(intact_rows, call.sender.agent))
             ).changed
             if changed:
                 self.repaired()

@@ -21,7 +21,7 @@ from agent.crdt.fingerprint import Stored, is_intact
 from agent.crdt.slot import TALLIED_KINDS
 from agent.crdt.space import is_own
 from agent.crdt.total import Total
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.store.lookup import above, fetch_all
 from agent.store.runs import Sums, counted_sums, stored_sums
 from agent.store.snapshot import SqliteSnapshot, intact_total
@@ -73,9 +73,9 @@ class Recount:
     def __bool__(self) -> bool:
         return bool(self.sums or self.totals or self.flips or self.missing or self.missing_records)
 
-    def correction(self) -> Correction:
+    def correction(self) -> SumsFix:
         """The change that corrects the sums."""
-        return Correction(
+        return SumsFix(
             runs={run: counted.minus(kept) for run, kept, counted in self.sums},
             flips=self.flips,
             cells=self.missing,

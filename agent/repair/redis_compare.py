@@ -78,15 +78,15 @@ class WindowComparer(Comparer[RankEntry]):
         self,
         async_store: AsyncStore,
         client: RankClient,
-        placed: BoardWindow,
+        board_window: BoardWindow,
         log: int,
         *,
         page: int = PAGE,
         rest_s: float = 0.0,
     ) -> None:
         super().__init__(async_store, client, log, rest_s=rest_s)
-        self._placed, self._page, self._board = placed, page, placed.board.name
-        self._key = client.keys.board(self._board, placed.window.id)
+        self._board_window, self._page, self._board = board_window, page, board_window.board.name
+        self._key = client.keys.board(self._board, board_window.window.id)
 
     async def _compare_all(self, result: Comparison) -> None:
         await super()._compare_all(result)
@@ -106,7 +106,7 @@ class WindowComparer(Comparer[RankEntry]):
         return result
 
     async def _compare_sample(self, random: Random, result: Comparison) -> None:
-        order = () if self._placed.encoding.low else ("REV",)
+        order = () if self._board_window.encoding.low else ("REV",)
         best = await self._client.command("ZRANGE", self._key, 0, TOP - 1, *order)
         in_redis = await self._client.command("ZRANDMEMBER", self._key, SAMPLE // 2)
         # Members that Redis lacks are found only among those of SQLite.
@@ -120,7 +120,7 @@ class WindowComparer(Comparer[RankEntry]):
 
     async def _check_strays(self, start: int, result: Comparison) -> int:
         """Report the stray elements of one page of the group index; returns the index's size."""
-        if not self._placed.definition.groups:
+        if not self._board_window.definition.groups:
             return 0
         strays, size = await count_strays(self._client, self._key, start)
         if strays:
@@ -129,9 +129,9 @@ class WindowComparer(Comparer[RankEntry]):
         return size
 
     async def _skip_reason(self) -> tuple[Reason, str] | None:
-        if self._placed.computed:
+        if self._board_window.computed:
             return Reason.COMPUTED, "periodically computed windows are not compared"
-        meta_key = self._client.keys.meta(self._board, self._placed.window.id)
+        meta_key = self._client.keys.meta(self._board, self._board_window.window.id)
         fields, meta_fields = await self._client.hashes([self._client.keys.watermark, meta_key])
         watermark = watermark_in(fields)
         if watermark is None:
@@ -141,31 +141,35 @@ class WindowComparer(Comparer[RankEntry]):
         meta = texts(meta_fields)
         if not meta:
             return Reason.FILLING, "the window is being rebuilt, or is empty and not open"
-        if meta.get(TENURE, "") != watermark.tenure or not fits(meta, self._placed):
+        if meta.get(TENURE, "") != watermark.tenure or not fits(meta, self._board_window):
             return Reason.FILLING, "the window is being rebuilt"
         return None
 
     def _report(
         self, name: bytes, stored: RankEntry, actual: RankEntry, result: Comparison
     ) -> None:
-        result.add(name, stored.words(self._placed.encoding), actual.words(self._placed.encoding))
+        result.add(
+            name,
+            stored.words(self._board_window.encoding),
+            actual.words(self._board_window.encoding),
+        )
         result.needs_refill |= stored.groups != actual.groups
 
     # --- SQLite ----------------------------------------------------------------------------
 
     async def _members_after(self, after: bytes, page: int = 0) -> tuple[list[bytes], bytes | None]:
-        placed, page = self._placed, page or self._page
+        board_window, page = self._board_window, page or self._page
         scanned = await self._async_store.read(
-            lambda snapshot: read_members(snapshot, placed, after, page)
+            lambda snapshot: read_members(snapshot, board_window, after, page)
         )
         names = (*scanned.scores_and_members[1::2], *scanned.counters[::2])
         names += tuple(each.member for each in scanned.indexed)
         return [*dict.fromkeys(names)], scanned.last
 
     async def _read_sqlite(self, members: Collection[bytes]) -> Expected[RankEntry]:
-        placed, names = self._placed, list(members)
+        board_window, names = self._board_window, list(members)
         entries, lsn = await self._async_store.read(
-            lambda snapshot: (_expected(snapshot, placed, names), snapshot.newest_lsn)
+            lambda snapshot: (_expected(snapshot, board_window, names), snapshot.newest_lsn)
         )
         return entries, entries, lsn
 
@@ -173,10 +177,10 @@ class WindowComparer(Comparer[RankEntry]):
         """How many members the set should have at an lsn; None if the window is too busy."""
 
         def count(snapshot: SqliteSnapshot) -> int | None:
-            unflushed = snapshot.unflushed_members(self._placed.space)
+            unflushed = snapshot.unflushed_members(self._board_window.space)
             if snapshot.newest_lsn != lsn or unflushed > UNFLUSHED_MAX:
                 return None
-            return count_ranked(snapshot, self._placed)
+            return count_ranked(snapshot, self._board_window)
 
         return await self._async_store.read(count)
 
@@ -190,16 +194,16 @@ class WindowComparer(Comparer[RankEntry]):
         if not members:
             return {}
         scores = await self._client.command("ZMSCORE", self._key, *members)
-        declared = stored = self._placed.encoding
+        declared = stored = self._board_window.encoding
         if declared.headroom:
-            meta_key = self._client.keys.meta(self._board, self._placed.window.id)
+            meta_key = self._client.keys.meta(self._board, self._board_window.window.id)
             (meta,) = await self._client.hashes([meta_key])
-            stored = declared.in_redis(wide=is_wide(texts(meta), self._placed))
+            stored = declared.in_redis(wide=is_wide(texts(meta), self._board_window))
         strings: Sequence[bytes | None] = [None] * len(members)
         if self._board == COUNTERS:
             strings = await self._client.command("MGET", *map(self._client.keys.counter, members))
         indexed: Sequence[str | None] = [None] * len(members)
-        if self._placed.definition.groups:
+        if self._board_window.definition.groups:
             indexed = await indexed_groups(self._client, self._key, members)
         return {
             name: RankEntry(
@@ -226,18 +230,18 @@ class WindowComparer(Comparer[RankEntry]):
 
 
 def _expected(
-    snapshot: SqliteSnapshot, placed: BoardWindow, members: Sequence[bytes]
+    snapshot: SqliteSnapshot, board_window: BoardWindow, members: Sequence[bytes]
 ) -> dict[bytes, RankEntry]:
     """The entries that Redis should have for some members."""
-    board, scope, policy = placed.board.name, placed.scope, policy_of(snapshot.state)
+    board, scope, policy = board_window.board.name, board_window.scope, policy_of(snapshot.state)
     entries = dict.fromkeys(members, MISSING)
-    for row in read_projected(snapshot, [(placed, members)]):
+    for row in read_projected(snapshot, [(board_window, members)]):
         if row.composite is not None:
             composite = None if policy.hides(row.member, scope) else int(row.composite)
             entries[row.member] = RankEntry(
                 composite, str(row.score) if board == COUNTERS else None
             )
-        if groups := expected_groups(placed, as_indexed(policy, scope, row)):
+        if groups := expected_groups(board_window, as_indexed(policy, scope, row)):
             entries[row.member] = entries[row.member]._replace(groups=groups)
     return entries
 
@@ -253,8 +257,8 @@ async def compare_keys(
     Raises:
         redis.exceptions.RedisError, OSError: Redis is unreachable.
     """
-    expected = meta_of(window.placed, wide=window.wide)
-    if not window.placed.computed:
+    expected = meta_of(window.board_window, wide=window.wide)
+    if not window.board_window.computed:
         expected[TENURE] = windows.rebuild_queue.tenure
     else:  # these fields change when the window is computed
         expected = {name: text for name, text in expected.items() if name not in MOVING_FIELDS}
@@ -267,7 +271,7 @@ async def compare_keys(
         for name, text in expected.items()
         if meta.get(name) != text
     ]
-    if not window.placed.computed and AS_OF in meta:
+    if not window.board_window.computed and AS_OF in meta:
         wrong.append(f"unexpected meta field {AS_OF}")
     for key in (*window.keys_of(window.key), window.meta):
         remaining_ms = int(await client.command("PTTL", key))

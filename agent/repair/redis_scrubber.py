@@ -201,11 +201,11 @@ class RedisScrubber:
         if id_ == PROFILES_ID and watermark is not None:
             log = watermark.claim.log
             return ProfileComparer(self._async_store, self._client, log, rest_s=PAGE_REST_S)
-        if window is None or window.placed.computed or watermark is None:
+        if window is None or window.board_window.computed or watermark is None:
             return None
         log = watermark.claim.log
         return WindowComparer(
-            self._async_store, self._client, window.placed, log, rest_s=PAGE_REST_S
+            self._async_store, self._client, window.board_window, log, rest_s=PAGE_REST_S
         )
 
     def _must_wait(self) -> bool:

@@ -12,7 +12,7 @@ from agent.crdt.idempotency_record import compensation
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.limits import INT64_MAX, INT64_MIN
-from agent.replica.received import Correction, Mend
+from agent.replica.received import RepairCorrupt, SumsFix
 
 
 class Wanted(NamedTuple):
@@ -108,7 +108,7 @@ def judge(
     return Verdict(None, "deleted: no other agent has it", lost=True, dropped=True)
 
 
-def repair_of(cells: Mapping[Key, Row], verdicts: Mapping[Key, Verdict]) -> Mend:
+def repair_of(cells: Mapping[Key, Row], verdicts: Mapping[Key, Verdict]) -> RepairCorrupt:
     """The operation that replaces or deletes corrupt cells according to the verdicts.
 
     Args:
@@ -117,7 +117,7 @@ def repair_of(cells: Mapping[Key, Row], verdicts: Mapping[Key, Verdict]) -> Mend
     rows = tuple(verdict.row for verdict in verdicts.values() if verdict.row is not None)
     lost = frozenset(cells[key].inc for key, verdict in verdicts.items() if verdict.lost)
     dropped = tuple(key for key, verdict in verdicts.items() if verdict.dropped)
-    return Mend(rows, Correction(dropped=dropped) if dropped else None, lost)
+    return RepairCorrupt(rows, SumsFix(dropped=dropped) if dropped else None, lost)
 
 
 def restored(cell: Stored) -> Row | None:

@@ -16,10 +16,14 @@ def adjusted_standings(batch: WriteBatch, outcome: Outcome) -> dict[Row, Standin
     """On boards with adjusted registers, each changed member's standing, by its last row."""
     standings: dict[Row, Standing | None] = {}
     for space in sorted(outcome.spaces):
-        placed = outcome.state.catalog.placed(space)
-        if placed is None or not placed.board.has_adjusted_registers or not placed.counted.shown:
+        board_window = outcome.state.catalog.window_of(space)
+        if (
+            board_window is None
+            or not board_window.board.has_adjusted_registers
+            or not board_window.counted.shown
+        ):
             continue
-        rule = placed.board.scoring
+        rule = board_window.board.scoring
         if not isinstance(rule, Register):  # the marker outlives a reset to another rule
             continue
         rows = {row[1]: row for row in outcome.rows if row[0] == space and row[2][0] in rule.kinds}

@@ -189,8 +189,8 @@ def _move_aside(batch: WriteBatch, row: Row) -> None:
 
 def _vacate_seat(batch: WriteBatch, row: Row) -> None:
     """Keep an erased member's seat in a league without its name, because moves count the seats."""
-    placed = batch.state.catalog.placed(row.space)
-    groupings = () if placed is None else placed.definition.groups or ()
+    board_window = batch.state.catalog.window_of(row.space)
+    groupings = () if board_window is None else board_window.definition.groups or ()
     if any(each.tiers and each.slot == row.slot for each in groupings):
         key, value = (
             (row.space, erasures.seat_pseudonym(row.member), row.slot),

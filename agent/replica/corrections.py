@@ -249,19 +249,19 @@ def agents_ignoring_adjustments(state: State) -> list[str]:
 
 def open_route(batch: WriteBatch, board: Board, text: str | None, at_ms: int) -> Route:
     """Resolve a window name at `at_ms`, or a window ID. It must still accept entries."""
-    placed = board.place(board.resolve(text, at_ms))
-    if placed.slides:
+    board_window = board.place(board.resolve(text, at_ms))
+    if board_window.slides:
         raise Malformed(
-            f"{placed.window.id!r} is a sliding window, which is computed from entries only",
+            f"{board_window.window.id!r} is a sliding window, which is computed from entries only",
             field="window",
             hint="ban the member to hide it from sliding windows",
         )
-    for route in batch.writer().routing(board).at(placed.window.start_ms).open:
-        if route.space == placed.space:
+    for route in batch.writer().routing(board).at(board_window.window.start_ms).open:
+        if route.space == board_window.space:
             return route
     raise OutOfRange(
         "window_closed",
-        f"{placed.window.id!r} is not open",
+        f"{board_window.window.id!r} is not open",
         field="window",
         hint="a window accepts changes until its grace period ends",
     )

@@ -51,8 +51,8 @@ class Discount(Operation):
         state.ring.require(KEY_HISTORY)  # or misjudge the overlap with old duplicates
         outcome = Discounted({}, [])
         for space in self.spaces:
-            placed, owner = state.catalog.placed(space), (space, self.member)
-            if placed is None or state.marks.collects(space):
+            board_window, owner = state.catalog.window_of(space), (space, self.member)
+            if board_window is None or state.marks.collects(space):
                 continue
             counters = {
                 inc: (up, down, b"")
@@ -64,9 +64,9 @@ class Discount(Operation):
             amount = _amount(writes, cells)
             cells.pop(ADJUSTMENT_SLOT, None)
             if amount != _amount(writes, cells):
-                outcome.corrected.append(placed.window.id)
+                outcome.corrected.append(board_window.window.id)
             if amount:
-                outcome.amounts[placed.window.id] = amount
+                outcome.amounts[board_window.window.id] = amount
             for slot, value in () if self.preview else writes.items():
                 write_marker(batch, board, DISCOUNTS_MARKER)
                 current = batch.row((*owner, slot))

@@ -189,10 +189,10 @@ def with_late(outcome: Outcome, loaded: WorkingSet) -> Outcome:
     dropped = {row[0] for row in outcome.deleted}
     late: dict[bytes, int | None] = {}
     for space in outcome.spaces | dropped:
-        placed = _closed(state, space)
-        if placed is not None:
+        board_window = _closed(state, space)
+        if board_window is not None:
             outcome = outcome.expanded()
-            late[space] = None if space in dropped else _added(placed, space, outcome, loaded)
+            late[space] = None if space in dropped else _added(board_window, space, outcome, loaded)
     if not late:
         return outcome
     touched, floor = {**state.touched, **dict.fromkeys(late, state.lsn)}, state.touched_floor
@@ -208,11 +208,11 @@ def changed_since(state: State, space: bytes, lsn: int) -> bool:
 
 def is_seated(state: State, space: bytes, total: int) -> bool:
     """Whether a closed window's seats let it be certified. `total` is 0 if it has no members."""
-    placed = state.catalog.placed(space)
+    board_window = state.catalog.window_of(space)
     return not total or all(
         (lsn := state.seated.get((space, league.grouping.name))) is not None
         and not changed_since(state, space, lsn)
-        for league in (leagues_of(placed.board) if placed else ())
+        for league in (leagues_of(board_window.board) if board_window else ())
         if space.startswith(league.prefix)
     )
 
@@ -227,15 +227,17 @@ def _closed(state: State, space: bytes) -> BoardWindow | None:
         return None
     if state.marks.collects(space):
         return None
-    placed = state.catalog.placed(space)
-    return placed if placed is not None and placed.counted.shown else None
+    board_window = state.catalog.window_of(space)
+    return board_window if board_window is not None and board_window.counted.shown else None
 
 
-def _added(placed: BoardWindow, space: bytes, outcome: Outcome, loaded: WorkingSet) -> int | None:
-    rule = placed.board.scoring
-    if rule.sketched or (rule.register is not None and placed.board.has_adjusted_registers):
+def _added(
+    board_window: BoardWindow, space: bytes, outcome: Outcome, loaded: WorkingSet
+) -> int | None:
+    rule = board_window.board.scoring
+    if rule.sketched or (rule.register is not None and board_window.board.has_adjusted_registers):
         return None
-    if placed.definition.groups:
+    if board_window.definition.groups:
         return None  # a member's digest covers its groups, which the outcome need not contain
     rows = {row[:2]: row for row in outcome.rows if row[0] == space and row[2][0] in rule.kinds}
     if rule.register is not None and any(row.slot[0] != rule.register for row in rows.values()):

@@ -155,7 +155,7 @@ def _not_ahead(times: Times, latest_ms: int) -> Times:
 
 
 @dataclass(frozen=True, slots=True)
-class Repair(_FromPeer):
+class RepairMissing(_FromPeer):
     """Cells that a peer holds and this agent lacks, though it has read the peer's log beyond them.
 
     Each one that changes the state is an alarm (`covered_changed`): an exchange would not bring it.
@@ -195,7 +195,7 @@ class Import(_Rows):
 
 
 @dataclass(frozen=True, slots=True)
-class Correction:
+class SumsFix:
     """What is wrong with the sums over cells that are right themselves.
 
     runs: what to add to the sums of runs (agent/store/runs.py), and with them to the root.
@@ -213,7 +213,7 @@ class Correction:
 
 
 @dataclass(frozen=True, slots=True)
-class Mend(_Rows, StoreOperation):
+class RepairCorrupt(_Rows, StoreOperation):
     """Replace damaged cells by the values that peers have.
 
     A cell that is damaged no more when its turn comes is joined like any other. Damaged ones can't
@@ -224,7 +224,7 @@ class Mend(_Rows, StoreOperation):
     """
 
     rows: tuple[Row, ...] = ()
-    correction: Correction | None = None
+    correction: SumsFix | None = None
     lost: frozenset[int] = frozenset()
 
 

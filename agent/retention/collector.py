@@ -26,7 +26,7 @@ from agent.replica.collection import DeleteCells, SetRetentionMarks
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
-from agent.retention.due import Look, SharedExpiry, look, removal
+from agent.retention.due import DueWork, SharedExpiry, find_due, removal
 from agent.retention.eraser import Eraser
 from agent.retention.heard_time import HeardTime
 from agent.store.async_store import AsyncStore
@@ -115,7 +115,7 @@ class Collector:
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._inputs = Watch(queue.state, lambda its: (its.marks, its.bans, its.erased, its.ring))
         self._looks = ScanTimer(interval_s)
-        self._look, self._look_read = Look(), RepeatedRead[Look](async_store)
+        self._due_work, self._due_work_read = DueWork(), RepeatedRead[DueWork](async_store)
         self._collecting: Sequence[bytes] = ()
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         self.eraser = Eraser(
@@ -135,7 +135,7 @@ class Collector:
         """What is left to do, as of the last turn."""
         return CollectorStatus(
             len(self._collecting),
-            self._look.held,
+            self._due_work.held,
             self.eraser.purging(),
             self.eraser.unconfirmed,
             self._loop.error or self.eraser.vacuum.error,
@@ -182,8 +182,8 @@ class Collector:
         if not self._queue.is_revising:
             heard_ms = self._heard.at(state, self._wall_ms(), now_ms or 0)
         with self._looks.scanning():
-            self._look = due = await self._look_read.run(
-                look,
+            self._due_work = due = await self._due_work_read.run(
+                find_due,
                 state.updated(times={}),  # they change with every exchange
                 now_ms,
                 heard_ms,

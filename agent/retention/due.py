@@ -45,7 +45,7 @@ class SharedExpiry(NamedTuple):
     is_known: bool = True
 
 
-class Look(NamedTuple):
+class DueWork(NamedTuple):
     """What is due, and the state of collection; see CollectorStatus.
 
     operations: to be committed in this order.
@@ -59,7 +59,7 @@ class Look(NamedTuple):
     mended: frozenset[Key] = frozenset()
 
 
-def look(
+def find_due(
     snapshot: Snapshot,
     state: State,
     now_ms: int | None,
@@ -68,7 +68,7 @@ def look(
     damaged: Iterable[Key] = (),
     shared: SharedExpiry | None = None,
     awaits_seeds: bool = False,
-) -> Look:
+) -> DueWork:
     """Compare spaces with marks. An agent that has not caught up sets no marks.
 
     Args:
@@ -113,7 +113,9 @@ def look(
             held.update(dict.fromkeys(marks.behind(place.series, place.window, agents), len(group)))
     mended = frozenset(key for key in damaged if _is_whole(snapshot, key))
     lifts = map(LiftExpiredBans, _batches(state.bans.over(now_ms or 0)))
-    return Look([*map(SetRetentionMarks, _batches(due)), *lifts], sorted(collected), held, mended)
+    return DueWork(
+        [*map(SetRetentionMarks, _batches(due)), *lifts], sorted(collected), held, mended
+    )
 
 
 def removal(snapshot: Snapshot, collected: Sequence[bytes]) -> tuple[list[DeleteCells], DropSpaces]:
@@ -161,17 +163,22 @@ def _waiting(
     for space in (*spaces, *shared.windows):
         if not space.startswith(shape):
             continue
-        place, placed = series_window_of(space), state.catalog.placed(space)
-        if place is None or placed is None or place.series != series or not certifiable(placed):
+        place, board_window = series_window_of(space), state.catalog.window_of(space)
+        if (
+            place is None
+            or board_window is None
+            or place.series != series
+            or not certifiable(board_window)
+        ):
             continue
         if not collected < place.window <= upto:
             continue
-        if not has_expired(placed, final_in(snapshot, space), state, heard_ms):
+        if not has_expired(board_window, final_in(snapshot, space), state, heard_ms):
             waiting.append(place.window)
     return min(waiting, default="")
 
 
-def has_expired(placed: BoardWindow, final: Final, state: State, now_ms: int) -> bool:
+def has_expired(board_window: BoardWindow, final: Final, state: State, now_ms: int) -> bool:
     """Whether all agents have certified a window, and it can no longer be revised.
 
     `keep` starts again when an excluded agent returns, so that a revision can include its entries.
@@ -179,10 +186,10 @@ def has_expired(placed: BoardWindow, final: Final, state: State, now_ms: int) ->
     An agent begins no revision after this time, and deletes the window only when it has all
     agents' writes up to this time. A revision that was committed by then keeps its cells.
     """
-    keep_ms = placed.counted.series.keep_ms
+    keep_ms = board_window.counted.series.keep_ms
     if keep_ms is None or awaits_return(final, state) or not final.certified_by(state.ring.names()):
         return False
-    ends_ms = max(placed.closes_ms, final.returned_ms) + keep_ms
+    ends_ms = max(board_window.closes_ms, final.returned_ms) + keep_ms
     if (released_ms := max(final.approvals.values(), default=0)) >= ends_ms:
         ends_ms = released_ms + keep_ms
     return not final.is_held and ends_ms <= now_ms

@@ -21,7 +21,7 @@ from agent.limits import PAGE_DEFAULT
 from agent.region.consistency import AsOf
 from agent.region.region import Region
 from agent.region.waiting import deadline, stored_after
-from agent.service.answers import WindowAnswer, about
+from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import Context, RankContext, action, run_in
 from agent.service.paging import MemberRead, Page, PageCell, find_cells, read_page
 from agent.service.writes import WriteRequest, refresh_if_rejected, submit_one
@@ -127,12 +127,14 @@ class ShowActor(MemberRead):
 async def show_actor(context: Context, request: ShowActor) -> ActorAnswer:
     """Check whether an actor is present."""
     actor = actor_bytes(request.actor)
-    placed, member, spaces, fresh = find_cells(context.services, request, check_distinct, actor)
+    board_window, member, spaces, fresh = find_cells(
+        context.services, request, check_distinct, actor
+    )
     present = member in await context.services.async_store.read(
         lambda snapshot: members_with_actor(snapshot, spaces, [member], actor)
     )
     return ActorAnswer(
-        **about(placed, fresh),
+        **window_fields(board_window, fresh),
         member=request.member,
         actor=request.actor,
         present=present,
@@ -165,7 +167,7 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
 
     Erased actors are omitted but still count toward the score.
     """
-    placed, member, spaces, fresh = find_cells(context.services, request, check_distinct)
+    board_window, member, spaces, fresh = find_cells(context.services, request, check_distinct)
     cursor, limit = request.cursor, request.limit
     start = b"" if cursor is None else name_bytes(cursor, "cursor")
 
@@ -188,7 +190,7 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
 
     page = await context.services.async_store.read(read)
     return ActorsAnswer(
-        **about(placed, fresh),
+        **window_fields(board_window, fresh),
         member=request.member,
         actors=[cell.name.decode(errors="replace") for cell in page.cells],
         next=None if page.next is None else page.next.decode(errors="replace"),

@@ -33,9 +33,9 @@ class WindowAnswer(_Fresh):
     window: str
 
 
-def about(placed: BoardWindow, fresh: Freshness) -> dict[str, Any]:
+def window_fields(board_window: BoardWindow, fresh: Freshness) -> dict[str, Any]:
     """The fields of a `WindowAnswer`."""
-    return {"board": placed.board.name, "window": placed.window.id, **fresh._asdict()}
+    return {"board": board_window.board.name, "window": board_window.window.id, **fresh._asdict()}
 
 
 class ComparedWindow(msgspec.Struct):

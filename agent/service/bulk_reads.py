@@ -17,7 +17,7 @@ from agent.ranks.reads import AMONG_MAX
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
 from agent.region.waiting import shown_after
-from agent.service.answers import ComparedWindow, RankedEntry, WindowAnswer, about
+from agent.service.answers import ComparedWindow, RankedEntry, WindowAnswer, window_fields
 from agent.service.dispatch import RankContext, RankRead, ReadAfter, action, run_in
 from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show_final_member
 from agent.service.groups import page_group
@@ -159,14 +159,14 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
             raise Malformed("must not be empty", field="members", hint=hint)
         members = _distinct(read.members)
         services.overload.check(Reads.FRIENDS)
-        placed = await _window(context, read, after)
-        return await _among(services, placed, members, read.compare, profiles=read.profiles)
+        board_window = await _window(context, read, after)
+        return await _among(services, board_window, members, read.compare, profiles=read.profiles)
     if read.member is not None:
         name_bytes(read.member)
-        placed = await _window(context, read, after)
+        board_window = await _window(context, read, after)
         return await member_answer(
             services,
-            placed,
+            board_window,
             read.member,
             read.neighbors,
             previous=read.previous,
@@ -174,10 +174,10 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
             compare=read.compare,
             profiles=read.profiles,
         )
-    placed = await _window(context, read, after)
-    group = await page_group(services, placed, read.group, read.group_of)
+    board_window = await _window(context, read, after)
+    group = await page_group(services, board_window, read.group, read.group_of)
     return await page_answer(
-        services, placed, read.limit, group, read.compare, profiles=read.profiles
+        services, board_window, read.limit, group, read.compare, profiles=read.profiles
     )
 
 
@@ -211,10 +211,10 @@ async def _members(context: RankContext, reads: Sequence[Read], after: str | Non
             del names[at]
     results: Sequence[object]
     try:
-        placed = await _window(context, reads[0], after)
+        board_window = await _window(context, reads[0], after)
         results = await member_answers(
             context.services,
-            placed,
+            board_window,
             [*names.values()],
             reads[0].compare,
             profiles=reads[0].profiles,
@@ -255,11 +255,11 @@ class ShowAmong(RankRead):
 async def show_among(context: RankContext, request: ShowAmong) -> AmongAnswer:
     """Rank up to 5,000 members relative to each other."""
     services, members = context.services, _distinct(request.among.members)
-    placed = services.window(request.board, request.window)
+    board_window = services.window(request.board, request.window)
     async with services.room_for(len(members)):
         return await _among(
             services,
-            placed,
+            board_window,
             members,
             request.compare,
             request.max_lag_ms,
@@ -274,22 +274,22 @@ def _distinct(names: Sequence[str]) -> dict[str, bytes]:
 
 async def _among(
     services: RankServices,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     members: Mapping[str, bytes],
     compare: str | None,
     max_lag_ms: int | None = None,
     *,
     profiles: bool,
 ) -> AmongAnswer:
-    view = await services.ranks.among(placed, [*members.values()], profiles=profiles)
+    view = await services.ranks.among(board_window, [*members.values()], profiles=profiles)
     fresh = freshness_of(view.as_of, services.now_ms())
     fresh.require(max_lag_ms)  # before the details of thousands are read
-    entries = await entries_of(services, placed, view)
+    entries = await entries_of(services, board_window, view)
     ranked = {entry.member for entry in entries}
     return AmongAnswer(
-        **about(placed, fresh),
+        **window_fields(board_window, fresh),
         total=len(entries),
         entries=entries,
         missing=[name for name in members if name not in ranked],
-        compared=await compare_ranks(services, placed, compare, entries, among=[*members]),
+        compared=await compare_ranks(services, board_window, compare, entries, among=[*members]),
     )

@@ -83,50 +83,52 @@ class Reinstate(_InWindow):
 async def disqualify(context: Context, request: Disqualify) -> DisqualificationAnswer:
     """Remove a member from one window, open or closed."""
     services, member = context.services, name_bytes(request.member)
-    placed, final = await _find(services, request)
+    board_window, final = await _find(services, request)
     reason, by = checked_reason(request.terms.reason), context.caller.name[:BY_CHARACTERS_MAX]
-    scored = placed.board.scope in await cell_counts(services, member)
-    receipt = await services.queue.submit(SetBan(member, placed.scope, None, reason, by))
-    return _answer(services, request, placed, final, receipt, scored)
+    scored = board_window.board.scope in await cell_counts(services, member)
+    receipt = await services.queue.submit(SetBan(member, board_window.scope, None, reason, by))
+    return _answer(services, request, board_window, final, receipt, scored)
 
 
 @action("admin", writes=True, placement="policy")
 async def reinstate(context: Context, request: Reinstate) -> DisqualificationAnswer:
     """Undo a disqualification, or admit a member whose ban has expired to the next revision."""
     services, member = context.services, name_bytes(request.member)
-    placed, final = await _find(services, request)
+    board_window, final = await _find(services, request)
     reason, by = checked_reason(request.reason or ""), context.caller.name[:BY_CHARACTERS_MAX]
     slots = await services.async_store.read(lambda snapshot: snapshot.slots_of(BANS_SPACE, member))
     intact = [cell for cell in slots if is_value(cell[1])]
-    if (ban := expired_ban(intact, placed, final)) is not None:  # a lift needs something to lift
-        await services.queue.submit(ContinueBans(placed.scope, ((member, ban),), None))
-    receipt = await services.queue.submit(LiftBan(member, placed.scope, reason, by))
-    return _answer(services, request, placed, final, receipt)
+    if (
+        ban := expired_ban(intact, board_window, final)
+    ) is not None:  # a lift needs something to lift
+        await services.queue.submit(ContinueBans(board_window.scope, ((member, ban),), None))
+    receipt = await services.queue.submit(LiftBan(member, board_window.scope, reason, by))
+    return _answer(services, request, board_window, final, receipt)
 
 
 async def _find(services: Services, request: _InWindow) -> tuple[BoardWindow, Final]:
     board = services.queue.state.catalog.board(request.board)
-    placed = board.place(board.resolve(request.window, services.board_now_ms()))
-    return placed, await services.async_store.read(
-        lambda snapshot: final_in(snapshot, placed.space)
+    board_window = board.place(board.resolve(request.window, services.board_now_ms()))
+    return board_window, await services.async_store.read(
+        lambda snapshot: final_in(snapshot, board_window.space)
     )
 
 
 def _answer(
     services: Services,
     request: _InWindow,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     final: Final,
     receipt: Receipt,
     scored: bool | UnsetType = UNSET,
 ) -> DisqualificationAnswer:
     return DisqualificationAnswer(
-        board=placed.board.name,
-        generation=placed.board.generation,
-        window=placed.window.id,
+        board=board_window.board.name,
+        generation=board_window.board.generation,
+        window=board_window.window.id,
         member=request.member,
         disqualified=isinstance(request, Disqualify),
-        hidden=receipt.state.bans.hides(name_bytes(request.member), placed.scope),
+        hidden=receipt.state.bans.hides(name_bytes(request.member), board_window.scope),
         certified=final.in_force is not None,
         changed=bool(receipt.changed),
         position=services.position(receipt.state),

@@ -29,7 +29,7 @@ from agent.errors import Unavailable
 from agent.projection.expected import read_standings
 from agent.ranks.views import View
 from agent.replica.state import State
-from agent.service.answers import WindowAnswer, about, answer_from, time_text
+from agent.service.answers import WindowAnswer, answer_from, time_text, window_fields
 from agent.service.dispatch import Context, action
 from agent.service.paging import MemberCells, MemberRead, find_cells
 from agent.service.services import Services
@@ -177,15 +177,15 @@ class _Read(NamedTuple):
 async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
     """Explain a member's score and rank, by region."""
     services, cells = context.services, find_cells(context.services, request)
-    placed, name = cells.placed, cells.member
-    state, board = services.queue.state, placed.board
+    board_window, name = cells.board_window, cells.member
+    state, board = services.queue.state, board_window.board
     read, view, problem = await _read_both(services, cells)
     standing, entry = read.standing, None if view is None else view.member
-    hidden = state.bans.hides(name, placed.scope)
+    hidden = state.bans.hides(name, board_window.scope)
     bans = (
         await services.async_store.read(lambda snapshot: snapshot.bans_of(name)) if hidden else []
     )
-    counted = standing or (entry if placed.computed else None)
+    counted = standing or (entry if board_window.computed else None)
     more = {
         what: len(items) - PARTS_MAX
         for what, items in (("parts", read.parts), ("keys", read.keys))
@@ -193,15 +193,15 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
     }
     if read.cells >= CELLS_MAX:
         more["cells"] = 1
-    scores, amounts = placed.definition.score_format, placed.definition.entry_format
+    scores, amounts = board_window.definition.score_format, board_window.definition.entry_format
     return ExplainAnswer(
-        **about(placed, cells.fresh),
+        **window_fields(board_window, cells.fresh),
         generation=board.generation,
         version=board.version,
-        rule=placed.definition.rule,
+        rule=board_window.definition.rule,
         member=request.member,
         ranked=entry is not None,
-        why=None if entry is not None else _why(state, placed, name, read, view),
+        why=None if entry is not None else _why(state, board_window, name, read, view),
         score=None if counted is None else scores.show(counted.score),
         reached_at=None if standing is None else time_text(standing.reached_ms),
         parts=[_part(state, part, amounts) for part in read.parts[:PARTS_MAX]],
@@ -213,14 +213,14 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
             (
                 DisqualificationPart(ban.reason, ban.by, rfc3339(ban.at_ms))
                 for ban in bans
-                if ban.scope == placed.scope
+                if ban.scope == board_window.scope
             ),
             None,
         ),
         windows=[WindowPart(id_, scores.show_optional(score)) for id_, score in read.windows],
-        open_at=_open_at(state, placed),
-        tie=None if standing is None else _tie(placed, standing),
-        redis=_redis(placed, read, view, problem, hidden=hidden),
+        open_at=_open_at(state, board_window),
+        tie=None if standing is None else _tie(board_window, standing),
+        redis=_redis(board_window, read, view, problem, hidden=hidden),
         lsn=read.lsn,
     )
 
@@ -233,7 +233,7 @@ async def _read_both(
     while True:
         read = await services.async_store.read(partial(_read, cells=cells))
         try:
-            view = await services.ranks.member(cells.placed, cells.member.decode(), 0)
+            view = await services.ranks.member(cells.board_window, cells.member.decode(), 0)
         except Unavailable as error:
             return read, None, f"{error.detail} ({error.code})"
         reads_left -= 1
@@ -242,35 +242,39 @@ async def _read_both(
 
 
 def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
-    placed, name = cells.placed, cells.member
-    rule = placed.board.scoring
+    board_window, name = cells.board_window, cells.member
+    rule = board_window.board.scoring
     rows: list[Row] = []
     for space in cells.spaces:
         rows += snapshot.rows_of_member(space, name, CELLS_MAX)
-    if placed.slides:
+    if board_window.slides:
         rows = [row for row in rows if row.slot[0] not in ADJUSTMENT_KINDS]
     parts = rule.parts(rows)
     keys: list[Keyed] = []
     if rule.counts_by_agent:
-        records = _facts(snapshot, placed, name)
+        records = _facts(snapshot, board_window, name)
         compensations = {row.slot for row in rows if row.slot[0] == Kind.COMPENSATION}
         for space in cells.spaces:
-            keys += keyed_of(space, placed.board.name, records, compensations, rule.amount)
-    standing = None if placed.computed else read_standings(snapshot, placed, [name])[0]
+            keys += keyed_of(space, board_window.board.name, records, compensations, rule.amount)
+    standing = None if board_window.computed else read_standings(snapshot, board_window, [name])[0]
     windows = [
         (other.window.id, _score(snapshot, other, name))
-        for other in islice(_kept(snapshot, placed.board), PARTS_MAX)
-        if other.window.id != placed.window.id
+        for other in islice(_kept(snapshot, board_window.board), PARTS_MAX)
+        if other.window.id != board_window.window.id
     ]
     return _Read(snapshot.newest_lsn, standing, parts, keys, windows, len(rows))
 
 
-def _facts(snapshot: SqliteSnapshot, placed: BoardWindow, name: bytes) -> list[tuple[bytes, Value]]:
+def _facts(
+    snapshot: SqliteSnapshot, board_window: BoardWindow, name: bytes
+) -> list[tuple[bytes, Value]]:
     """The member's idempotency records from the time of a window."""
-    start_ms = placed.window.start_ms - KEYS_AROUND_MS
-    end_ms = placed.window.end_ms + KEYS_AROUND_MS
+    start_ms = board_window.window.start_ms - KEYS_AROUND_MS
+    end_ms = board_window.window.end_ms + KEYS_AROUND_MS
     records: list[tuple[bytes, Value]] = []
-    for space in snapshot.spaces_of(keys_series(placed.board.name, placed.board.generation)):
+    for space in snapshot.spaces_of(
+        keys_series(board_window.board.name, board_window.board.generation)
+    ):
         decoded = decode_space(space)
         bucket = None if decoded is None else KEYS.window(decoded.window)
         if bucket is not None and bucket.start_ms < end_ms and bucket.end_ms > start_ms:
@@ -291,27 +295,27 @@ def _kept(snapshot: SqliteSnapshot, board: Board) -> Iterable[BoardWindow]:
                 yield board.place(window)
 
 
-def _score(snapshot: SqliteSnapshot, placed: BoardWindow, name: bytes) -> int | None:
-    if placed.board.scoring.sketched:
+def _score(snapshot: SqliteSnapshot, board_window: BoardWindow, name: bytes) -> int | None:
+    if board_window.board.scoring.sketched:
         return None
-    (standing,) = read_standings(snapshot, placed, [name])
+    (standing,) = read_standings(snapshot, board_window, [name])
     return None if standing is None else standing.score
 
 
 def _why(
-    state: State, placed: BoardWindow, name: bytes, read: _Read, view: View | None
+    state: State, board_window: BoardWindow, name: bytes, read: _Read, view: View | None
 ) -> str | None:
-    if state.bans.hides(name, placed.scope):
-        is_banned = state.bans.hides(name, placed.board.scope)
+    if state.bans.hides(name, board_window.scope):
+        is_banned = state.bans.hides(name, board_window.board.scope)
         return f"the member is {'banned' if is_banned else 'disqualified from this window'}"
-    if state.marks.collects(placed.space):
+    if state.marks.collects(board_window.space):
         return "the window has expired"
     if read.standing is None and not read.parts:
         return "the member has no entry in this window"
     if read.standing is None and any(part.kind == "removed" for part in read.parts):
         return "the member's score was removed"
-    if read.standing is None and placed.board.scoring.unranked:
-        return placed.board.scoring.unranked
+    if read.standing is None and board_window.board.scoring.unranked:
+        return board_window.board.scoring.unranked
     return None if view is None else "the score has not reached Redis yet"
 
 
@@ -371,17 +375,17 @@ def _bans(bans: list[Ban], scope: str) -> list[BanPart]:
     ]
 
 
-def _open_at(state: State, placed: BoardWindow) -> list[str]:
-    series, window = placed.counted.marks, placed.window.id
+def _open_at(state: State, board_window: BoardWindow) -> list[str]:
+    series, window = board_window.counted.marks, board_window.window.id
     return sorted(
         agent.name
         for agent in state.ring.active()
-        if not (placed.ends and state.marks.closed_by(agent.name, series, window))
+        if not (board_window.ends and state.marks.closed_by(agent.name, series, window))
     )
 
 
-def _tie(placed: BoardWindow, standing: Standing) -> TiePart:
-    encoding = placed.encoding
+def _tie(board_window: BoardWindow, standing: Standing) -> TiePart:
+    encoding = board_window.encoding
     composite = encoding.composite(standing.score, standing.reached_ms)
     reached = encoding.reached_ms_of(composite)
     return answer_from(
@@ -394,7 +398,7 @@ def _tie(placed: BoardWindow, standing: Standing) -> TiePart:
 
 
 def _redis(
-    placed: BoardWindow,
+    board_window: BoardWindow,
     read: _Read,
     view: View | None,
     problem: str | None,
@@ -406,9 +410,9 @@ def _redis(
     entry, standing = view.member, read.standing
     expected = None
     if standing is not None and not hidden:
-        expected = placed.encoding.composite(standing.score, standing.reached_ms)
+        expected = board_window.encoding.composite(standing.score, standing.reached_ms)
     held = None if entry is None else entry.composite
-    agrees = placed.computed or held == expected
+    agrees = board_window.computed or held == expected
     return RedisPart(
         composite=held,
         rank=None if entry is None else entry.rank,

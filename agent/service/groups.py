@@ -26,29 +26,36 @@ from agent.ranks.steps import Selection
 from agent.ranks.views import View
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
-from agent.service.answers import RankedEntry, WindowAnswer, about
+from agent.service.answers import RankedEntry, WindowAnswer, window_fields
 from agent.service.dispatch import RankContext, RankRead, action
 from agent.service.services import RankServices, Services
 
 
-def selected(placed: BoardWindow, group: str | None, *, is_page: bool = False) -> Selection | None:
+def selected(
+    board_window: BoardWindow, group: str | None, *, is_page: bool = False
+) -> Selection | None:
     """The group that a request's `group` selects; None for the whole window."""
     if group is None:
         return None
-    selection = selection_of(placed.definition.groups, group, is_page)
-    grouping = (placed.definition.groups or ())[selection.position - 1]
-    if grouping.tiers and (name := placed.definition.league_window(grouping)) != placed.window.name:
-        detail = f"{grouping.name!r} is played in the window {name!r}, not {placed.window.name!r}"
+    selection = selection_of(board_window.definition.groups, group, is_page)
+    grouping = (board_window.definition.groups or ())[selection.position - 1]
+    if (
+        grouping.tiers
+        and (name := board_window.definition.league_window(grouping)) != board_window.window.name
+    ):
+        detail = (
+            f"{grouping.name!r} is played in the window {name!r}, not {board_window.window.name!r}"
+        )
         raise Malformed(detail, field="window", hint=f"add window={name}")
     return selection
 
 
 async def note_waiting(
-    services: RankServices, placed: BoardWindow, group: str, member: str, error: NotRanked
+    services: RankServices, board_window: BoardWindow, group: str, member: str, error: NotRanked
 ) -> None:
     """If `group` is a league, say whether a member without a rank in it is waiting for a seat."""
-    if any(each.name == group and each.tiers for each in placed.definition.groups or ()):
-        error.waiting = bool((await services.ranks.among(placed, [member.encode()])).rows)
+    if any(each.name == group and each.tiers for each in board_window.definition.groups or ()):
+        error.waiting = bool((await services.ranks.among(board_window, [member.encode()])).rows)
         if error.waiting:
             error.hint = "the member has a score, and is seated once earlier windows are certified"
 
@@ -67,7 +74,7 @@ async def _stored_group(services: Services, key: Key) -> bytes:
 
 
 async def page_group(
-    services: RankServices, placed: BoardWindow, group: str | None, member: str | None
+    services: RankServices, board_window: BoardWindow, group: str | None, member: str | None
 ) -> str | None:
     """Resolve the `group` and `group_of` of a page. Raises NotRanked if the member has no group."""
     if member is None:
@@ -75,26 +82,30 @@ async def page_group(
     name = name_bytes(member, "group_of")
     if group is None or ":" in group:
         raise Malformed("requires `group` with the name of a grouping", field="group_of")
-    view = await services.ranks.member(placed, member, 0, selected(placed, group))
+    view = await services.ranks.member(board_window, member, 0, selected(board_window, group))
     if view.member_at is not None:
         return view.group
     # Without a score, a member has a group but no row.
-    key = placed.space, name, find_grouping(placed.definition.groups, group, "group").slot
+    key = (
+        board_window.space,
+        name,
+        find_grouping(board_window.definition.groups, group, "group").slot,
+    )
     if (shard := services.shards.of(member)) == services.shards.own:
         value = await _stored_group(services, key)
     else:
         value = await SHARD_GROUP.ask(services.shards, shard, key)
     if not value:
-        where = f"window {placed.window.id!r} of board {placed.board.name!r}"
+        where = f"window {board_window.window.id!r} of board {board_window.board.name!r}"
         error = NotRanked(f"group_of: {member[:80]!r} has no {group!r} group in {where}", 0)
-        await note_waiting(services, placed, group, member, error)
+        await note_waiting(services, board_window, group, member, error)
         raise error
     return group_text(group, value)
 
 
-def add_bands(placed: BoardWindow, view: View, entries: Iterable[RankedEntry]) -> None:
+def add_bands(board_window: BoardWindow, view: View, entries: Iterable[RankedEntry]) -> None:
     """Set the `band` of a view's rows, and in a league their `tier` and `move`."""
-    definition = placed.definition
+    definition = board_window.definition
     if view.group is None:
         for entry in entries if definition.bands else ():
             entry.band = band_of(definition.bands or (), entry.rank, view.total)
@@ -149,14 +160,14 @@ class ListGroups(RankRead):
 async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer:
     """List the groups of a grouping in one window, with their sizes."""
     services = context.services
-    placed = services.window(request.board, request.window)
-    grouping = find_grouping(placed.definition.groups, request.grouping, "grouping")
+    board_window = services.window(request.board, request.window)
+    grouping = find_grouping(board_window.definition.groups, request.grouping, "grouping")
     after = value_bytes(request.cursor, "cursor", DIVISION_BYTES_MAX) if request.cursor else b""
     async with services.room_for(request.limit):
         sizes, last, as_of = await group_sizes(
-            services.ranks, placed, grouping, after, request.limit
+            services.ranks, board_window, grouping, after, request.limit
         )
-    groups, league = [], placed.definition.league(grouping)
+    groups, league = [], board_window.definition.league(grouping)
     for value, size, vacant_seats in sizes:
         text = value.decode(errors="replace")
         tier = UNSET if grouping.size is None else tier_of_division(text)
@@ -165,7 +176,7 @@ async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer
             up, safe = league.lines(text, size + vacant_seats)
             groups[-1].up, groups[-1].down = min(size, up), max(0, size - safe)
     return GroupsAnswer(
-        **about(placed, services.freshness.shown(as_of)),
+        **window_fields(board_window, services.freshness.shown(as_of)),
         grouping=grouping.name,
         groups=groups,
         next=None if last is None else last.decode(errors="replace"),

@@ -14,7 +14,7 @@ from agent.entry import Score
 from agent.limits import PAGE_DEFAULT
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
-from agent.service.answers import WindowAnswer, about
+from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import Context, RankRead, action
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import FinalRequest, find_final
@@ -88,23 +88,23 @@ async def list_jumps(context: Context, request: ListJumps) -> JumpsAnswer:
     """List top members whose score is far better than in their earlier certified windows."""
     services = context.services
     board = services.state.catalog.board(request.board)
-    placed = board.place(board.resolve(request.window, services.board_now_ms()))
-    windows = earlier_windows(placed, request.history, "window")
-    top = await _top(services, placed)
-    history, bests = await _bests(services, placed, windows, [row[1] for row in top.rows])
-    score_format, low = placed.definition.score_format, placed.definition.low
+    board_window = board.place(board.resolve(request.window, services.board_now_ms()))
+    windows = earlier_windows(board_window, request.history, "window")
+    top = await _top(services, board_window)
+    history, bests = await _bests(services, board_window, windows, [row[1] for row in top.rows])
+    score_format, low = board_window.definition.score_format, board_window.definition.low
     order = score_format.columns[0].order if score_format.columns else "low" if low else "high"
     threshold, entries = request.percent or PERCENT_DEFAULTS[order], []
     for rank, member, score in top.rows if history else ():
         best, best_window = bests.get(member, (None, None))
-        percent = None if best is None else _percent_better(placed, score, best)
+        percent = None if best is None else _percent_better(board_window, score, best)
         if percent is None or percent >= threshold:
             shown, shown_best = score_format.show(score), score_format.show_optional(best)
             entry = JumpEntry(rank, member, shown, best is None, shown_best, best_window, percent)
-            entry.banned = services.state.bans.hides(member.encode(), placed.scope) or UNSET
+            entry.banned = services.state.bans.hides(member.encode(), board_window.scope) or UNSET
             entries.append(entry)
     return JumpsAnswer(
-        **about(placed, top.fresh),
+        **window_fields(board_window, top.fresh),
         version=top.version,
         history=history,
         percent=threshold,
@@ -117,20 +117,20 @@ async def list_jumps(context: Context, request: ListJumps) -> JumpsAnswer:
     )
 
 
-def _percent_better(placed: BoardWindow, score: int, best: int) -> int:
-    score, best = map(placed.definition.score_format.leading, (score, best))
-    gain = best - score if placed.definition.low else score - best
+def _percent_better(board_window: BoardWindow, score: int, best: int) -> int:
+    score, best = map(board_window.definition.score_format.leading, (score, best))
+    gain = best - score if board_window.definition.low else score - best
     return min(100 * gain // max(1, min(abs(score), abs(best))), 2**53 - 1)  # exact in JSON
 
 
-async def _top(services: Services, placed: BoardWindow) -> _Top:
+async def _top(services: Services, board_window: BoardWindow) -> _Top:
     """The top of the final standings, which decide prizes, or else of the live ranks."""
-    board, window = placed.board.name, placed.window.id
+    board, window = board_window.board.name, board_window.window.id
     requested = await find_final(services, FinalRequest(board=board, window=window))
     if (certificate := requested.final.in_force) is None:
         view = await services.ranks.page(services.window(board, window), 0, REVIEWED_MAX)
-        entries = await entries_of(services, placed, view, details=False)
-        stored = placed.definition.score_format.stored
+        entries = await entries_of(services, board_window, view, details=False)
+        stored = board_window.definition.score_format.stored
         rows = [(entry.rank, entry.member, stored(entry.score)) for entry in entries]
         return _Top(rows, view.total, None, services.freshness.shown(view.as_of))
     numbers = range(min(certificate.members, REVIEWED_MAX))
@@ -141,13 +141,13 @@ async def _top(services: Services, placed: BoardWindow) -> _Top:
 
 
 async def _bests(
-    services: Services, placed: BoardWindow, windows: Sequence[str], members: Sequence[str]
+    services: Services, board_window: BoardWindow, windows: Sequence[str], members: Sequence[str]
 ) -> tuple[list[str], dict[str, tuple[int, str]]]:
     """Those `windows` that are certified, and each member's best score in them with its window."""
-    history, sign = [], -1 if placed.definition.low else 1
+    history, sign = [], -1 if board_window.definition.low else 1
     bests: dict[str, tuple[int, str]] = {}
     for window in windows:
-        if past := await past_results(services, placed.board, window, members):
+        if past := await past_results(services, board_window.board, window, members):
             history.append(window)
             for member, result in past.by_member.items():
                 if member not in bests or sign * result.score > sign * bests[member][0]:

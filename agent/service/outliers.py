@@ -12,7 +12,7 @@ from agent.ranks.outliers import MEMBERS_MIN, Fence, Outliers, read_outliers
 from agent.ranks.views import Ranked
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
-from agent.service.answers import WindowAnswer, about, time_text
+from agent.service.answers import WindowAnswer, time_text, window_fields
 from agent.service.dispatch import Context, RankRead, action
 
 RULE = "tukey far out"
@@ -69,12 +69,12 @@ class ListOutliers(RankRead):
 async def list_outliers(context: Context, request: ListOutliers) -> OutliersAnswer:
     """List outlier scores for review."""
     services = context.services
-    placed = services.window(request.board, request.window)
-    low, score_format = placed.definition.low, placed.definition.score_format
-    outliers = await read_outliers(services.ranks, placed, request.offset, request.limit)
+    board_window = services.window(request.board, request.window)
+    low, score_format = board_window.definition.low, board_window.definition.score_format
+    outliers = await read_outliers(services.ranks, board_window, request.offset, request.limit)
     fresh = freshness_of(outliers.as_of, services.now_ms())
     return OutliersAnswer(
-        **about(placed, fresh),
+        **window_fields(board_window, fresh),
         offset=request.offset,
         rule=_rule(outliers, score_format, low=low),
         flagged=outliers.flagged,

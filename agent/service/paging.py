@@ -51,7 +51,7 @@ class Page(NamedTuple):
 class MemberCells(NamedTuple):
     """Where a member's cells in a window are, and how fresh they are when they are read now."""
 
-    placed: BoardWindow
+    board_window: BoardWindow
     member: bytes
     spaces: tuple[bytes, ...]
     fresh: Freshness
@@ -76,14 +76,14 @@ def find_cells(
     Args:
         check: rejects boards without such cells. names: others that must not be erased either.
     """
-    placed = services.window(request.board, request.window)
-    check(placed.board)
+    board_window = services.window(request.board, request.window)
+    check(board_window.board)
     # The state is older than the snapshot, so the answer includes at least what it claims.
     member, state = name_bytes(request.member), services.queue.state
-    check_open(state, member, scope=placed.scope)
+    check_open(state, member, scope=board_window.scope)
     check_open(state, *names)
-    newest_first = tuple(reversed(placed.spaces(services.board_now_ms())))
-    return MemberCells(placed, member, newest_first, services.freshness.of(state))
+    newest_first = tuple(reversed(board_window.spaces(services.board_now_ms())))
+    return MemberCells(board_window, member, newest_first, services.freshness.of(state))
 
 
 def check_open(state: State, *names: bytes, scope: str = "") -> None:
@@ -164,14 +164,14 @@ _fields = msgspec.msgpack.Decoder(_Fields)
 _FRACTIONAL = "/fraction"  # after the window's ID; older versions wrote a trend's whole score
 
 
-def cursor_text(placed: BoardWindow, row: Row, *, backward: bool) -> str:
+def cursor_text(board_window: BoardWindow, row: Row, *, backward: bool) -> str:
     """The cursor that continues after a row, or before it."""
-    window = placed.window.id + (_FRACTIONAL if placed.encoding.is_fractional else "")
-    fields = [placed.board.generation, window, backward, row[0], row[1]]
+    window = board_window.window.id + (_FRACTIONAL if board_window.encoding.is_fractional else "")
+    fields = [board_window.board.generation, window, backward, row[0], row[1]]
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).rstrip(b"=").decode()
 
 
-def parse_cursor(text: str, placed: BoardWindow) -> Cursor:
+def parse_cursor(text: str, board_window: BoardWindow) -> Cursor:
     """Parse a cursor of this window; anything else is Malformed."""
     try:
         packed = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
@@ -181,11 +181,13 @@ def parse_cursor(text: str, placed: BoardWindow) -> Cursor:
             f"cursor: {text[:40]!r} is not a valid cursor",
             hint="pass `next` or `previous` from a page unchanged",
         ) from None
-    if placed.encoding.is_fractional:
+    if board_window.encoding.is_fractional:
         if not window.endswith(_FRACTIONAL):
-            composite = max(0, min(composite, placed.encoding.score_limit)) << placed.encoding.b
+            composite = (
+                max(0, min(composite, board_window.encoding.score_limit)) << board_window.encoding.b
+            )
         window = window.removesuffix(_FRACTIONAL)
-    if (generation, window) != (placed.board.generation, placed.window.id):
+    if (generation, window) != (board_window.board.generation, board_window.window.id):
         raise Malformed(
             f"cursor: belongs to window {window[:40]!r}, generation {generation}",
             hint="restart from the first page, without a cursor",

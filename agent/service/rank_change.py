@@ -28,7 +28,7 @@ PRECEDING = "previous"
 
 async def compare_ranks(
     services: RankServices,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     compare: str | None,
     rows: Sequence[ComparedRow],
     *,
@@ -45,16 +45,16 @@ async def compare_ranks(
     if compare is None:
         return UNSET
     if not is_exact:
-        compared = await compare_ranks(services, placed, compare, ())
+        compared = await compare_ranks(services, board_window, compare, ())
         assert compared is not UNSET
         return ComparedWindow(compared.window, "unavailable", None)
     if compare == YESTERDAY:
-        return await compare_with_yesterday(services, placed, rows, group, among)
-    if (window := _window_id(placed, compare, services.board_now_ms())) is None:
+        return await compare_with_yesterday(services, board_window, rows, group, among)
+    if (window := _window_id(board_window, compare, services.board_now_ms())) is None:
         return ComparedWindow(None, "not_certified", None)
     members, grouping = among or [row.member for row in rows], group and group.partition(":")[0]
     try:
-        past = await past_results(services, placed.board, window, members, grouping)
+        past = await past_results(services, board_window.board, window, members, grouping)
     except Unavailable:  # the current ranks are still worth showing
         return ComparedWindow(window, "unavailable", None)
     except NotFound as error:
@@ -62,7 +62,7 @@ async def compare_ranks(
         raise NotFound(error.code, detail, field="compare", hint=error.hint) from None
     if past is None:
         return ComparedWindow(window, "not_certified", None)
-    results = past.by_member if group is None else _in_group(placed, group, past.by_member)
+    results = past.by_member if group is None else _in_group(board_window, group, past.by_member)
     ranks = {member: result.rank for member, result in results.items()}
     if among:
         ordered = sorted(ranks.values())
@@ -72,12 +72,12 @@ async def compare_ranks(
     return ComparedWindow(window, "certified", past.version)
 
 
-def _window_id(placed: BoardWindow, compare: str, now_ms: int) -> str | None:
+def _window_id(board_window: BoardWindow, compare: str, now_ms: int) -> str | None:
     """Resolve `compare`. Returns None if it names the window before a series' first."""
     name_bytes(compare, "compare")
-    board, series = placed.board, placed.counted.series
+    board, series = board_window.board, board_window.counted.series
     if compare == PRECEDING or series.endless:
-        return next(iter(earlier_windows(placed, 1, "compare")), None)
+        return next(iter(earlier_windows(board_window, 1, "compare")), None)
     try:
         window = board.resolve(compare, now_ms)
     except NotFound:
@@ -90,11 +90,11 @@ def _window_id(placed: BoardWindow, compare: str, now_ms: int) -> str | None:
 
 
 def _in_group(
-    placed: BoardWindow, group: str, results: Mapping[str, PastResult]
+    board_window: BoardWindow, group: str, results: Mapping[str, PastResult]
 ) -> dict[str, PastResult]:
     """The results from the same group. Divisions last one window, so their tier must match."""
     name, _, value = group.partition(":")
-    has_divisions = find_grouping(placed.definition.groups, name, "group").size is not None
+    has_divisions = find_grouping(board_window.definition.groups, name, "group").size is not None
 
     def scope(text: str) -> str:
         return tier_of_division(text) if has_divisions else text

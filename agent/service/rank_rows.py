@@ -24,15 +24,15 @@ _decode_profile = msgspec.json.Decoder(Profile | None).decode
 
 
 async def entries_of(
-    services: RankServices, placed: BoardWindow, *views: View, details: bool = True
+    services: RankServices, board_window: BoardWindow, *views: View, details: bool = True
 ) -> list[RankedEntry]:
     """The rows of views, in order. Without `details`, they are used only for clamped scores."""
     if details or any(view.reading.decode(row)[2] for view in views for row in view.rows):
-        standings = await _standings_of(services, placed, views)
+        standings = await _standings_of(services, board_window, views)
     else:
         standings = [None] * sum(len(view.rows) for view in views)
-    show, is_rounded = placed.definition.score_format.show, placed.board.scoring.rounded
-    entries, remaining, tie_bits = [], iter(standings), placed.encoding.b
+    show, is_rounded = board_window.definition.score_format.show, board_window.board.scoring.rounded
+    entries, remaining, tie_bits = [], iter(standings), board_window.encoding.b
     reached_ms: int | None
     for view in views:
         reading = view.reading
@@ -61,7 +61,7 @@ async def entries_of(
 
 
 async def _standings_of(
-    services: RankServices, placed: BoardWindow, views: Sequence[View]
+    services: RankServices, board_window: BoardWindow, views: Sequence[View]
 ) -> list[tuple[int, int, bytes] | None]:
     """The score, time and data of each row; None where they add nothing or are unavailable."""
     standings: list[tuple[int, int, bytes] | None] = []
@@ -70,20 +70,20 @@ async def _standings_of(
             standings += [unpack_details(stored.get(row[1], b"")) for row in view.rows]
         else:
             standings += [None] * len(view.rows)
-    if None in standings and not (placed.computed or _are_exact(placed, views)):
+    if None in standings and not (board_window.computed or _are_exact(board_window, views)):
         members = [row[1] for view in views for row in view.rows]
         missing = [at for at, own in enumerate(standings) if own is None]
-        looked_up = await services.standings.of(placed, [members[at] for at in missing])
+        looked_up = await services.standings.of(board_window, [members[at] for at in missing])
         for at, own in zip(missing, looked_up, strict=True):
             standings[at] = own
     return standings
 
 
-def _are_exact(placed: BoardWindow, views: Sequence[View]) -> bool:
+def _are_exact(board_window: BoardWindow, views: Sequence[View]) -> bool:
     """Whether the sort keys hold all there is to show: neither a score nor a time is clamped."""
-    if not sort_keys_suffice(placed):
+    if not sort_keys_suffice(board_window):
         return False
-    encoding = placed.encoding
+    encoding = board_window.encoding
     last_ms = encoding.epoch_ms + (1 << encoding.b - encoding.headroom) - 1
     return all(
         not is_clamped and reached_ms and encoding.epoch_ms < reached_ms < last_ms

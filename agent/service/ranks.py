@@ -26,7 +26,7 @@ from agent.service.answers import (
     PreviousRank,
     RankedEntry,
     WindowAnswer,
-    about,
+    window_fields,
 )
 from agent.service.dispatch import RankContext, RankRead, action
 from agent.service.groups import add_bands, note_waiting, page_group, selected
@@ -90,20 +90,22 @@ class ShowPage(RankRead):
 async def show_page(context: RankContext, request: ShowPage) -> PageAnswer:
     """List a window's members in rank order."""
     services = context.services
-    placed = services.window(request.board, request.window)
-    group = await page_group(services, placed, request.group, request.group_of)
-    selection, ranks = selected(placed, group, is_page=True), services.ranks
+    board_window = services.window(request.board, request.window)
+    group = await page_group(services, board_window, request.group, request.group_of)
+    selection, ranks = selected(board_window, group, is_page=True), services.ranks
     limit, profiles = request.limit, request.profiles
     async with services.room_for(limit):
         services.overload.check(Reads.RANKS)  # again, because a large page may have waited
         if request.cursor is None:
-            view = await ranks.page(placed, request.offset, limit, selection, profiles=profiles)
+            view = await ranks.page(
+                board_window, request.offset, limit, selection, profiles=profiles
+            )
         elif request.offset:
             raise Malformed("offset: cannot be combined with `cursor`")
         else:
-            cursor = parse_cursor(request.cursor, placed)
-            view = await ranks.page_from(placed, cursor, limit, selection, profiles=profiles)
-        return await _page(services, placed, view, request.compare)
+            cursor = parse_cursor(request.cursor, board_window)
+            view = await ranks.page_from(board_window, cursor, limit, selection, profiles=profiles)
+        return await _page(services, board_window, view, request.compare)
 
 
 class ShowTop(RankRead):
@@ -125,11 +127,13 @@ class TopPage(WindowAnswer):
 async def show_top(context: RankContext, request: ShowTop) -> TopPage:
     """Read a top-N page to fill a cache. It is never shed, because the cache limits its rate."""
     services = context.services
-    placed = services.window(request.board, request.window)
-    view = await services.ranks.page(placed, 0, request.limit, profiles=request.profiles)
-    page = await _page(services, placed, view, request.compare)
+    board_window = services.window(request.board, request.window)
+    view = await services.ranks.page(board_window, 0, request.limit, profiles=request.profiles)
+    page = await _page(services, board_window, view, request.compare)
     fresh = Freshness(page.as_of, page.max_lag_ms)
-    return TopPage(page=page, lsn=view.lsn, as_of_ms=view.as_of, **about(placed, fresh))
+    return TopPage(
+        page=page, lsn=view.lsn, as_of_ms=view.as_of, **window_fields(board_window, fresh)
+    )
 
 
 class WindowName(NamedTuple):
@@ -142,13 +146,13 @@ class WindowName(NamedTuple):
 @action("read")
 async def find_window(context: RankContext, request: RankRead) -> WindowName:
     """Resolve a window's name without reading its ranks."""
-    placed = context.services.window(request.board, request.window)
-    return WindowName(placed.board.name, placed.window.id)
+    board_window = context.services.window(request.board, request.window)
+    return WindowName(board_window.board.name, board_window.window.id)
 
 
 async def page_answer(
     services: RankServices,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     limit: int,
     group: str | None = None,
     compare: str | None = None,
@@ -156,25 +160,25 @@ async def page_answer(
     profiles: bool = False,
 ) -> PageAnswer:
     """Read the top of a window, or of one of its groups."""
-    selection = selected(placed, group, is_page=True)
-    view = await services.ranks.page(placed, 0, limit, selection, profiles=profiles)
-    return await _page(services, placed, view, compare)
+    selection = selected(board_window, group, is_page=True)
+    view = await services.ranks.page(board_window, 0, limit, selection, profiles=profiles)
+    return await _page(services, board_window, view, compare)
 
 
 async def _page(
-    services: RankServices, placed: BoardWindow, view: View, compare: str | None
+    services: RankServices, board_window: BoardWindow, view: View, compare: str | None
 ) -> PageAnswer:
-    entries = await entries_of(services, placed, view)
-    add_bands(placed, view, entries)
-    compared = await compare_ranks(services, placed, compare, entries, group=view.group)
+    entries = await entries_of(services, board_window, view)
+    add_bands(board_window, view, entries)
+    compared = await compare_ranks(services, board_window, compare, entries, group=view.group)
     fresh = services.freshness.shown(view.as_of)
     following = preceding = None
     if entries and view.first + len(entries) < view.total:
-        following = cursor_text(placed, view.rows[-1], backward=False)
+        following = cursor_text(board_window, view.rows[-1], backward=False)
     if entries and view.first:
-        preceding = cursor_text(placed, view.rows[0], backward=True)
+        preceding = cursor_text(board_window, view.rows[0], backward=True)
     return PageAnswer(
-        **about(placed, fresh),
+        **window_fields(board_window, fresh),
         offset=view.first,
         total=view.total,
         entries=entries,
@@ -231,7 +235,7 @@ async def show_member(context: RankContext, request: ShowMember) -> MemberAnswer
 
 async def member_answer(  # noqa: PLR0913 -- keyword-only options
     services: RankServices,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     member: str,
     neighbors: int,
     *,
@@ -244,24 +248,26 @@ async def member_answer(  # noqa: PLR0913 -- keyword-only options
 ) -> MemberAnswer:
     """A member's rank, and on request its rank in the previous window. Raises NotRanked."""
     if exact or neighbors or group is not None:
-        selection = selected(placed, group)
-        view = await services.ranks.member(placed, member, neighbors, selection, profiles=profiles)
+        selection = selected(board_window, group)
+        view = await services.ranks.member(
+            board_window, member, neighbors, selection, profiles=profiles
+        )
     else:
-        view = await services.ranks.about(placed, member, profiles=profiles)
-    before = await _previous(services, placed, member, group) if previous else UNSET
+        view = await services.ranks.estimate(board_window, member, profiles=profiles)
+    before = await _previous(services, board_window, member, group) if previous else UNSET
     if view.member_at is None:
-        error = _not_ranked(services, placed, member, view.total, group)
+        error = _not_ranked(services, board_window, member, view.total, group)
         error.previous = before
         if group is not None:
-            await note_waiting(services, placed, group, member, error)
+            await note_waiting(services, board_window, group, member, error)
         raise error
-    around = await entries_of(services, placed, view, details=details)
-    add_bands(placed, view, around)
+    around = await entries_of(services, board_window, view, details=details)
+    add_bands(board_window, view, around)
     compared = await compare_ranks(
-        services, placed, compare, around, group=view.group, is_exact=view.exact
+        services, board_window, compare, around, group=view.group, is_exact=view.exact
     )
     own = around.pop(view.member_at)
-    answer = _answer(placed, own, view.total, around, services.freshness.shown(view.as_of))
+    answer = _answer(board_window, own, view.total, around, services.freshness.shown(view.as_of))
     answer.exact = answer.exact and view.exact
     answer.previous, answer.group, answer.compared = before, view.group or UNSET, compared
     return answer
@@ -269,40 +275,44 @@ async def member_answer(  # noqa: PLR0913 -- keyword-only options
 
 async def member_answers(
     services: RankServices,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     members: Sequence[str],
     compare: str | None,
     *,
     profiles: bool = False,
 ) -> list[MemberAnswer | NotRanked]:
     """Read several members of a window together, without neighbors."""
-    views = await services.ranks.members(placed, members, profiles=profiles)
-    rows = await entries_of(services, placed, *views)
-    compared, shown = await compare_ranks(services, placed, compare, rows), iter(rows)
+    views = await services.ranks.members(board_window, members, profiles=profiles)
+    rows = await entries_of(services, board_window, *views)
+    compared, shown = await compare_ranks(services, board_window, compare, rows), iter(rows)
     answers: list[MemberAnswer | NotRanked] = []
     for member, view in zip(members, views, strict=True):
         if view.member_at is None:
-            answers.append(_not_ranked(services, placed, member, view.total))
+            answers.append(_not_ranked(services, board_window, member, view.total))
         else:
             fresh, own = services.freshness.shown(view.as_of), next(shown)
-            add_bands(placed, view, [own])
-            answer = _answer(placed, own, view.total, [], fresh)
+            add_bands(board_window, view, [own])
+            answer = _answer(board_window, own, view.total, [], fresh)
             answer.compared = compared
             answers.append(answer)
     return answers
 
 
 def _answer(
-    placed: BoardWindow, own: RankedEntry, total: int, others: list[RankedEntry], fresh: Freshness
+    board_window: BoardWindow,
+    own: RankedEntry,
+    total: int,
+    others: list[RankedEntry],
+    fresh: Freshness,
 ) -> MemberAnswer:
     return MemberAnswer(
-        board=placed.board.name,
-        window=placed.window.id,
+        board=board_window.board.name,
+        window=board_window.window.id,
         as_of=fresh.as_of,
         max_lag_ms=fresh.max_lag_ms,
         member=own.member,
         rank=own.rank,
-        exact=not placed.board.scoring.estimated and own.clamped is UNSET,
+        exact=not board_window.board.scoring.estimated and own.clamped is UNSET,
         score=own.score,
         reached_at=own.reached_at,
         data=own.data,
@@ -320,20 +330,20 @@ def _answer(
 
 
 async def _previous(
-    services: RankServices, placed: BoardWindow, member: str, group: str | None
+    services: RankServices, board_window: BoardWindow, member: str, group: str | None
 ) -> PreviousRank | None:
     """A member's rank in the previous window; None if it has none there."""
-    before = placed.counted.series.before(placed.window) if placed.ends else None
+    before = board_window.counted.series.before(board_window.window) if board_window.ends else None
     if before is None:
         return None
-    earlier = placed.board.place(before)
+    earlier = board_window.board.place(before)
     if is_gone(services.state, earlier, services.board_now_ms()):
         return None
     selection = selected(earlier, group and group.partition(":")[0])
     view = await services.ranks.member(earlier, member, 0, selection)
     if (own := view.member) is None:
         return None
-    score = placed.definition.score_format.show(own.score)
+    score = board_window.definition.score_format.show(own.score)
     return PreviousRank(before.id, own.rank, score, view.total, view.group or UNSET)
 
 
@@ -350,17 +360,21 @@ async def ranks_of(
     until_s = asyncio.get_running_loop().time() + services.config.api.rank_wait_s
     try:
         async with asyncio.timeout_at(until_s):
-            placed = await shown_after(services, after, board, window, until_s)
-            views = await services.ranks.members(placed, [*members])
+            board_window = await shown_after(services, after, board, window, until_s)
+            views = await services.ranks.members(board_window, [*members])
             return {entry.member: entry.rank for view in views for entry in view.entries}
     except (TimeoutError, Refused):
         return {}
 
 
 def _not_ranked(
-    services: RankServices, placed: BoardWindow, member: str, total: int, group: str | None = None
+    services: RankServices,
+    board_window: BoardWindow,
+    member: str,
+    total: int,
+    group: str | None = None,
 ) -> NotRanked:
-    board, window = placed.board.name, placed.window
+    board, window = board_window.board.name, board_window.window
     error = NotRanked(
         f"member: {member[:80]!r} is not in window {window.id!r} of board {board!r}, which has"
         f" {total} member{'' if total == 1 else 's'}",
@@ -373,13 +387,13 @@ def _not_ranked(
         error = NotRanked(
             f"member: {member[:80]!r} {where} in window {window.id!r} of board {board!r}", total
         )
-    others = [spec.name for spec in placed.definition.windows if spec.name != window.name]
-    if services.state.bans.hides(member.encode(), placed.board.scope):
+    others = [spec.name for spec in board_window.definition.windows if spec.name != window.name]
+    if services.state.bans.hides(member.encode(), board_window.board.scope):
         error.hint = "the member is banned; its score reappears when the ban is lifted"
-    elif services.state.bans.hides(member.encode(), placed.scope):
+    elif services.state.bans.hides(member.encode(), board_window.scope):
         error.hint = "the member is disqualified from this window"
-    elif placed.board.scoring.unranked:
+    elif board_window.board.scoring.unranked:
         error.hint = "if the member has entries, tallyring explain shows why it is unranked"
-    elif others and not placed.counted.series.endless:
+    elif others and not board_window.counted.series.endless:
         error.hint = "other windows: " + ", ".join(f"window={name}" for name in others)
     return error

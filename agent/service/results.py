@@ -18,7 +18,7 @@ from agent.projection.expected import read_standings
 from agent.region.consistency import AsOf
 from agent.replica.moderation import Retract
 from agent.replica.state import State
-from agent.service.answers import WindowAnswer, about
+from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import Context, Request, action
 from agent.service.paging import MemberRead, PageCell, check_open, find_cells, read_page
 from agent.store.snapshot import SqliteSnapshot
@@ -73,10 +73,10 @@ class ListResults(MemberRead):
 @action("read", placement="member")
 async def list_results(context: Context, request: ListResults) -> ResultsAnswer:
     """List a member's stored results."""
-    placed, member, spaces, fresh = find_cells(context.services, request, _check_keeps)
+    board_window, member, spaces, fresh = find_cells(context.services, request, _check_keeps)
     cursor, limit = request.cursor, request.limit
     start = b"" if cursor is None else key_bytes(cursor)
-    rule = placed.board.scoring
+    rule = board_window.board.scoring
 
     def read(snapshot: SqliteSnapshot) -> tuple[list[ResultAnswer], bytes | None]:
         page = read_page(snapshot, spaces, member, Kind.RESULT, start, limit, lambda _: True)
@@ -84,7 +84,7 @@ async def list_results(context: Context, request: ListResults) -> ResultsAnswer:
 
     results, following = await context.services.async_store.read(read)
     return ResultsAnswer(
-        **about(placed, fresh),
+        **window_fields(board_window, fresh),
         member=request.member,
         results=results,
         next=None if following is None else following.decode(errors="replace"),
@@ -142,9 +142,9 @@ async def retract_result(context: Context, request: RetractResult) -> Retraction
             receipt = await services.queue.submit(Retract(name, member, key, at_ms, spaces))
             changed, state = changed or bool(receipt.changed), receipt.state
     fresh = services.freshness.of(services.queue.state)
-    placed = [each for each in map(state.catalog.placed, found) if each and each.counted.shown]
+    windows = [each for each in map(state.catalog.window_of, found) if each and each.counted.shown]
     standings = await services.async_store.read(
-        lambda snapshot: [read_standings(snapshot, each, [member])[0] for each in placed]
+        lambda snapshot: [read_standings(snapshot, each, [member])[0] for each in windows]
     )
     return RetractionAnswer(
         board=name,
@@ -152,10 +152,10 @@ async def retract_result(context: Context, request: RetractResult) -> Retraction
         key=request.key,
         dry_run=dry_run,
         changed=changed,
-        windows=sorted(each.window.id for each in placed if found[each.space][1]),
+        windows=sorted(each.window.id for each in windows if found[each.space][1]),
         score={
             each.window.id: standing and each.definition.score_format.show(standing.score)
-            for each, standing in zip(placed, standings, strict=True)
+            for each, standing in zip(windows, standings, strict=True)
         },
         position=services.position(state),
         **fresh._asdict(),

@@ -79,25 +79,25 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
     services = context.services
     state, now_ms = services.queue.state, services.board_now_ms()
     board = adjustable_board(state, request.board)
-    placed = board.place(board.resolve(request.window, now_ms))
-    if placed.slides:
+    board_window = board.place(board.resolve(request.window, now_ms))
+    if board_window.slides:
         raise Malformed("a sliding window has no cells of its own", field="window")
     after = name_bytes(request.cursor, "cursor") if request.cursor else b"\0"
     page = await services.async_store.read(
-        lambda snapshot: snapshot.members_after(placed.space, after, PAGE_CELLS)
+        lambda snapshot: snapshot.members_after(board_window.space, after, PAGE_CELLS)
     )
     kinds = board.scoring.kinds
     members = [
         StoredMember(name.decode(), [(slot, *value) for slot, value in cells if slot[0] in kinds])
         for name, cells in page
-        if not state.erased.in_space(placed.space).closed(name)
+        if not state.erased.in_space(board_window.space).closed(name)
     ]
     return CellsAnswer(
         ring=ring_name(services.config.ring.name),
         region=services.config.agent.region,
         backup_to=services.config.backup.to,
         shards=services.shards.count,
-        space=placed.space,
+        space=board_window.space,
         read_ms=now_ms,
         rewinds=[
             FinishedRewind(each.from_ms, each.to_ms, each.is_open)

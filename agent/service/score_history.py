@@ -71,13 +71,13 @@ async def show_score_history(context: Context, request: ShowScoreHistory) -> Sco
     spec = _repeating(board, request.window)
     check_open(state, member, scope=board.scope)
 
-    def period(snapshot: SqliteSnapshot, placed: BoardWindow) -> PeriodScore:
-        window, is_hidden = placed.window, state.bans.hides(member, placed.scope)
+    def period(snapshot: SqliteSnapshot, board_window: BoardWindow) -> PeriodScore:
+        window, is_hidden = board_window.window, state.bans.hides(member, board_window.scope)
         row = PeriodScore(window.id, rfc3339(window.start_ms), rfc3339(window.end_ms), None, False)
-        is_expired = is_gone(snapshot.state, placed, now_ms)
-        if window.start_ms >= placed.counted.opens_ms and not is_expired:
-            (own,) = read_standings(snapshot, placed, [member])
-            score = own.score if own and not is_hidden else placed.definition.empty_score
+        is_expired = is_gone(snapshot.state, board_window, now_ms)
+        if window.start_ms >= board_window.counted.opens_ms and not is_expired:
+            (own,) = read_standings(snapshot, board_window, [member])
+            score = own.score if own and not is_hidden else board_window.definition.empty_score
             row.score = None if score is None else board.scoring.format.show(score)
             row.stored, row.hidden = True, is_hidden or UNSET
         return row

@@ -17,7 +17,7 @@ from agent.projection.name_scan import STEP_CELLS, Scanned, scan_by_name
 from agent.projection.policy import policy_of
 from agent.region.consistency import Freshness, least_fresh
 from agent.region.overload import Reads
-from agent.service.answers import WindowAnswer, about, time_text
+from agent.service.answers import WindowAnswer, time_text, window_fields
 from agent.service.dispatch import Context, FreshRead, Merged, action
 from agent.service.paging import PAGE_CELLS_MAX, merge_by_member
 from agent.store.snapshot import SqliteSnapshot
@@ -90,15 +90,15 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
     Unlike pages of ranks, these pages neither skip nor repeat a member while scores change.
     """
     services, (prefix, after) = context.services, request.bounds()
-    placed, now_ms = services.window(request.board, request.window), services.board_now_ms()
+    board_window, now_ms = services.window(request.board, request.window), services.board_now_ms()
     fresh = services.freshness.of(services.queue.state)
     # Names are spread by hash, so this share almost always fills the merged page.
     limit = min(request.limit, 3 * request.limit // (2 * services.shards.count) + 20)
 
     def read(snapshot: SqliteSnapshot) -> tuple[list[ListedScore], str | None]:
-        policy, scope, rows = policy_of(snapshot.state), placed.scope, list[ListedScore]()
+        policy, scope, rows = policy_of(snapshot.state), board_window.scope, list[ListedScore]()
         hides = policy.erases if request.with_banned else policy.hides
-        steps, last = scan_by_name(snapshot, placed, after, now_ms), after
+        steps, last = scan_by_name(snapshot, board_window, after, now_ms), after
         for step in islice(steps, PAGE_CELLS_MAX // STEP_CELLS):
             for row in step:
                 if not (last := row.member).startswith(prefix):
@@ -106,19 +106,19 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
                 if row.standing is not None and not hides(last, scope):
                     if len(rows) == limit:
                         return rows, rows[-1].member
-                    rows.append(_listed(placed, row))
+                    rows.append(_listed(board_window, row))
         return rows, last.decode(errors="replace") if next(steps, None) else None
 
     scores, following = await services.async_store.read(read)
-    return ScoreList(scores=scores, next=following, **about(placed, fresh))
+    return ScoreList(scores=scores, next=following, **window_fields(board_window, fresh))
 
 
-def _listed(placed: BoardWindow, row: Scanned) -> ListedScore:
+def _listed(board_window: BoardWindow, row: Scanned) -> ListedScore:
     assert row.standing is not None
     score, reached_ms, data = row.standing
     return ListedScore(
         row.member.decode(errors="replace"),
-        placed.board.scoring.format.show(score),
+        board_window.board.scoring.format.show(score),
         time_text(reached_ms),
         body.unpack(data) if data else None,
         f"{row.composite + 2**63:016x}",

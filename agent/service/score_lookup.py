@@ -22,7 +22,7 @@ from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.region.waiting import deadline, shown_after, stored_after
 from agent.service.actors import check_distinct, members_with_actor
-from agent.service.answers import WindowAnswer, about
+from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import FreshRead, RankContext, action
 from agent.service.services import Services
 from agent.service.writes import refresh_if_rejected
@@ -105,37 +105,47 @@ async def look_up_scores(context: RankContext, request: LookUpScores) -> LookupA
     services, shards, after = context.services, context.services.shards, request.after
     members, actor = request.names()
     await refresh_if_rejected(services, partial(services.window, request.board, request.window))
-    placed = services.window(request.board, request.window)
+    board_window = services.window(request.board, request.window)
     if actor is not None:
-        check_distinct(placed.board)
+        check_distinct(board_window.board)
     by_shard: dict[int, list[bytes]] = {} if members else {0: []}
     for member in dict.fromkeys(members):
         by_shard.setdefault(shard_of(member, shards.count), []).append(member)
 
     async def ask(shard: int) -> _ShardPart:
-        part = _ShardRequest(request.board, placed.window.id, by_shard[shard], actor, after)
+        part = _ShardRequest(request.board, board_window.window.id, by_shard[shard], actor, after)
         if shard == shards.own:
             return await _read_shard(services, part)
         return await SHARD_LOOKUP.ask(shards, shard, part, waits=after is not None)
 
     parts = await asyncio.gather(*map(ask, by_shard))
-    if placed.computed and members:  # pooling buckets or reading a sketch is too slow per request
+    if (
+        board_window.computed and members
+    ):  # pooling buckets or reading a sketch is too slow per request
         if after is not None:
-            await shown_after(services, after, request.board, placed.window.id, context.until_s)
-        view = await services.ranks.among(placed, [*dict.fromkeys(members)])
+            await shown_after(
+                services, after, request.board, board_window.window.id, context.until_s
+            )
+        view = await services.ranks.among(board_window, [*dict.fromkeys(members)])
         scores = {entry.member.encode(): entry.score for entry in view.entries}
         parts.append(_ShardPart(scores, set(), set(), services.freshness.shown(view.as_of)))
-    rows = _rows(placed, members, parts, has_actor=actor is not None)
-    return LookupAnswer(scores=rows, **about(placed, least_fresh([part.fresh for part in parts])))
+    rows = _rows(board_window, members, parts, has_actor=actor is not None)
+    return LookupAnswer(
+        scores=rows, **window_fields(board_window, least_fresh([part.fresh for part in parts]))
+    )
 
 
 def _rows(
-    placed: BoardWindow, members: Sequence[bytes], parts: Sequence[_ShardPart], *, has_actor: bool
+    board_window: BoardWindow,
+    members: Sequence[bytes],
+    parts: Sequence[_ShardPart],
+    *,
+    has_actor: bool,
 ) -> list[MemberScore]:
     scores = {member: score for part in parts for member, score in part.scores.items()}
     present = {member for part in parts for member in part.present}
     hidden = {member for part in parts for member in part.hidden}
-    rule, empty, rows = placed.board.scoring, placed.definition.empty_score, []
+    rule, empty, rows = board_window.board.scoring, board_window.definition.empty_score, []
     for member in members:
         score = empty if member in hidden else scores.get(member, empty)
         row = MemberScore(member.decode(), None if score is None else rule.format.show(score))
@@ -150,22 +160,22 @@ def _rows(
 async def _read_shard(services: Services, request: _ShardRequest) -> _ShardPart:
     if request.after is not None:
         await stored_after(services, request.after, deadline(services))
-    state, placed = services.queue.state, services.window(request.board, request.window)
-    policy, scope, fresh = policy_of(state), placed.scope, services.freshness.of(state)
+    state, board_window = services.queue.state, services.window(request.board, request.window)
+    policy, scope, fresh = policy_of(state), board_window.scope, services.freshness.of(state)
     # A ban hides a counter's rank, but not its value.
     hides = policy.erases if request.board == COUNTERS else policy.hides
     hidden = {member for member in request.members if hides(member, scope)}
     shown, actor = [each for each in request.members if each not in hidden], request.actor
-    spaces = placed.spaces(services.board_now_ms())[::-1]
+    spaces = board_window.spaces(services.board_now_ms())[::-1]
 
     def read(snapshot: SqliteSnapshot) -> _ShardPart:
         part = _ShardPart({}, set(), hidden, fresh)
-        if not placed.computed:
-            standings = zip(shown, read_standings(snapshot, placed, shown), strict=True)
+        if not board_window.computed:
+            standings = zip(shown, read_standings(snapshot, board_window, shown), strict=True)
             part.scores.update((member, own.score) for member, own in standings if own)
         if actor is not None and not state.erased.closed(actor):
             part.present.update(members_with_actor(snapshot, spaces, shown, actor))
         return part
 
     store = services.async_store
-    return await (store.read(read) if placed.slides else store.read_briefly(read))
+    return await (store.read(read) if board_window.slides else store.read_briefly(read))

@@ -6,7 +6,7 @@ from agent.entry import Score
 from agent.errors import Malformed, OutOfRange
 from agent.region.overload import Reads
 from agent.score_text import SCORE_HINT, from_text
-from agent.service.answers import WindowAnswer, about
+from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import RankContext, RankRead, action
 
 
@@ -43,8 +43,8 @@ class ShowScoreRank(RankRead):
 async def show_score_rank(context: RankContext, request: ShowScoreRank) -> ScoreRankAnswer:
     """Get the rank that a score would have."""
     services, text = context.services, request.score_text()
-    placed = services.window(request.board, request.window)
-    score_format, encoding = placed.definition.score_format, placed.encoding
+    board_window = services.window(request.board, request.window)
+    score_format, encoding = board_window.definition.score_format, board_window.encoding
     try:
         value = from_text(text)
     except ValueError as error:
@@ -54,10 +54,10 @@ async def show_score_rank(context: RankContext, request: ShowScoreRank) -> Score
         detail = f"this window ranks only scores within +-{score_format.show(encoding.score_limit)}"
         raise OutOfRange("out_of_range", detail, field="score")
     next_worse = score + 1 if encoding.low else score - 1
-    better, better_or_tied = await services.ranks.count_better(placed, [score, next_worse])
+    better, better_or_tied = await services.ranks.count_better(board_window, [score, next_worse])
     fresh = services.freshness.shown(better.as_of)
     return ScoreRankAnswer(
-        **about(placed, fresh),
+        **window_fields(board_window, fresh),
         score=score_format.show(score),
         rank=(better_or_tied if encoding.ties == "first" else better).first + 1,
         tied=better_or_tied.first - better.first,

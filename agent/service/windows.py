@@ -128,21 +128,21 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
     ]
     offset = request.offset
     page = [
-        placed
+        board_window
         for id_ in listed[offset : offset + request.limit]
-        if (placed := _placed(board, id_, now_ms)) is not None
+        if (board_window := _find_window(board, id_, now_ms)) is not None
     ]
 
-    def read_final(snapshot: SqliteSnapshot, placed: BoardWindow) -> tuple[str, Final]:
-        final = final_in(snapshot, space := _certified_space(placed))
-        return name_of(snapshot, space) if final.certificates else placed.window.id, final
+    def read_final(snapshot: SqliteSnapshot, board_window: BoardWindow) -> tuple[str, Final]:
+        final = final_in(snapshot, space := _certified_space(board_window))
+        return name_of(snapshot, space) if final.certificates else board_window.window.id, final
 
     finals = await services.async_store.read(
         lambda snapshot: [read_final(snapshot, p) for p in page]
     )
     shown = [
-        msgspec.structs.replace(_state(services, placed, final, now_ms), window=name)
-        for placed, (name, final) in zip(page, finals, strict=True)
+        msgspec.structs.replace(_state(services, board_window, final, now_ms), window=name)
+        for board_window, (name, final) in zip(page, finals, strict=True)
     ]
     return WindowsAnswer(board.name, generation, shown, offset, len(listed))
 
@@ -209,16 +209,18 @@ def _kept(state: State, board: Board, name: str, held: Ids, now_ms: int) -> list
     newest_first = sorted(ids, reverse=True)
 
     def gone(id: str) -> bool:  # noqa: A002 -- what everyone calls it
-        placed = _placed(board, id, now_ms)
-        if placed is None:
+        board_window = _find_window(board, id, now_ms)
+        if board_window is None:
             return False
         # What began before its series was added (again) is not the board's.
-        return placed.window.start_ms < placed.counted.opens_ms or is_gone(state, placed, now_ms)
+        return board_window.window.start_ms < board_window.counted.opens_ms or is_gone(
+            state, board_window, now_ms
+        )
 
     return newest_first[: bisect_left(newest_first, True, key=gone)]
 
 
-def _placed(board: Board, id: str, now_ms: int) -> BoardWindow | None:  # noqa: A002
+def _find_window(board: Board, id: str, now_ms: int) -> BoardWindow | None:  # noqa: A002
     """A window by its id; None for one that the zone does not have (any more)."""
     try:
         return board.place(board.resolve(id, now_ms))
@@ -226,29 +228,29 @@ def _placed(board: Board, id: str, now_ms: int) -> BoardWindow | None:  # noqa: 
         return None
 
 
-def _certified_space(placed: BoardWindow) -> bytes:
+def _certified_space(board_window: BoardWindow) -> bytes:
     """The space of a window's certificates, which stay when its series is left out and added."""
-    return placed.counted.prefix + placed.window.id.encode()
+    return board_window.counted.prefix + board_window.window.id.encode()
 
 
-def _state(services: Services, placed: BoardWindow, final: Final, now_ms: int) -> WindowState:
-    window, series = placed.window, placed.counted.series
-    if series.endless and not placed.slides:
+def _state(services: Services, board_window: BoardWindow, final: Final, now_ms: int) -> WindowState:
+    window, series = board_window.window, board_window.counted.series
+    if series.endless and not board_window.slides:
         return WindowState(window.id, "open", None, None, None, None)
     start, end = rfc3339(window.start_ms), rfc3339(window.end_ms)
-    if placed.slides:
+    if board_window.slides:
         return WindowState(window.id, "open", start, end, None, None)
-    stage = window_stage(services.queue.state, placed, final, now_ms)
+    stage = window_stage(services.queue.state, board_window, final, now_ms)
     waits_for: list[str] | UnsetType = UNSET
-    if stage != "open" and certifiable(placed) and not services.shards.own:
-        waits_for = services.certifier.waits_for(placed.space, final) or UNSET
+    if stage != "open" and certifiable(board_window) and not services.shards.own:
+        waits_for = services.certifier.waits_for(board_window.space, final) or UNSET
     shown = WindowState(
         window=window.id,
         state=stage,
         start=start,
         end=end,
-        closes_at=rfc3339(placed.closes_ms),
-        expires_at=time_text(placed.expires_ms),
+        closes_at=rfc3339(board_window.closes_ms),
+        expires_at=time_text(board_window.expires_ms),
         waits_for=waits_for,
     )
     return _shown_final(shown, final)

@@ -30,24 +30,24 @@ class ComparedRow(Protocol):
 
 async def compare_with_yesterday(
     services: RankServices,
-    placed: BoardWindow,
+    board_window: BoardWindow,
     rows: Sequence[ComparedRow],
     group: str | None,
     among: Sequence[str] | None,
 ) -> ComparedWindow:
     """As `compare_ranks`. Raises Malformed if the window does not keep yesterday's ranks."""
-    window = placed.window
-    spec = next(each for each in placed.definition.windows if each.name == window.name)
+    window = board_window.window
+    spec = next(each for each in board_window.definition.windows if each.name == window.name)
     if not spec.keep_yesterday:
         raise Malformed(
-            f"compare: window {spec.name!r} of board {placed.board.name!r} does not keep"
+            f"compare: window {spec.name!r} of board {board_window.board.name!r} does not keep"
             " yesterday's ranks",
             hint="use compare=previous"
             if spec.name in ("hour", "day")
             else 'add "keep_yesterday": true to the window in the board\'s definition',
         )
     day = today(spec, services.board_now_ms())
-    copy = copy_of(placed.board, spec, day)
+    copy = copy_of(board_window.board, spec, day)
     ranks, taken_ms = dict[str, int](), day.start_ms
     if copy is not None and copy.window.id == window.id:
         try:

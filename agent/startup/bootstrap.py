@@ -54,7 +54,7 @@ class SnapshotClient:
         self._query_timeout_s = config.ring.confirm_s
         self.client = Client.for_agent(config)
 
-    async def look(self, link: PeerConnection) -> Offer:
+    async def query_offer(self, link: PeerConnection) -> Offer:
         """Query a seed's size. Raises as `Client.call` does, with `removed` for a removed agent."""
         try:
             async with asyncio.timeout(self._query_timeout_s):
@@ -105,7 +105,7 @@ async def any_seed_responds(config: Config, ring_secrets: Secrets, inc: int) -> 
 
     async def responds(url: str) -> bool:
         with suppress(ExchangeRefused):
-            await calls.look(PeerConnection(url))
+            await calls.query_offer(PeerConnection(url))
             return True
         return False
 
@@ -159,10 +159,10 @@ async def _large_seeds(
     """The seeds with enough cells for a snapshot. That of a partial download comes first."""
     seeds: list[tuple[bool, int, PeerConnection]] = []
 
-    async def look(url: str) -> None:
+    async def query_seed(url: str) -> None:
         link = PeerConnection(url)
         try:
-            offer = await calls.look(link)
+            offer = await calls.query_offer(link)
         except ExchangeRefused as error:
             logger.info("seed_has_no_snapshot", seed=url, error=str(error))
             return
@@ -170,7 +170,7 @@ async def _large_seeds(
         if offer.cells >= config.gossip.snapshot_cells_min:
             seeds.append((url == download.url, offer.cells, link))
 
-    await asyncio.gather(*map(look, urls))  # each unreachable seed costs a timeout
+    await asyncio.gather(*map(query_seed, urls))  # each unreachable seed costs a timeout
     return [link for *_, link in sorted(seeds, key=lambda each: each[:2], reverse=True)]
 
 

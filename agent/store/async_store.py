@@ -150,7 +150,7 @@ class AsyncStore:
         """
         looks, number = LOOKS_MAX, -1
 
-        async def look() -> float:
+        async def flush_if_due() -> float:
             nonlocal looks, number
             self._newest = None  # it would keep flushed memtables in memory
             looks, before, number = looks + 1, number, self.store.view.number
@@ -162,7 +162,7 @@ class AsyncStore:
                 await self._on_tables(self.store.sweep)
             return every_s
 
-        await BackgroundLoop("flush", look, retry_s=every_s).run(every_s)
+        await BackgroundLoop("flush", flush_if_due, retry_s=every_s).run(every_s)
 
     async def watch(self) -> None:
         """Wait until the file is found damaged.
@@ -182,11 +182,11 @@ class AsyncStore:
 
         While a view is the newest, a flush only writes what its memtables hide.
         """
-        db, view, snapshot = self._connections[-1], self.store.look(), self._newest
+        db, view, snapshot = self._connections[-1], self.store.current_view(), self._newest
         if snapshot is None or snapshot.view is not view:
             snapshot = self._newest = SqliteSnapshot(db, view)
         result = function(snapshot)
-        if self.store.look() is view:
+        if self.store.current_view() is view:
             return result
         with self.store.snapshot(db) as snapshot:
             return function(snapshot)

@@ -23,7 +23,7 @@ from agent import pace
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError, Unavailable
 from agent.replica.entries import Write
 from agent.replica.operation import Answer, Merged, Operation, StoreOperation
-from agent.replica.received import Mend
+from agent.replica.received import RepairCorrupt
 from agent.replica.state import State
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit, Committer
@@ -136,7 +136,7 @@ class CommitQueue:
         if isinstance(operation, StoreOperation) and self._async_store:
             # It writes the tables on the writer thread, which would wait for a flush.
             with suppress(StoreError):  # the writer meets it, too, and says so
-                if isinstance(operation, Mend):  # it comes behind all that was committed
+                if isinstance(operation, RepairCorrupt):  # it comes behind all that was committed
                     await self._async_store.flush()
                 else:
                     await self._async_store.tables_written()

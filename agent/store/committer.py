@@ -23,7 +23,7 @@ from agent.replica.entries import CountedWrite, Write, coalesced, counted
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.membership import Cause, Retirement
 from agent.replica.operation import Answer, Merged, Operation
-from agent.replica.received import Correction, Mend
+from agent.replica.received import RepairCorrupt, SumsFix
 from agent.replica.ring_changes import NewIncarnation, RetireIncarnation
 from agent.replica.state import Alarms, Outcome, State, WorkingSet
 from agent.store.live_keys import LiveKeys
@@ -161,7 +161,7 @@ class Committer:
     ) -> Sequence[Answer]:
         """Run one transaction and record its effects in `commit`; returns its results."""
         match operations[0]:
-            case Mend() as mend:
+            case RepairCorrupt() as mend:
                 if self.state.inc in mend.lost:  # first, because the repair removes the evidence
                     detail = "one of its cells was lost to corruption"
                     retirement = RetireIncarnation(self.state.inc, Cause.BEHIND, detail)
@@ -238,11 +238,11 @@ class Committer:
             log_id, self._log_is_new = self.state.log, False
         self._run_transaction(commit, [NewIncarnation(inc, log_id)], now_ms)
 
-    def _repair(self, commit: Commit, operation: Mend) -> Answer:
+    def _repair(self, commit: Commit, operation: RepairCorrupt) -> Answer:
         """Replace corrupt cells, and reload the state."""
         before = self.state
         rows = [row for row in operation.rows if is_possible(row)]
-        changed = self._store.mend(rows, operation.correction)
+        changed = self._store.repair(rows, operation.correction)
         self.state = self._store.state().updated(times=before.times)
         commit.rows += self.state.lsn - before.lsn
         commit.mended = True
@@ -323,7 +323,7 @@ class Store(Protocol):
     def drop_spaces(self, spaces: Sequence[bytes]) -> int:
         """Remove whole spaces durably, as `commit` does; returns how many cells they had."""
 
-    def mend(self, rows: Sequence[Row], correction: Correction | None) -> int:
+    def repair(self, rows: Sequence[Row], correction: SumsFix | None) -> int:
         """Replace corrupt cells with rows and correct sums, in one transaction."""
 
     def mark_unchanged(self, mark: MarkUnchanged) -> bool:

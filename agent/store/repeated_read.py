@@ -33,7 +33,7 @@ class RepeatedRead(Generic[Result]):
         **options: Arguments.kwargs,
     ) -> Result:
         """Return the function's result for the present cells. Raises as `AsyncStore.read`."""
-        view, now_s = self._async_store.store.look(), time.monotonic()
+        view, now_s = self._async_store.store.current_view(), time.monotonic()
         # A write or repair raises the lsn, and a deletion lowers the count.
         inputs = view.state.lsn, view.cells, function, arguments, options
         if self._last is None or now_s >= self._last[1] or inputs != self._last[0]:

@@ -37,7 +37,7 @@ from agent.replica.exchange import Boot
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.backup_format import Progress
 from agent.store.disk_reserve import missing_bytes
@@ -61,7 +61,7 @@ from agent.store.lock import file_ids, flush_lock
 from agent.store.log_blocks import purge_log
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
-from agent.store.mend import correct, mend_cell
+from agent.store.repair import correct, repair_cell
 from agent.store.runs import Runs, garbage, record_counts, stored_sums, sweep
 from agent.store.schema import (
     checkpoint,
@@ -168,7 +168,7 @@ class SqliteStore:
 
     # --- reading --------------------------------------------------------------------------------
 
-    def look(self) -> View:
+    def current_view(self) -> View:
         """The newest state, which later commits do not change."""
         with self._viewing:
             return self.view
@@ -177,7 +177,7 @@ class SqliteStore:
     def snapshot(self, reader: sqlite3.Connection) -> Iterator[SqliteSnapshot]:
         """The newest state, read through a connection that has no other user meanwhile."""
         while True:
-            view = self.look()
+            view = self.current_view()
             reader.execute("BEGIN")
             try:
                 # Retry if a flush has moved the tables past the view.
@@ -189,7 +189,7 @@ class SqliteStore:
 
     def tail(self) -> TailSnapshot:
         """The end of the newest state's log. Raises BeyondTail if it is not in memory."""
-        return TailSnapshot(self.look(), self._stamps)
+        return TailSnapshot(self.current_view(), self._stamps)
 
     def state(self) -> State:
         """The durable state."""
@@ -599,7 +599,7 @@ class SqliteStore:
         with self._exit_if_sync_fails():
             return checkpoint(self._db, "TRUNCATE")
 
-    def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
+    def repair(self, rows: Sequence[Row], correction: SumsFix | None = None) -> int:
         """Replace corrupt cells with rows and correct sums, in one transaction.
 
         The cells get new log entries, and their totals are recomputed. Returns how many changed.
@@ -609,7 +609,7 @@ class SqliteStore:
         """
 
         def change(db: sqlite3.Connection) -> int:
-            changed = sum([mend_cell(db, row) for row in rows])
+            changed = sum([repair_cell(db, row) for row in rows])
             if correction is not None:
                 correct(db, correction)
             return changed

@@ -57,7 +57,7 @@ def status(api: Api) -> None:
 
     Exits with 0 if the ring is healthy, 1 if it has problems, and 2 if the agent cannot be queried.
     """
-    _end(_shown(api, _look(api)))
+    _end(_shown(api, _get_ring(api)))
 
 
 @ring.command(epilog="Example: tallyring ring watch --every 5")
@@ -76,7 +76,7 @@ def watch(api: Api, every: float, times: int | None) -> None:
     Keeps running if the agent stops responding. With --times, the exit code is that of the last
     status (see 'ring status').
     """
-    answer: dict[str, Any] | CheckError = _look(api)
+    answer: dict[str, Any] | CheckError = _get_ring(api)
     for looks in count(1):
         if not api.as_json:
             click.clear()  # on a terminal only
@@ -86,12 +86,12 @@ def watch(api: Api, every: float, times: int | None) -> None:
             return
         time.sleep(every)
         try:
-            answer = _look(api)
+            answer = _get_ring(api)
         except CheckError as error:
             answer = error
 
 
-def _look(api: Api) -> dict[str, Any]:
+def _get_ring(api: Api) -> dict[str, Any]:
     """GET the ring as one agent sees it.
 
     Raises:
@@ -234,14 +234,14 @@ def _finish(api: Api, answer: dict[str, Any], wait: float, done: str) -> None:
 def _confirmed(api: Api, name: str, until_s: float) -> list[str]:
     """Wait for the confirmations of a change; returns the agents and shards still missing."""
 
-    def look() -> list[str]:
+    def unconfirmed() -> list[str]:
         status = api.get("/v1/ring")
         agents: list[str] = next(
             (each["unconfirmed"] for each in status["members"] if each["name"] == name), []
         )
         return agents + [f"shard {shard}" for shard in status.get("unreachable_shards", ())]
 
-    while (waits := look()) and time.monotonic() < until_s:
+    while (waits := unconfirmed()) and time.monotonic() < until_s:
         time.sleep(LOOK_S)
     return waits
 

@@ -90,9 +90,9 @@ class Prober:
         acknowledged = time.perf_counter()
         async with asyncio.TaskGroup() as group:
             for reader in readers:
-                group.create_task(self._look(reader, member, acknowledged, latencies))
+                group.create_task(self._wait_until_ranked(reader, member, acknowledged, latencies))
 
-    async def _look(
+    async def _wait_until_ranked(
         self, reader: str, member: str, acknowledged: float, latencies: Latencies
     ) -> None:
         redis, keys = self._redis[reader], self._regions[reader].keys(f"{PROBE_BOARD.name}:all")

@@ -78,7 +78,7 @@ class _Request:
         before = {
             owner: slots
             for owner, slots in plain.by_owner(self._cells).items()
-            if owner[1] == self._member and self._agent.state.catalog.placed(owner[0])
+            if owner[1] == self._member and self._agent.state.catalog.window_of(owner[0])
         }
         operation = Discount(event.board, self._member, name, tuple(space for space, _ in before))
         response = self._agent.run([operation], self._now_ms)[0]

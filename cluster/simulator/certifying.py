@@ -196,7 +196,7 @@ class Certifying:
         if query.cutoff_s is not None:
             self.cutoff.adopt(space, query.version, query.cutoff_s)
         state, total = self.cutoff.state_for(space, query.version, self.state()), None
-        placed = state.catalog.placed(space) if query.needs_total else None
+        placed = state.catalog.window_of(space) if query.needs_total else None
         if placed is not None and state.marks.closed_by_any(placed.counted.marks, placed.window.id):
             total = summed(snapshot, placed, state, unpaced).total
         has_entries = space in snapshot.spaces()
@@ -315,7 +315,7 @@ class Certifying:
         return parts
 
     async def sum(self, space: bytes, window: PendingWindow, state: State) -> None:
-        placed = state.catalog.placed(space)
+        placed = state.catalog.window_of(space)
         assert placed is not None
         digest_sum = window.begin_sum(state, placed)
         total, _, lsn = await self.read(lambda snapshot: summed(snapshot, placed, state, unpaced))
@@ -365,7 +365,7 @@ class Certifying:
         shards, sorts = [self, *(shard for shard, _ in self._other_shards())], []
         for shard in shards:
             state = shard.cutoff.state_for(space, copy.final.version, shard.state())
-            placed = state.catalog.placed(space)
+            placed = state.catalog.window_of(space)
             if placed is None or basis_of(placed) != basis_of(copy.window):
                 return None
             sorts.append(sorted_shard(shard._disk, placed, state))

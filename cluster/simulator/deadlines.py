@@ -58,7 +58,7 @@ class Votes:
 
 
 def _is_overdue(agent: SimulatedAgent, space: bytes) -> bool:
-    placed = agent.state.catalog.placed(space)
+    placed = agent.state.catalog.window_of(space)
     definition = None if placed is None else placed.board.definition
     if definition is None:
         return True

@@ -24,7 +24,7 @@ from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint
 from agent.replica.exchange import NO_BOOT, Cursor, Reading
 from agent.replica.final_marks import MarkUnchanged
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State
 from agent.shards import shard_in, shard_of
 from agent.store.identity import Identity
@@ -271,9 +271,9 @@ class Disk(MemoryStore):
         self.damaged = {key: row for key, row in self.damaged.items() if key[0] not in spaces}
         return super().drop_spaces(spaces)
 
-    def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
+    def repair(self, rows: Sequence[Row], correction: SumsFix | None = None) -> int:
         """Put rows in the place of damaged cells."""
-        changed = super().mend(rows, correction)
+        changed = super().repair(rows, correction)
         for key in (*(row.key for row in rows), *(correction.dropped if correction else ())):
             self.damaged.pop(key, None)
         return changed

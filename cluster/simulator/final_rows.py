@@ -44,7 +44,7 @@ def _groups_in(
 
 def group_slots(agent: SimulatedAgent, space: bytes) -> list[bytes]:
     """The slots of the groupings that a window's board has now."""
-    placed = agent.state.catalog.placed(space)
+    placed = agent.state.catalog.window_of(space)
     groupings = () if placed is None else placed.definition.groups or ()
     return [(b"U" if each.size else b"Q") + each.name.encode() for each in groupings]
 
@@ -109,7 +109,7 @@ def late_problems(
     seen: Counter[str],
 ) -> list[str]:
     """What came after a final is listed beside it, and nothing else."""
-    placed = agent.state.catalog.placed(space)
+    placed = agent.state.catalog.window_of(space)
     if placed is None or agent.state.marks.collects(space):
         return []
     definition, rows = placed.board.definition, rows_on(agent, space, hash_)

@@ -14,7 +14,7 @@ from agent.boards.finals.protocol import Final, Step, content_digest, next_step
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.finals import steps
 from agent.replica.final_marks import SayFinal
-from agent.retention.due import look
+from agent.retention.due import find_due
 from cluster.simulator import keeping
 
 FINAL_RULES = {
@@ -47,7 +47,7 @@ def changes() -> dict[str, Changes]:
         "5": [(RetentionMarks, "settled", _closed_by_all)],
         "6": [
             (steps, "may_say", _as_if_complete(steps.may_say, 2)),
-            (keeping, "look", _as_if_complete(look, 1)),
+            (keeping, "find_due", _as_if_complete(find_due, 1)),
         ],
     }
 

@@ -217,7 +217,7 @@ class Finals:
         """The sums that are followed are those that would be read."""
         certifying, state, problems = agent.certifying, agent.state, []
         for space in sorted(certifying.followed):
-            window, placed = certifying.certifier.pending.get(space), state.catalog.placed(space)
+            window, placed = certifying.certifier.pending.get(space), state.catalog.window_of(space)
             if not (
                 placed and window and (followed := window.sum) and window.has_sum(state, placed)
             ):
@@ -305,7 +305,7 @@ class Finals:
         for space in agent.disk.snapshot().spaces():
             if space[1:2] == b"~" or plain.series_of(space)[0] != row.member:
                 continue
-            placed, window = agent.state.catalog.placed(space), plain.split(space)[1]
+            placed, window = agent.state.catalog.window_of(space), plain.split(space)[1]
             if window > upto or placed is None or not certifiable(placed):
                 continue
             slots = (slots[2] for slots in cells if slots[:2] == (MARKS_SPACE, space))
@@ -376,6 +376,6 @@ class Finals:
 
 def _is_over(agent: SimulatedAgent, space: bytes, now_ms: int) -> bool:
     """Whether a window takes nothing more, by this time."""
-    placed = agent.state.catalog.placed(space)
+    placed = agent.state.catalog.window_of(space)
     definition = None if placed is None else placed.board.definition
     return definition is None or plain.times_of(definition, plain.split(space)[1])[0] <= now_ms

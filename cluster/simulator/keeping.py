@@ -17,7 +17,7 @@ from agent.replica.entries import Write
 from agent.replica.moderation import Erase, LiftBan, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
-from agent.retention.due import Look, look, removal
+from agent.retention.due import DueWork, find_due, removal
 from agent.retention.purge import CellSearch
 from cluster.simulator import plain
 from cluster.simulator.actors import Actors
@@ -40,7 +40,7 @@ def keep(agent: SimulatedAgent, commits_max: int, now_ms: int, seen: Counter[str
         seen["collector resumed"] += 1
         agent.run([operation], now_ms)
         commits_max = COMMITS_MAX
-    due = _look(agent, now_ms)
+    due = _find_due(agent, now_ms)
     for operation in due.operations:
         if isinstance(operation, SetRetentionMarks):
             seen.update(MARKED[mark.kind] for mark in operation.marks)
@@ -52,17 +52,17 @@ def keep(agent: SimulatedAgent, commits_max: int, now_ms: int, seen: Counter[str
         agent.run([operation], now_ms)
     if agent.uncommitted:
         return
-    if collected := (_look(agent, now_ms) if due.operations else due).collected:
+    if collected := (_find_due(agent, now_ms) if due.operations else due).collected:
         cells, (deletions, drop) = agent.disk.cells, removal(agent.disk.snapshot(), collected)
         agent.run([*deletions, drop], now_ms)
         seen["cells dropped"] += max(0, cells - agent.disk.cells)
     _erase(agent, now_ms, seen)
 
 
-def _look(agent: SimulatedAgent, now_ms: int) -> Look:
+def _find_due(agent: SimulatedAgent, now_ms: int) -> DueWork:
     state, shared = agent.state, agent.certifying.certifier.expiry()
     heard_ms = agent.heard.at(state, now_ms, now_ms)
-    return look(agent.disk.snapshot(), state, now_ms, heard_ms, shared=shared)
+    return find_due(agent.disk.snapshot(), state, now_ms, heard_ms, shared=shared)
 
 
 def _erase(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> None:

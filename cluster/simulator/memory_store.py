@@ -38,12 +38,12 @@ from agent.replica.exchange import Boot
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Retirement, Ring
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.shards import shard_in
 from agent.store.identity import Identity, Life
-from agent.store.mend import flips_of
 from agent.store.reads import Snapshot
+from agent.store.repair import flips_of
 
 SPAN_ENTRIES, SPANS_MAX = 2, 8  # small, so that short logs have spans, also combined ones
 
@@ -276,8 +276,8 @@ class MemoryStore:
             touched_floor=self._state.lsn,
         )
 
-    def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
-        """Put rows in the place of damaged cells: see SqliteStore.mend.
+    def repair(self, rows: Sequence[Row], correction: SumsFix | None = None) -> int:
+        """Put rows in the place of damaged cells: see SqliteStore.repair.
 
         There are no sums to correct: the root is added up at each read.
         """

@@ -22,7 +22,7 @@ from cluster.simulator.events import Moderate
 
 def in_oldest_window(agent: SimulatedAgent, event: Moderate) -> SetBan | LiftBan | None:
     """The operation of "disqualify" or "reinstate"; None if the board has no window that ends."""
-    windows = map(agent.state.catalog.placed, agent.disk.snapshot().spaces())
+    windows = map(agent.state.catalog.window_of, agent.disk.snapshot().spaces())
     for placed in windows:
         if placed is not None and placed.board.name == event.board and placed.ends:
             if event.act == "disqualify":
@@ -62,7 +62,7 @@ class Prizes:
         self, agent: SimulatedAgent, space: bytes, hash_: bytes, rows: list[FinalRow]
     ) -> list[str]:
         """What is wrong with a new list that was made with the agent's present bans."""
-        placed, cells = agent.state.catalog.placed(space), agent.disk.values()
+        placed, cells = agent.state.catalog.window_of(space), agent.disk.values()
         assert placed is not None
         board, window = placed.board.name, plain.split(space)[1]
         own = f"{board}/{placed.board.generation}/{window}".encode()

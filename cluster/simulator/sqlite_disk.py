@@ -31,7 +31,7 @@ from agent.errors import DamagedCell, StoreError
 from agent.repair.recount import recount
 from agent.replica.exchange import Boot, Cursor
 from agent.replica.final_marks import MarkUnchanged
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store import split
 from agent.store.backup import adopt, write_backup
@@ -260,10 +260,10 @@ class SqliteDisk(Disk):
         assert self._writing().drop_spaces(spaces) == cells
         return cells
 
-    def mend(self, rows: Sequence[Row], correction: Correction | None = None) -> int:
+    def repair(self, rows: Sequence[Row], correction: SumsFix | None = None) -> int:
         """Put rows in the place of damaged cells."""
-        changed = super().mend(rows, correction)
-        assert self._writing().mend(rows, correction) == changed
+        changed = super().repair(rows, correction)
+        assert self._writing().repair(rows, correction) == changed
         return changed
 
     def mark_unchanged(self, mark: MarkUnchanged) -> bool:

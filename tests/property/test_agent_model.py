@@ -100,7 +100,7 @@ class Core:
     def snapshot(self) -> SqliteSnapshot | MemorySnapshot:
         if isinstance(self.store, MemoryStore):
             return self.store.snapshot()
-        return SqliteSnapshot(self.store._reader, self.store.look())
+        return SqliteSnapshot(self.store._reader, self.store.current_view())
 
 
 FIGURES = st.lists(

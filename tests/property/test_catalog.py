@@ -75,9 +75,13 @@ def test_a_definition_is_in_force_from_version_one() -> None:
     board = eu.catalog.board("b")
     assert (board.generation, board.version, board.agent) == (0, 1, "eu")
     assert board.definition == SUM
-    placed = eu.catalog.placed(board.space)
-    assert placed is not None
-    assert (placed.board, placed.space, placed.window.id) == (board, board.space, "all")
+    board_window = eu.catalog.window_of(board.space)
+    assert board_window is not None
+    assert (board_window.board, board_window.space, board_window.window.id) == (
+        board,
+        board.space,
+        "all",
+    )
     assert not eu.put(SUM), "the same definition changes nothing"
 
 
@@ -158,7 +162,7 @@ def test_a_board_that_is_retired_and_defined_anew_begins_a_new_generation() -> N
         eu.catalog.board("b")
     assert "retired" in caught.value.hint
     assert [board.name for board in eu.catalog] == [COUNTERS]
-    assert eu.catalog.placed(old) is None
+    assert eu.catalog.window_of(old) is None
     for refused in (eu.retire, eu.reset):
         with pytest.raises(NotFound):
             refused()

@@ -29,12 +29,12 @@ def random_bands(rng):
 def certify(definition, members, removed, base=None):
     """The list without the removed members, and by member its places, overall first."""
     encoding = ScoreEncoding(definition.tie_order, False, 0, 0, 1)
-    placed = SimpleNamespace(definition=definition, encoding=encoding, space=b"week")
+    board_window = SimpleNamespace(definition=definition, encoding=encoding, space=b"week")
 
     def written(reader):
-        draft = Draft(placed, removed.__contains__, b"key", reader, current_rules=False)
+        draft = Draft(board_window, removed.__contains__, b"key", reader, current_rules=False)
         rewards, rows = drafted(draft, [members], unpaced)
-        return lists.written(placed.space, ListHeader(rewards), rows, Erasures())[1]
+        return lists.written(board_window.space, ListHeader(rewards), rows, Erasures())[1]
 
     if base is None:
         database = written(None)
@@ -97,8 +97,8 @@ def test_removals_cost_nobody_else_a_top_band_or_a_promotion(seed):
 def test_another_thread_can_close_the_rows_of_a_cancelled_draft():
     definition = check(Definition(rule="sum"))
     encoding = ScoreEncoding(definition.tie_order, False, 0, 0, 1)
-    placed = SimpleNamespace(definition=definition, encoding=encoding, space=b"week")
-    draft = Draft(placed, lambda _member: False, b"key", None, current_rules=False)
+    board_window = SimpleNamespace(definition=definition, encoding=encoding, space=b"week")
+    draft = Draft(board_window, lambda _member: False, b"key", None, current_rules=False)
     _, rows = drafted(draft, [[(2, 0, b"ann", 0, None), (1, 0, b"bob", 0, None)]], unpaced)
     with ThreadPoolExecutor(1) as thread:
         assert thread.submit(next, rows).result().member == b"ann"

@@ -177,12 +177,12 @@ def test_what_own_spaces_say() -> None:
     placed = mine.place(mine.resolve(None, NOW_MS))
     expires_ms = placed.expires_ms
     assert expires_ms is not None
-    assert known.placed(placed.space, expires_ms - 1) == placed
-    assert known.placed(placed.space, expires_ms) is None
+    assert known.window_of(placed.space, expires_ms - 1) == placed
+    assert known.window_of(placed.space, expires_ms) is None
     closed = row(*cell_of(Kind.CLOSE, placed.counted.marks, "eu-1", placed.window))
     collected = row(*cell_of(Kind.COLLECTED, placed.counted.marks, "eu-1", placed.window))
-    assert known.with_rows([closed]).placed(placed.space, NOW_MS) == placed
-    assert known.with_rows([collected]).placed(placed.space, NOW_MS) is None
+    assert known.with_rows([closed]).window_of(placed.space, NOW_MS) == placed
+    assert known.with_rows([collected]).window_of(placed.space, NOW_MS) is None
 
     hash_key = row(*key_cell(b"k" * 16))
     id_ = id_of(b"gone", b"k" * 16)

@@ -29,7 +29,7 @@ from agent.repair.page_compare import (
     read_page,
 )
 from agent.repair.verdict import PeerCell, from_total, judge, restored
-from agent.replica.received import Mend
+from agent.replica.received import RepairCorrupt
 from agent.store.snapshot import SqliteSnapshot
 from tests.unit.core_agents import NOW_MS, CoreAgent, write
 
@@ -231,7 +231,7 @@ def test_the_incarnation_ends_with_the_repair_that_lost_its_last_value() -> None
     (older,) = agent.of_kind(Kind.UP)
     agent.write("counters", Entry("m", add=5))
     inc = agent.state.inc
-    agent.must(Mend((older,), lost=frozenset({inc})), write("counters", Entry("m", add=1)))
+    agent.must(RepairCorrupt((older,), lost=frozenset({inc})), write("counters", Entry("m", add=1)))
     assert {row.inc: row.major for row in agent.of_kind(Kind.UP)} == {inc: 8, agent.state.inc: 1}
     assert agent.state.inc != inc
 
@@ -246,7 +246,7 @@ def test_the_incarnation_ends_also_where_its_repair_fails(monkeypatch: pytest.Mo
     def fail(*_: object) -> int:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(agent.store, "mend", fail)
-    assert agent.committer.run([Mend((older,), lost=frozenset({inc}))], NOW_MS).failures
+    monkeypatch.setattr(agent.store, "repair", fail)
+    assert agent.committer.run([RepairCorrupt((older,), lost=frozenset({inc}))], NOW_MS).failures
     agent.write("counters", Entry("m", add=1))
     assert agent.state.inc != inc

@@ -28,7 +28,7 @@ _MARK = BY_ITSELF.encode()
 
 
 def expired_ban(
-    slots: Sequence[tuple[bytes, Value]], placed: BoardWindow, final: Final
+    slots: Sequence[tuple[bytes, Value]], board_window: BoardWindow, final: Final
 ) -> Ban | None:
     """The ban that keeps a member out if no list has a row for it.
 
@@ -37,12 +37,12 @@ def expired_ban(
     """
     if not final.certificates or not any(_MARK in value[2] for _, value in slots):
         return None
-    in_window = dict(slots).get(ban_key(b"", placed.scope)[2])
+    in_window = dict(slots).get(ban_key(b"", board_window.scope)[2])
     # The ban's time may be by another agent's clock.
     certified_ms = min(at_ms for at_ms, _ in final.certificates.values()) + CLOCK_OFF_MS
-    for scope in scopes_over(placed.scope)[1:]:
+    for scope in scopes_over(board_window.scope)[1:]:
         for since_ms, ban in _expired(history_of(slots, scope)):
-            was_active = since_ms <= certified_ms and (ban.until_ms or 0) > placed.closes_ms
+            was_active = since_ms <= certified_ms and (ban.until_ms or 0) > board_window.closes_ms
             if was_active and is_undecided(in_window, ban):
                 return ban
     return None

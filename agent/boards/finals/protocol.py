@@ -579,10 +579,10 @@ def _format_in(fields: object = None) -> ScoreFormat:
         return INTEGERS
 
 
-def certifiable(placed: BoardWindow) -> bool:
+def certifiable(board_window: BoardWindow) -> bool:
     """Whether a window gets final standings: it ends, and its members have standings."""
-    counted = placed.counted
-    if placed.definition.rule_type.sketched or not counted.shown:
+    counted = board_window.counted
+    if board_window.definition.rule_type.sketched or not counted.shown:
         return False
     return not counted.series.endless and counted.series.certify
 

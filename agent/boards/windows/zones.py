@@ -90,9 +90,9 @@ class Zone:
             return known
         changes = []
         start_ms = number * _STRETCH_MS - 1
-        first_ms = before_ms = self._look(start_ms)
+        first_ms = before_ms = self._zoneinfo_offset_ms(start_ms)
         for low_ms in range(start_ms, start_ms + _STRETCH_MS, DAY_MS):
-            after_ms = self._look(low_ms + DAY_MS)
+            after_ms = self._zoneinfo_offset_ms(low_ms + DAY_MS)
             if after_ms != before_ms:
                 at_ms = self._change_in(range(low_ms, low_ms + DAY_MS + 1), before_ms)
                 changes.append(Change(at_ms, before_ms, after_ms))
@@ -104,9 +104,9 @@ class Zone:
 
     def _change_in(self, day: range, before_ms: int) -> int:
         """The first time of a day at which the offset is not that before it."""
-        return day[bisect_left(day, True, key=lambda ms: self._look(ms) != before_ms)]
+        return day[bisect_left(day, True, key=lambda ms: self._zoneinfo_offset_ms(ms) != before_ms)]
 
-    def _look(self, at_ms: int) -> int:
+    def _zoneinfo_offset_ms(self, at_ms: int) -> int:
         """The offset at a time, as the standard library finds it."""
         moment = _EPOCH + _MILLISECOND * max(at_ms, _FIRST_MS)
         offset = moment.astimezone(self._info).utcoffset()

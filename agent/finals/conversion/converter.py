@@ -196,7 +196,7 @@ class Converter:
         if not self._is_sharded:
             return None
         (shards,) = job.wait(partial(self._old_shards, [held.space]))
-        placed = self._queue.state.catalog.placed(held.space)
+        board_window = self._queue.state.catalog.window_of(held.space)
 
         def read(shard: int, hash_: bytes, number: int) -> OldRows:
             request = held.space, hash_, number
@@ -210,7 +210,7 @@ class Converter:
 
         for version in old_versions(shards):
             if hash_of_shards(version.hashes) == held.hash:
-                return merged_rows(version, placed and order_of(placed.encoding), read)
+                return merged_rows(version, board_window and order_of(board_window.encoding), read)
         self._lost.add(held)
         return None
 

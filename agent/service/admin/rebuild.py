@@ -117,5 +117,5 @@ def _progress(context: Context, id_: str | None) -> RebuildAnswer:
         total = None
     if id_ is not None and "," in id_:  # that of the whole: this shard's is its part
         id_ = id_.split(",")[min(context.services.shards.own, id_.count(","))]
-    rebuild = projector.rebuild_requests.rebuilds.look(id_, projector.windows)
+    rebuild = projector.rebuild_requests.rebuilds.progress(id_, projector.windows)
     return RebuildAnswer(str(status.phase), boards, done, total, rebuild)

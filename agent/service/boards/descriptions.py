@@ -254,14 +254,14 @@ def windows_of(board: Board, now_ms: int) -> list[WindowOfBoard]:
     """The windows of a board as they are at a time, in the definition's order."""
     windows = []
     for name in board.window_names():
-        placed = board.place(board.resolve(name, now_ms))
-        window, encoding, next_ms, is_open = placed.window, placed.encoding, None, True
-        if placed.slides or placed.ends:
+        board_window = board.place(board.resolve(name, now_ms))
+        window, encoding, next_ms, is_open = board_window.window, board_window.encoding, None, True
+        if board_window.slides or board_window.ends:
             next_ms = next((ms for ms in (window.start_ms, window.end_ms) if ms > now_ms), None)
-        if placed.ends:  # there are seasons before their beginning and after their end
-            is_open = placed.counted.opens_ms <= window.start_ms <= now_ms < window.end_ms
-            if not is_open and window.start_ms <= now_ms and placed.counted.series.repeats:
-                following = placed.counted.series.after(window)
+        if board_window.ends:  # there are seasons before their beginning and after their end
+            is_open = board_window.counted.opens_ms <= window.start_ms <= now_ms < window.end_ms
+            if not is_open and window.start_ms <= now_ms and board_window.counted.series.repeats:
+                following = board_window.counted.series.after(window)
                 next_ms = None if following is None else following.start_ms
         has_end = is_open and next_ms is not None
         windows.append(

@@ -9,7 +9,7 @@ from agent.service.services import Services
 def held_warnings(services: Services, before: Catalog, after: Catalog) -> list[str]:
     """One sentence for each held window that the change removes."""
     return [
-        f"{placed.window.id} is held for review; after this change it cannot be revised"
+        f"{board_window.window.id} is held for review; after this change it cannot be revised"
         for space in services.certifier.held_windows()
-        if (placed := before.placed(space)) and after.placed(space) is None
+        if (board_window := before.window_of(space)) and after.window_of(space) is None
     ]

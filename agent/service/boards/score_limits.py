@@ -50,40 +50,49 @@ async def check_scores_fit(services: Services, old: Board, new: Board) -> None:
         Conflict: (`board_conflict`) a score that is exact now would be clamped.
         Unavailable: a shard can't be reached.
     """
-    for placed, old_limit in _narrowed(old, new, services.board_now_ms()):
+    for board_window, old_limit in _narrowed(old, new, services.board_now_ms()):
         shards = range(services.shards.count)
-        await asyncio.gather(*(_check_shard(services, each, placed, old_limit) for each in shards))
+        await asyncio.gather(
+            *(_check_shard(services, each, board_window, old_limit) for each in shards)
+        )
 
 
 def _narrowed(old: Board, new: Board, now_ms: int) -> Iterator[tuple[BoardWindow, int]]:
     """One window of each existing series whose score limit falls, with the present limit."""
     prefixes = {counted.prefix for counted in old.counted}
     for name in new.window_names():
-        placed, old_limit = new.place(new.resolve(name, now_ms)), SCORE_MAX
+        board_window, old_limit = new.place(new.resolve(name, now_ms)), SCORE_MAX
         if name in old.window_names():
             old_limit = old.place(old.resolve(name, now_ms)).encoding.score_limit
-        if placed.counted.prefix in prefixes and placed.encoding.score_limit < old_limit:
-            yield placed, old_limit
+        if (
+            board_window.counted.prefix in prefixes
+            and board_window.encoding.score_limit < old_limit
+        ):
+            yield board_window, old_limit
 
 
-async def _check_shard(services: Services, shard: int, placed: BoardWindow, old_limit: int) -> None:
-    shards, limit = services.shards, placed.encoding.score_limit
+async def _check_shard(
+    services: Services, shard: int, board_window: BoardWindow, old_limit: int
+) -> None:
+    shards, limit = services.shards, board_window.encoding.score_limit
     list_spaces: Callable[[bytes], Awaitable[list[bytes]]] = partial(_spaces_here, services)
     scan_page: Callable[[Scan], Awaitable[ScanPage]] = partial(_scan_here, services)
     if shard != shards.own:
         list_spaces = partial(SHARD_SPACES.ask, shards, shard)
         scan_page = partial(SHARD_SCAN.ask, shards, shard)
-    if placed.slides:
-        windows = {placed.window.id: placed.spaces(services.board_now_ms())}
+    if board_window.slides:
+        windows = {board_window.window.id: board_window.spaces(services.board_now_ms())}
     else:
-        prefix = placed.counted.prefix
+        prefix = board_window.counted.prefix
         windows = {each.removeprefix(prefix).decode(): [each] for each in await list_spaces(prefix)}
     for window, spaces in windows.items():
         page = ScanPage(last=b"")
         while page.last is not None:
-            page = await scan_page(Scan(placed.definition, spaces, limit, old_limit, page.last))
+            page = await scan_page(
+                Scan(board_window.definition, spaces, limit, old_limit, page.last)
+            )
         if page.score is not None:
-            show = placed.definition.score_format.show
+            show = board_window.definition.score_format.show
             raise Conflict(
                 "board_conflict",
                 f"score: window {window!r} has a score of {show(page.score)}, but the new"

@@ -50,7 +50,7 @@ class RequestedFinal:
     """The final of the window that a request names, as far as this agent knows it.
 
     window: its name, which may have a suffix. space: of the window.
-    placed: where the board has it now; None where it has it no more.
+    board_window: the window in the board's current definition; None if that no longer has it.
     empty: nothing is counted in the window in this shard.
     """
 
@@ -58,7 +58,7 @@ class RequestedFinal:
     generation: int
     window: str
     space: bytes
-    placed: BoardWindow | None
+    board_window: BoardWindow | None
     final: Final
     empty: bool
 
@@ -150,20 +150,20 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
     """Find a window and its final in this shard, certified or not; or raise NotFound."""
     catalog, (_, generation, text, suffix) = services.queue.state.catalog, name
     board = catalog.find(name.board) or catalog.board(name.board)
-    placed, refused = None, None
+    board_window, refused = None, None
     if generation == board.generation:
         try:
             known = services.queue.state.catalog.board(board.name)
-            placed = known.place(known.resolve(text, services.board_now_ms()))
+            board_window = known.place(known.resolve(text, services.board_now_ms()))
         except NotFound as error:
             refused = error
-    window = text if placed is None else placed.window.id
+    window = text if board_window is None else board_window.window.id
 
     def read(snapshot: SqliteSnapshot) -> RequestedFinal | None:
         prefix = prefix_of(board.name, generation)
         finals = certified_as(snapshot, prefix, window.encode(errors="replace"))
-        if placed is not None and placed.space not in finals:
-            finals[placed.space] = final_in(snapshot, placed.space)
+        if board_window is not None and board_window.space not in finals:
+            finals[board_window.space] = final_in(snapshot, board_window.space)
         space = next((each for each in finals if not suffix or suffix_of(each) == suffix), None)
         if space is None:
             return None
@@ -171,7 +171,7 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
         if not gets_final(space, snapshot.state):
             final = final.ended()
         empty = space not in snapshot.spaces_of(space)
-        return RequestedFinal(board, generation, window + suffix, space, placed, final, empty)
+        return RequestedFinal(board, generation, window + suffix, space, board_window, final, empty)
 
     requested = await services.async_store.read(read)
     if requested is None:
@@ -236,23 +236,25 @@ async def find_version(
     return requested, certificate
 
 
-def window_stage(state: State, placed: BoardWindow | None, final: Final, now_ms: int) -> Stage:
+def window_stage(
+    state: State, board_window: BoardWindow | None, final: Final, now_ms: int
+) -> Stage:
     """How far this agent is with closing and certifying a window."""
     stage = final.state(state.agent)
     if stage is not None:
         return stage
-    if placed is None or not placed.ends:
+    if board_window is None or not board_window.ends:
         return "open"
-    closed = state.marks.closed_by(state.agent, placed.counted.marks, placed.window.id)
-    return "closed" if closed or placed.closes_ms <= now_ms else "open"
+    closed = state.marks.closed_by(state.agent, board_window.counted.marks, board_window.window.id)
+    return "closed" if closed or board_window.closes_ms <= now_ms else "open"
 
 
 async def not_certified(services: Services, requested: RequestedFinal) -> NotFound:
     """The error that explains why a window has no certificate. Raises `busy` if that is unknown."""
-    state, placed = services.queue.state, requested.placed
-    stage = window_stage(state, placed, requested.final, services.board_now_ms())
-    assert placed is not None, "else there is a certificate"
-    if not certifiable(placed) or placed.slides:
+    state, board_window = services.queue.state, requested.board_window
+    stage = window_stage(state, board_window, requested.final, services.board_now_ms())
+    assert board_window is not None, "else there is a certificate"
+    if not certifiable(board_window) or board_window.slides:
         return NotFound(
             "not_certified",
             f"{requested.window} of board {requested.board.name!r} is not eligible for"
@@ -261,7 +263,7 @@ async def not_certified(services: Services, requested: RequestedFinal) -> NotFou
             " or when `certify` is false",
         )
     if stage == "open":
-        closes = rfc3339(placed.closes_ms)
+        closes = rfc3339(board_window.closes_ms)
         return NotFound(
             "not_certified", f"{requested.window} is open and accepts entries until {closes}"
         )

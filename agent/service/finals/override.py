@@ -172,7 +172,7 @@ def _tier_notes(
     requested: RequestedFinal, current: ListHeader, changes: RevisionChanges, *, current_rules: bool
 ) -> Iterator[str]:
     """Name the tiers that a revision assigns although the board has renamed or removed them."""
-    present = requested.placed and rewards_in(requested.placed.definition)
+    present = requested.board_window and rewards_in(requested.board_window.definition)
     for name, league in ((current.rewards and current.rewards.leagues) or {}).items():
         now = present.league(name) if present else None
         rules = now if current_rules else league
@@ -192,13 +192,13 @@ def _rule_notes(
     requested: RequestedFinal, current: ListHeader | None, override: OverrideFinal
 ) -> Iterator[str]:
     """Say which rules a revision uses, if there is a choice."""
-    placed, version = requested.placed, f"version {override.version}"
-    if placed is None or requested.final.in_force is None:
+    board_window, version = requested.board_window, f"version {override.version}"
+    if board_window is None or requested.final.in_force is None:
         return
     if current is None:
         yield f"the certified rows are missing; if no agent has them, {version} uses today's rules"
-    elif current.rewards != rewards_in(placed.definition) or (
-        current.order not in (None, order_of(placed.encoding))
+    elif current.rewards != rewards_in(board_window.definition) or (
+        current.order not in (None, order_of(board_window.encoding))
     ):
         choice = "keeps the certified ones, unless `current_rules` is set"
         choice = "uses the new ones" if override.current_rules else choice
@@ -246,20 +246,26 @@ def _check(
     options: OverrideRequest,
 ) -> None:
     """Refuse a version that leaves out the agent that was asked, or changes nothing."""
-    state, placed = services.queue.state, requested.placed
+    state, board_window = services.queue.state, requested.board_window
     final, in_force = requested.final, requested.final.in_force
-    if placed is None or state.catalog.placed(requested.space) is None or not certifiable(placed):
+    if (
+        board_window is None
+        or state.catalog.window_of(requested.space) is None
+        or not certifiable(board_window)
+    ):
         raise _conflict(f"{requested.window} is not eligible for certification")
-    if placed.slides or not is_closed(requested.space, state.agent, state):
-        if placed.closes_ms <= services.board_now_ms() and (why := of_catching_up(services.peers)):
+    if board_window.slides or not is_closed(requested.space, state.agent, state):
+        if board_window.closes_ms <= services.board_now_ms() and (
+            why := of_catching_up(services.peers)
+        ):
             raise _conflict(f"{requested.window} cannot be closed on this agent yet", why)
-        closes = rfc3339(placed.closes_ms)
+        closes = rfc3339(board_window.closes_ms)
         raise _conflict(
             f"{requested.window} is not closed on this agent; it accepts entries until {closes}",
             hint="closing also requires a confirmed clock; see 'tallyring final'",
         )
     now_ms = services.board_now_ms()
-    if state.marks.collects(requested.space) or has_expired(placed, final, state, now_ms):
+    if state.marks.collects(requested.space) or has_expired(board_window, final, state, now_ms):
         raise _conflict(f"the entries of {requested.window} have expired")
     if requested.empty and not any(part.has_entries for part in others):
         raise _conflict(f"{requested.window} has no entries on this agent")
@@ -387,7 +393,7 @@ def _says(
     dry_run: bool,
 ) -> list[str]:
     now_ms = services.board_now_ms()
-    stage = window_stage(services.queue.state, requested.placed, requested.final, now_ms)
+    stage = window_stage(services.queue.state, requested.board_window, requested.final, now_ms)
     begins = "would begin" if dry_run else "begins"
     left = ", ".join(agent.agent for agent in agents if not agent.without) or "no agent"
     sentences = [

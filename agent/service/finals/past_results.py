@@ -64,27 +64,27 @@ SHARD_PAST = ShardCall[_Lookup, PastResults | None](
 )
 
 
-def check_history(placed: BoardWindow, field: str) -> None:
+def check_history(board_window: BoardWindow, field: str) -> None:
     """Raise Malformed if windows of this kind are never certified."""
-    if placed.slides or not certifiable(placed):
-        detail = f"{placed.window.name!r} of board {placed.board.name!r} has no history"
+    if board_window.slides or not certifiable(board_window):
+        detail = f"{board_window.window.name!r} of board {board_window.board.name!r} has no history"
         raise Malformed(detail, field=field, hint=HISTORY_HINT)
 
 
-def earlier_windows(placed: BoardWindow, count: int, field: str) -> list[str]:
+def earlier_windows(board_window: BoardWindow, count: int, field: str) -> list[str]:
     """The IDs of up to `count` preceding windows, newest first. Raises as `check_history`.
 
     A season that does not repeat is preceded by the board's other such seasons.
     """
-    check_history(placed, field)
-    series, windows = placed.counted.series, [placed.window]
+    check_history(board_window, field)
+    series, windows = board_window.counted.series, [board_window.window]
     if series.repeats:
         while len(windows) <= count and (before := series.before(windows[-1])):
             windows.append(before)
     else:
-        singles = (each.series for each in placed.board.counted if not each.series.repeats)
+        singles = (each.series for each in board_window.board.counted if not each.series.repeats)
         seasons = filter(None, (each.window(each.name) for each in singles if not each.endless))
-        ended = (each for each in seasons if each.end_ms <= placed.window.start_ms)
+        ended = (each for each in seasons if each.end_ms <= board_window.window.start_ms)
         windows += sorted(ended, key=lambda each: -each.end_ms)[:count]
     return [window.id for window in windows[1:]]
 

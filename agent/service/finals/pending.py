@@ -44,10 +44,10 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
 
     def is_due(space: bytes) -> bool:
         """By time too, because an agent sets no close marks until it has caught up."""
-        placed = state.catalog.placed(space)
-        if placed is None or not gets_final(space, state):
+        board_window = state.catalog.window_of(space)
+        if board_window is None or not gets_final(space, state):
             return False
-        return is_closed(space, state.agent, state) or placed.closes_ms <= now_ms
+        return is_closed(space, state.agent, state) or board_window.closes_ms <= now_ms
 
     def read(snapshot: SqliteSnapshot) -> dict[bytes, tuple[str, Final]]:
         spaces = filter(is_due, elsewhere.union(snapshot.spaces()))
@@ -60,8 +60,8 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
     finals, windows = await services.async_store.read(read), []
     parts = await other_parts(services.shards, [*map(PartQuery, finals)])
     for (space, (name, final)), others in zip(finals.items(), parts, strict=True):
-        if (placed := state.catalog.placed(space)) is not None:
+        if (board_window := state.catalog.window_of(space)) is not None:
             deadline = None if final.version else time_text(deadline_ms(space, state))
             waits_for = [*waits(space, final, state, others).agents]
-            windows.append(PendingWindowAnswer(placed.board.name, name, waits_for, deadline))
+            windows.append(PendingWindowAnswer(board_window.board.name, name, waits_for, deadline))
     return PendingWindowsAnswer(sorted(windows, key=lambda each: (each.board, each.window)))

@@ -99,8 +99,8 @@ class ApproveFinal(FinalRequest, kw_only=True):
 def _answer(
     services: Services, requested: RequestedFinal, current: Certificate, review: Review
 ) -> ReviewAnswer:
-    placed = services.queue.state.catalog.placed(requested.space)
-    expires_ms = placed.expires_ms if placed and requested.final.is_held else None
+    board_window = services.queue.state.catalog.window_of(requested.space)
+    expires_ms = board_window.expires_ms if board_window and requested.final.is_held else None
     return ReviewAnswer(
         board=requested.board.name,
         generation=requested.generation,

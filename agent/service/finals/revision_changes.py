@@ -66,16 +66,16 @@ async def revision_changes(
     services: Services, requested: RequestedFinal, comparison: str | None, *, current_rules: bool
 ) -> RevisionChanges:
     """Compare a certified window with the list that a revision would make now."""
-    placed, current = requested.placed, requested.final.in_force
-    assert placed is not None
+    board_window, current = requested.board_window, requested.final.in_force
+    assert board_window is not None
     assert current is not None
     preview = await services.previews.wait_for(
-        placed, requested.final, comparison, current_rules=current_rules
+        board_window, requested.final, comparison, current_rules=current_rules
     )
     if preview.result is None:
         return RevisionChanges(preview.id, False, 0, 0, 0, [], [], SHOWN_MAX)
     (counts, shown, nameless), kept_out, outcome = preview.result
-    is_erased = services.queue.state.erased.in_space(placed.space).closed
+    is_erased = services.queue.state.erased.in_space(board_window.space).closed
     return RevisionChanges(
         id=preview.id,
         ready=True,
@@ -87,8 +87,8 @@ async def revision_changes(
                 each.member.decode(errors="replace"),
                 each.change,
                 _shown(each.before, current.score_format),
-                _shown(each.after, placed.definition.score_format),
-                _banned_until(services, placed, each.member) if each.after is None else UNSET,
+                _shown(each.after, board_window.definition.score_format),
+                _banned_until(services, board_window, each.member) if each.after is None else UNSET,
             )
             for each in shown
             if not is_erased(each.member)
@@ -100,8 +100,8 @@ async def revision_changes(
     )
 
 
-def _banned_until(services: Services, placed: BoardWindow, member: bytes) -> str | UnsetType:
-    until_ms = services.queue.state.bans.hidden_until(member, placed.scope)
+def _banned_until(services: Services, board_window: BoardWindow, member: bytes) -> str | UnsetType:
+    until_ms = services.queue.state.bans.hidden_until(member, board_window.scope)
     return UNSET if until_ms is None else rfc3339(until_ms)
 
 

@@ -18,7 +18,7 @@ from cluster.simulator.certifying import sorted_shard
 def dry_run(shards: Sequence[SimulatedAgent], space: bytes, base: bytes) -> Compared:
     """Compare a region's live standings with the database of a window's current list."""
     state, snapshot = shards[0].state, shards[0].disk.snapshot()
-    placed = state.catalog.placed(space)
+    placed = state.catalog.window_of(space)
     assert placed is not None
     expired = dict(expired_bans_in(snapshot, placed, final_in(snapshot, space), unpaced))
     members = [sorted_shard(shard.disk, placed, shard.state)[1] for shard in shards]

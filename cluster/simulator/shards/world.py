@@ -324,7 +324,7 @@ class ShardedWorld:
             mine = {member for member in scores if shard_of(member, len(nodes)) == node.shard}
             rows = [row for row in lists.content_of(database)[1] if row.member in mine]
             listed, late = {row.member: row.score for row in rows}, set[bytes]()
-            placed = state.catalog.placed(space)
+            placed = state.catalog.window_of(space)
             if placed is not None and (space, hash_) not in node.disk.unchanged:
                 shown = differences(node.disk.snapshot(), placed, state, rows, unpaced).shown
                 late = {each.member for each in shown} - self._oracle.moderated

@@ -76,13 +76,13 @@ async def test_under_load_far_ranks_may_be_estimates_unless_exact_ones_are_asked
 ) -> None:
     async with _board(tmp_path, 1_000) as api:
         ranks, estimated = api.services.ranks, list[str]()
-        read = ranks.about
+        read = ranks.estimate
 
-        async def about(placed: BoardWindow, member: str, *, profiles: bool) -> View:
+        async def estimate(placed: BoardWindow, member: str, *, profiles: bool) -> View:
             estimated.append(member)
             return await read(placed, member, profiles=profiles)
 
-        monkeypatch.setattr(ranks, "about", about)
+        monkeypatch.setattr(ranks, "estimate", estimate)
         for late_ms in (120, 130):
             for _ in range(SAMPLES):
                 api.services.overload.add(late_ms / 1_000)

@@ -28,7 +28,7 @@ from agent.replica.moderation import SetBan
 from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import ChangeAgent
 from agent.retention import collector
-from agent.retention.due import look
+from agent.retention.due import find_due
 from agent.store import disk_reserve
 from agent.store.backup import opened
 from agent.store.committer import Committer
@@ -81,7 +81,7 @@ async def leave(agent: Agent) -> None:
         await leaving.leave()
 
         def has_left() -> bool:
-            leaving._look(agent.queue.state)  # as after each commit
+            leaving._follow_status(agent.queue.state)  # as after each commit
             return run.done()
 
         await eventually(has_left)
@@ -289,7 +289,7 @@ async def test_expiry_waits_for_a_revision_whose_commit_stalls(tmp_path, monkeyp
         return run(committer, operations, now_ms)
 
     def counted(snapshot, state, now_ms, *arguments, **options):
-        result = look(snapshot, state, now_ms, *arguments, **options)
+        result = find_due(snapshot, state, now_ms, *arguments, **options)
         looks.append((state.agent, now_ms))
         return result
 
@@ -301,7 +301,7 @@ async def test_expiry_waits_for_a_revision_whose_commit_stalls(tmp_path, monkeyp
         await certified(ring)
         await acknowledged(ring)
         monkeypatch.setattr(Committer, "run", stalling)
-        monkeypatch.setattr(collector, "look", counted)
+        monkeypatch.setattr(collector, "find_due", counted)
         revising = asyncio.create_task(a.do(OverrideFinal(space_of(a), 1, (), "again", "op")))
         try:
             await eventually(stalled.is_set)
@@ -334,7 +334,9 @@ async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -
         ring.clock.ms = CLOSED + 3 * DAY
         b = await ring.start("b")
         state = b.queue.state
-        due = await b.async_store.read(lambda its: look(its, state, ring.clock.ms, ring.clock.ms))
+        due = await b.async_store.read(
+            lambda its: find_due(its, state, ring.clock.ms, ring.clock.ms)
+        )
         for operation in due.operations:
             await b.do(operation)
         await ring.start("a")

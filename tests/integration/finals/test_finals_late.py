@@ -14,7 +14,7 @@ from agent.finals.peer_calls import FinalCalls
 from agent.replica.board_changes import Reset
 from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import Erase, LiftBan, SetBan
-from agent.retention.due import look
+from agent.retention.due import find_due
 from agent.store.lists.list_file import Held
 from agent.store.lists.marks import possibly_late
 from tests.integration.fixtures.finals_rig import (
@@ -171,7 +171,7 @@ async def test_late_results_are_kept_for_a_list_and_a_revision(tmp_path: Path) -
 
         async def collects(now_ms: int) -> bool:
             state = a.queue.state
-            due = await a.async_store.read(lambda its: look(its, state, now_ms, now_ms))
+            due = await a.async_store.read(lambda its: find_due(its, state, now_ms, now_ms))
             marks = [
                 its for each in due.operations for its in each.marks if its.kind == Kind.COLLECTED
             ]

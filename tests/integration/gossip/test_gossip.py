@@ -419,7 +419,7 @@ async def test_an_agent_leaves_though_one_died_before_it_heard_of_that(
             await eventually(lambda: all(len(q.state.ring.active()) == 3 for q in everybody))
             await eventually(lambda: b.queue.state.caught_up)
             await leaving.leave()
-            leaving._look(b.queue.state)
+            leaving._follow_status(b.queue.state)
             await eventually(lambda: not leaving.lacking())
         async with asyncio.TaskGroup() as tasks:
             left = tasks.create_task(leaving.run())

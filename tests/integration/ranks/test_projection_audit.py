@@ -159,7 +159,7 @@ async def test_members_with_too_few_entries_are_in_neither(agent: Rig) -> None:
         agent.ban("a")
         await agent.serving({"b": 1_000}, "form")
         placed = agent.placed("form")
-        count = partial(count_ranked, placed=placed)
+        count = partial(count_ranked, board_window=placed)
         assert await agent.async_store.read(count) == 1
 
 

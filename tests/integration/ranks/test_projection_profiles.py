@@ -219,7 +219,7 @@ async def test_restart_keeps_a_complete_hash_and_finishes_an_interrupted_refill(
             id_ = agent.projector.rebuild()
             await eventually(lambda: agent.redis.exists(KEYS.filling))
             await eventually(lambda: not agent.projector.status().boards_rebuilding)
-    look = partial(agent.projector.rebuild_requests.rebuilds.look, id_)
+    look = partial(agent.projector.rebuild_requests.rebuilds.progress, id_)
     assert not look(None).ended
     async with agent.projecting():
         await holds(agent, NAMES)

@@ -35,7 +35,7 @@ async def agent(tmp_path: Path) -> AsyncIterator[Rig]:
 
 def look(agent: Rig, id_: str | None) -> RebuildState:
     assert id_ is not None
-    found = agent.projector.rebuild_requests.rebuilds.look(id_, agent.projector.windows)
+    found = agent.projector.rebuild_requests.rebuilds.progress(id_, agent.projector.windows)
     assert found is not None
     return found
 
@@ -124,8 +124,8 @@ async def test_of_old_rebuilds_nothing_is_known(agent: Rig) -> None:
     assert agent.projector.rebuild() is None  # it does not fill Redis yet
     rebuilds = Rebuilds()
     first, *others = [rebuilds.add(["points"]) for _ in range(REBUILDS_MAX + 1)]
-    assert rebuilds.look(first, None) is None
-    assert all(rebuilds.look(id_, None) is not None for id_ in others)
+    assert rebuilds.progress(first, None) is None
+    assert all(rebuilds.progress(id_, None) is not None for id_ in others)
 
 
 async def test_many_windows_are_changed_in_small_steps(

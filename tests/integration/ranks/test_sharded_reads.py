@@ -53,7 +53,7 @@ class Region:
         ranks = self.reader(url)
 
         async def is_estimated():
-            return not (await ranks.about(self.placed, member)).exact
+            return not (await ranks.estimate(self.placed, member)).exact
 
         task = asyncio.create_task(ranks.run())
         try:
@@ -122,7 +122,7 @@ async def region(agent, server, monkeypatch):
 async def assert_estimates(region, ranks):
     """Returns the share of estimates beyond the top."""
     rows = region.expected()[::37]
-    views = await asyncio.gather(*(ranks.about(region.placed, name) for _, name in rows))
+    views = await asyncio.gather(*(ranks.estimate(region.placed, name) for _, name in rows))
     for (rank, name), view in zip(rows, views, strict=True):
         assert (view.member.member, view.member.score) == (name, region.scores[name])
         assert view.member.rank == pytest.approx(rank, rel=0 if view.exact else 0.01)
@@ -176,16 +176,16 @@ async def test_estimates_are_within_1_percent_while_scores_change(region, ties, 
 async def test_an_estimate_reads_one_shard_and_has_the_age_of_its_samples(region):
     await region.fill(LARGE)
     ranks = await region.estimating()
-    commands = await region.commands_of(ranks.about(region.placed, FAR))
+    commands = await region.commands_of(ranks.estimate(region.placed, FAR))
     assert (commands["evalsha"], commands["hmget"], commands.get("zcount")) == (1, 1, None)
-    unranked = await ranks.about(region.placed, "unranked")
+    unranked = await ranks.estimate(region.placed, "unranked")
     assert (unranked.member, unranked.total) == (None, len(LARGE))
     await region.write({})
-    assert (await ranks.about(region.placed, FAR)).as_of == {"eu": 1}
+    assert (await ranks.estimate(region.placed, FAR)).as_of == {"eu": 1}
     for region.now_s in (AGE_MAX_MS / 2000, AGE_MAX_MS / 1000):
-        assert (await ranks.about(region.placed, FAR)).exact  # checks the other shards
+        assert (await ranks.estimate(region.placed, FAR)).exact  # checks the other shards
     for _ in range(2 * READS_MIN):
-        view = await ranks.about(region.placed, FAR)
+        view = await ranks.estimate(region.placed, FAR)
         assert (view.exact, view.as_of) == (True, {"eu": 2})
 
 
@@ -201,13 +201,13 @@ async def test_a_lost_key_fails_exact_reads_at_once_and_estimates_within_a_secon
     with pytest.raises(Unavailable):
         await ranks.member(region.placed, FAR, 0)
     with pytest.raises(Unavailable):
-        await ranks.about(
+        await ranks.estimate(
             region.placed, next(m for m in LARGE if shard_of(m.encode(), SHARDS) == OTHER)
         )
     region.now_s += CHECK_MAX_S
     for _ in range(2):
         with pytest.raises(Unavailable):
-            await ranks.about(region.placed, FAR)
+            await ranks.estimate(region.placed, FAR)
 
 
 async def test_processes_share_samples(region, monkeypatch):

@@ -139,7 +139,7 @@ def test_whatever_is_wrong_is_found_and_put_right(
     assert (found.missing, found.missing_records, len(found.sums)) == (1, -7, 1)
 
     lsn = bench.store.state().lsn
-    bench.store.mend([], found.correction())
+    bench.store.repair([], found.correction())
     assert not look(bench)
     told = {row[:2] for _, row in bench.snapshot().log_after(lsn, 1000) if row is not None}
     assert told == wrong
@@ -169,7 +169,7 @@ def test_of_a_member_with_a_damaged_cell_nothing_is_said(bench: SqliteBench) -> 
     assert {cell.row.member for cell in found.damaged} == {b"m01"}
     assert {wrong.member[1] for wrong in found.totals} == {b"m02"}
     # Mending adds the total up anew, though another cell of the member is damaged as well.
-    bench.store.mend([bad])
+    bench.store.repair([bad])
     space = [key for key in members if key[1] == b"m01"]
     kept = bench.snapshot().totals_of(space)
     assert kept[OPEN, b"m01"] == total_of((r.slot, r.value) for r in members[OPEN, b"m01"])

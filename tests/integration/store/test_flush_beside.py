@@ -295,12 +295,12 @@ def test_a_vacuum_holds_up_no_writer(beside: SqliteStore, monkeypatch: pytest.Mo
     beside._is_vacuuming = True
     monkeypatch.setattr(beside, "flush", lambda: pytest.fail("this would wait for the vacuum"))
     with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
-        beside.mend([])
+        beside.repair([])
     with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
         beside.mark_unchanged(MarkUnchanged(b"s", b"hash", 0, 0, beside.state().bans))
     monkeypatch.undo()
     beside._is_vacuuming = False
-    assert beside.mend([]) == 0
+    assert beside.repair([]) == 0
 
 
 def test_a_vacuum_waits_for_no_reader(beside: SqliteStore) -> None:

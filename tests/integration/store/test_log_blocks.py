@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from agent.errors import DamagedCell
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.store import log_blocks
 from agent.store.backup import opened, write_backup
 from agent.store.identity import Identity
@@ -151,7 +151,7 @@ def test_a_cell_with_a_corrupt_key_is_reported_instead_of_skipped(model, change)
     with pytest.raises(DamagedCell) as raised:
         [*model.bench.snapshot().log_after(0, 10**6)]
     model.bench.close_readers()
-    model.bench.store.mend([], Correction(dropped=(raised.value.key,)))
+    model.bench.store.repair([], SumsFix(dropped=(raised.value.key,)))
     del model.cells[OTHER_SPACE, b"m1-1", b"M"]
     model.check()
 
@@ -183,7 +183,7 @@ def test_repairs_move_cells_to_the_end_of_the_log(model):
     repaired, lost = (OTHER_SPACE, b"m0-1", b"M"), (OTHER_SPACE, b"m0-2", b"M")
     edit(model.bench.path, "UPDATE cells SET major = 99 WHERE member IN (?, ?)", b"m0-1", b"m0-2")
     row = model.cells[repaired][1]
-    assert model.bench.store.mend([row], Correction(dropped=(lost,))) == 1
+    assert model.bench.store.repair([row], SumsFix(dropped=(lost,))) == 1
     model.cells[repaired] = model.bench.store.state().lsn, row
     del model.cells[lost]
     model.check()

@@ -195,7 +195,7 @@ def test_a_corrupt_record_is_not_replicated_and_is_repaired_in_its_run(bench):
     with pytest.raises(DamagedCell):
         log_of(bench.snapshot())
     assert [cell.row.key for cell in recount(bench.snapshot()).damaged] == [rows[9].key]
-    assert bench.store.mend([rows[9]]) == 1
+    assert bench.store.repair([rows[9]]) == 1
     check_snapshot(bench.snapshot(), {row.key: row for row in rows})
 
 
@@ -246,7 +246,7 @@ def test_a_recount_finishes_and_corrects_while_runs_come_and_go(bench):
         bench.store.flush()
     assert counting.done
     assert [wrong.run for wrong in counting.result.sums] == [1, 7]
-    bench.store.mend([], counting.result.correction())
+    bench.store.repair([], counting.result.correction())
     assert not recount(bench.snapshot())
 
 

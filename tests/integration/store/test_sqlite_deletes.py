@@ -20,7 +20,7 @@ from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_name, slot_of_replica
 from agent.crdt.space import BANS_SPACE
 from agent.crdt.total import Total, total_of
 from agent.errors import StoreError
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.store import lookup, sqlite
 from agent.store.schema import open_reader
 from agent.store.snapshot import SqliteSnapshot
@@ -176,7 +176,7 @@ def test_a_mended_cell_of_any_counted_kind_adds_its_total_up_anew(on_disk: Sqlit
     on_disk.put(*rows, totals={(SPACE, b"m"): Total(2, 0, False, 6)})  # wrong, say
     store = tables_of(on_disk)
     store._db.execute("UPDATE cells SET major = 2 WHERE slot = ?", (rows[0].slot,))
-    assert store.mend(rows[:1]) == 1
+    assert store.repair(rows[:1]) == 1
     total = total_of((row.slot, row.value) for row in rows)
     assert total is not None
     assert total.score == 3
@@ -184,7 +184,7 @@ def test_a_mended_cell_of_any_counted_kind_adds_its_total_up_anew(on_disk: Sqlit
     # Recounted and told again, through one of its cells.
     store._db.execute("UPDATE totals SET score = 9")
     lsn = store.state().lsn
-    store.mend([], Correction(members=((SPACE, b"m"),), records=5))
+    store.repair([], SumsFix(members=((SPACE, b"m"),), records=5))
     assert store.load(ReadSet(totals={(SPACE, b"m")})).totals == {(SPACE, b"m"): total}
     assert [row.member for _, row in log_of(on_disk.snapshot(), lsn)] == [b"m"]
     assert store.state().records == 5
@@ -195,7 +195,7 @@ def test_a_damaged_cell_that_was_dropped_meanwhile_stays_dropped(on_disk: Sqlite
     first, second = rows[SPACE + b"a"], rows[SPACE + b"b"]
     on_disk.put(dropped=[first[0], *second])
     before = everything(on_disk)
-    assert on_disk.store.mend([first[0], second[0]]) == 0
+    assert on_disk.store.repair([first[0], second[0]]) == 0
     assert everything(on_disk) == before
 
 

@@ -22,7 +22,7 @@ from agent.replica.board_changes import Define
 from agent.replica.entries import Write
 from agent.replica.exchange import Boot, Chunk, Reading
 from agent.replica.operation import Merged, Operation, Written
-from agent.replica.received import Mend, Merge
+from agent.replica.received import Merge, RepairCorrupt
 from agent.replica.ring_changes import Fence
 from agent.store import schema
 from agent.store.async_store import AsyncStore
@@ -269,7 +269,7 @@ def test_a_value_that_was_changed_by_hand_is_neither_loaded_nor_sent(
     bad = on_disk.committer.run([Merge("us", Chunk(60, 0, 3, False, (cell("b", 3),)), None)], 1)
     assert [type(answer) for answer in bad.answers] == [Unavailable]
     assert bad.damaged == [cell("b", 1).key]
-    good = on_disk.committer.run([Mend((cell("b", 2),))], 1)
+    good = on_disk.committer.run([RepairCorrupt((cell("b", 2),))], 1)
     assert good.answers == [Merged(True, 1)]
     assert [row.major for _, row in log_of(on_disk.snapshot())] == [1, 2]
     root = fingerprint(cell("a", 1)) ^ fingerprint(cell("b", 2))

@@ -8,7 +8,7 @@ from agent.crdt.cell import Row
 from agent.crdt.fingerprint import Stored, fingerprint, is_intact
 from agent.crdt.slot import TALLIED_KINDS, Kind
 from agent.crdt.space import is_own
-from agent.replica.received import Correction
+from agent.replica.received import SumsFix
 from agent.store.log_blocks import update_log
 from agent.store.lookup import PUT_TOTAL, columns_of
 from agent.store.runs import Runs, Sums, add_sums, add_to_root, forget_empty
@@ -41,7 +41,7 @@ def flips_of(row: Row, before: tuple[Row, int] | None) -> int | None:
     return 0 if stored_row.value == row.value else mark ^ stored_mark
 
 
-def mend_cell(db: sqlite3.Connection, row: Row) -> bool:
+def repair_cell(db: sqlite3.Connection, row: Row) -> bool:
     """Replace a cell with a row and append it to the log, in the caller's transaction.
 
     Returns whether anything changed.
@@ -63,7 +63,7 @@ def mend_cell(db: sqlite3.Connection, row: Row) -> bool:
     return True
 
 
-def correct(db: sqlite3.Connection, correction: Correction) -> None:
+def correct(db: sqlite3.Connection, correction: SumsFix) -> None:
     """Correct sums in the caller's transaction. Adding differences preserves concurrent writes.
 
     A member whose total is recomputed gets a new log entry, so that the projection updates it.
