@@ -40,7 +40,7 @@ from agent.crdt.slot import Kind
 from agent.finals.deadline import deadline_ms, elected, vote_to_join
 from agent.finals.parts import Part, all_agents, are_settled, total_of
 from agent.limits import BODY_BYTES_MAX
-from agent.replica.final_marks import SayFinal, is_seated
+from agent.replica.final_marks import SetFinalMark, is_seated
 from agent.replica.state import State
 
 if TYPE_CHECKING:  # the decisions need no store
@@ -222,7 +222,7 @@ class Say(NamedTuple):
     """Publish a mark. `certificate` is set if the mark is a certificate."""
 
     step: Step
-    mark: SayFinal
+    mark: SetFinalMark
     certificate: Certificate | None = None
 
 
@@ -284,11 +284,11 @@ def next_action(
         return action._replace(base=base)
     if is_voting and isinstance(action, Say) and action.step == Step.FREEZE:
         assert digest is not None
-        proposal = _certificate(action.mark.said, final, state, held)
+        proposal = _certificate(action.mark.body, final, state, held)
         vote = vote_body(digest, proposal._replace(absent=final.absent))
         if len(vote) > BODY_BYTES_MAX:  # too many absent agents to name
             return Wait()
-        return Say(Step.FREEZE, replace(action.mark, said=vote))
+        return Say(Step.FREEZE, replace(action.mark, body=vote))
     return action
 
 
@@ -319,7 +319,7 @@ def _agreement_step(
             assert digest is not None
             return CopyStandings(board_window, final, state, key, digest, pending.others or ())
         case Step.THAW:
-            return Say(step, SayFinal(space, Kind.FROZEN, final.version, b""))
+            return Say(step, SetFinalMark(space, Kind.FROZEN, final.version, b""))
         case Step.ADOPT if not may_publish and state.agent in final.excluded:
             return Wait()  # its certificate's time determines how long late entries are kept
         case Step.ADOPT:
@@ -358,7 +358,7 @@ def _follow_votes(
     mine = final.said(Kind.FROZEN, state.agent)
     if mine and frozen_copy(mine).hash not in held and [*votes.values()].count(mine) < 2:
         # A restore has lost the rows, and no other agent has voted for them.
-        return Say(Step.THAW, SayFinal(space, Kind.FROZEN, 0, b""))
+        return Say(Step.THAW, SetFinalMark(space, Kind.FROZEN, 0, b""))
     if state.agent in votes or not gets_final(space, state):
         return Wait()
     vote = vote_to_join(votes, frozen_copy(mine).hash if mine else None, held, unreachable)
@@ -366,7 +366,7 @@ def _follow_votes(
         return None
     if proposal.hash not in held:
         return FetchRows(proposal)
-    return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote))
+    return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, 0, vote))
 
 
 def _vote_for_frozen(space: bytes, final: Final, held: Mapping[bytes, int], state: State) -> Say:
@@ -375,11 +375,11 @@ def _vote_for_frozen(space: bytes, final: Final, held: Mapping[bytes, int], stat
     vote = vote_body(
         mine[:DIGEST_BYTES], _certificate(mine, replace(final, absent=()), state, held)
     )
-    return Say(Step.FREEZE, SayFinal(space, Kind.FROZEN, 0, vote))
+    return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, 0, vote))
 
 
 def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
-    mark = SayFinal(space, Kind.CERTIFICATE, certificate.version, certificate.packed())
+    mark = SetFinalMark(space, Kind.CERTIFICATE, certificate.version, certificate.packed())
     return Say(step, mark, certificate)
 
 
@@ -422,10 +422,10 @@ def _digest_to_say(
 
 def mark_of_digest(
     step: Step, space: bytes, final: Final, state: State, digest: bytes, pending: PendingWindow
-) -> SayFinal:
+) -> SetFinalMark:
     """A digest or frozen mark. It is not written if the window has changed since it was read."""
     if step == Step.SAY:
-        return SayFinal(space, Kind.DIGEST, final.version, digest, state.lsn)
+        return SetFinalMark(space, Kind.DIGEST, final.version, digest, state.lsn)
     copy, board_window = pending.copied[digest], state.catalog.window_of(space)
     assert board_window is not None
     agents = (
@@ -435,7 +435,7 @@ def mark_of_digest(
     mark = frozen_body(
         digest, FrozenCopy(copy.hash, board_window.definition.score_format, agents, review)
     )
-    return SayFinal(space, Kind.FROZEN, final.version, mark, copy.lsn)
+    return SetFinalMark(space, Kind.FROZEN, final.version, mark, copy.lsn)
 
 
 def _certificate(

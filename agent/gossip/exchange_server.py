@@ -192,7 +192,7 @@ class ExchangeServer:
         return payload
 
     async def _confirm(self, call: Call) -> bytes:
-        """Return what is known about the caller, after fencing off its older processes (ID4)."""
+        """Return what is known about the caller, after fencing off its older processes."""
         peers, sender = self._peers, call.sender
         previous_fence = peers.state.fences.get(sender.inc, NO_BOOT)
         await peers.queue.submit(Fence(sender.inc, sender.boot))

@@ -22,7 +22,7 @@ from agent.gossip.incidents import AlarmName, Incidents, Restarts
 from agent.gossip.peer_connection import DOWN_S, Joiner, PeerConnection
 from agent.gossip.ring_secret import Secrets
 from agent.gossip.seeds import Seeds
-from agent.replica.admission import RESEED, CopyRuns, Removed, consequence_of, gives_way
+from agent.replica.admission import RESEED, CopyRuns, Removed, consequence_of, yields_to_copy
 from agent.replica.exchange import (
     Boot,
     Cursor,
@@ -32,9 +32,9 @@ from agent.replica.exchange import (
     Sender,
     Times,
     answered,
-    beyond,
     heard_reply,
     heard_request,
+    is_beyond_head,
 )
 from agent.replica.membership import Cause, RingAgent, uploads_of
 from agent.replica.ring_changes import Announce, RetireIncarnation
@@ -151,10 +151,12 @@ class Peers:
     async def check_reader(self, name: str, cursor: Cursor | None) -> None:
         """Retire the incarnation if a peer has read past the end of this agent's log."""
         me = self.me()
-        if not beyond(cursor, me, self.state.lsn):
+        if not is_beyond_head(cursor, me, self.state.lsn):
             return
         # What it read may be durable but not yet published here, so check the database.
-        if beyond(cursor, me, await self.async_store.read(lambda snapshot: snapshot.newest_lsn)):
+        if is_beyond_head(
+            cursor, me, await self.async_store.read(lambda snapshot: snapshot.newest_lsn)
+        ):
             await self.queue.submit(
                 RetireIncarnation(
                     me.inc,
@@ -191,7 +193,7 @@ class Peers:
             "twin",
             f"{detail}. Stop either that agent (incarnation {inc:x}) or this one ({state.inc:x})",
         )
-        if gives_way(state, inc):
+        if yields_to_copy(state, inc):
             hint = "stop this agent and give it a unique name and a separate data_dir"
             self.queue.refusing_clients["fork"] = partial(Conflict, "fork", detail, hint=hint)
 

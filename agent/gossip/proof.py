@@ -2,7 +2,7 @@
 
 The secret is never sent. A request carries an HMAC-SHA256 (RFC 2104, truncated to 128 bits as its
 section 5 allows) over the responding process's challenge and the whole message. A reply carries one
-over the request's HMAC and the whole reply, which binds it to one request of one process (rule E).
+over the request's HMAC and the whole reply, which binds it to one request of one process.
 No clock is involved, so agents whose clocks are a day apart can still exchange.
 
 A challenge is the random nonce of the responding process; a caller learns it from a 401. Within a

@@ -24,7 +24,7 @@ repeated until the offer has an id, which is the snapshot's SHA-256. `vv` is set
 A part may start at any byte offset. A total size of 0 means that the snapshot was removed.
 
 Well-formed data that this version cannot interpret (an unknown kind of cell, an unreadable space or
-body) is not an error: it is stored and forwarded (rule D).
+body) is not an error: it is stored and forwarded, so that third agents miss no row.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from agent.replica.write_batch import WriteBatch
 
 
 def adjusted_standings(batch: WriteBatch, outcome: Outcome) -> dict[Row, Standing | None]:
-    """On boards with adjusted registers, each changed member's standing, by its last row."""
+    """Map each changed member's last row to its standing, on boards with adjusted registers."""
     standings: dict[Row, Standing | None] = {}
     for space in sorted(outcome.spaces):
         board_window = outcome.state.catalog.window_of(space)

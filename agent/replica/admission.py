@@ -1,7 +1,7 @@
-"""Admission of peers: decides whose messages an agent takes. Pure.
+"""Decides which peer messages an agent accepts, and what a peer's rejection means.
 
-The agent (agent/gossip) and the simulator (cluster/simulator) decide by these functions, and carry
-out what follows: over HTTP and SQLite, or in virtual time.
+The agent (agent/gossip) and the simulator (cluster/simulator) both act on these decisions. A *copy*
+is a second process that uses the same agent name.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from agent.replica.membership import Cause, Confirmation
 from agent.replica.ring_changes import RetireIncarnation
 from agent.replica.state import State
 
-CALLERS_MAX = 4096  # processes remembered; each has proven the secret
-NUMBERS_BEHIND_MAX = 1024  # how far calls of one process may pass each other on the way
-COPY_RETURNS = 3  # fewer may be delayed requests of a dead process
-COPY_SILENT_S = 120.0  # a copy that is silent for this long has stopped; well above the backoff
+CALLERS_MAX = 4096  # authenticated processes that are remembered
+REPLAY_WINDOW_CALLS = 1024  # how far the calls of one process may be reordered in transit
+ALTERNATIONS_MIN = 3  # calls that identify a copy; fewer may be a dead process's delayed ones
+COPY_SILENT_S = 120.0  # a copy that sends nothing for this long has stopped; well above the backoff
 HEARD_LATELY_S = 5.0
 RESEED = (
     "reseed the agent with an empty data_dir and a new name; recover its unreplicated data with"
@@ -29,8 +29,8 @@ RESEED = (
 
 
 @dataclass(slots=True)
-class _Returns:
-    """How often a process has called again after `rival`, the nonce of another of its name."""
+class _Alternations:
+    """Counts a process's calls that directly followed a call of the copy with nonce `rival`."""
 
     rival: int
     last_s: float
@@ -39,36 +39,40 @@ class _Returns:
 
 @dataclass(slots=True)
 class _Process:
-    """A process that has called: its highest number, and when it last called.
+    """A calling process, with its highest call number and the time of its last call.
 
-    seen: which of the NUMBERS_BEHIND_MAX numbers up to the highest one were here, as bits.
+    seen: a bitmap of received calls, in which bit i stands for `number` - i.
     """
 
     number: int
-    heard_s: float
-    returns: _Returns | None = None
+    last_call_s: float
+    alternations: _Alternations | None = None
     seen: int = 0
 
-    def take(self, number: int) -> bool:
-        """Take in a number; returns whether it is new. Calls in flight may pass each other."""
+    def record(self, number: int) -> bool:
+        """Record a call number, in any order. Returns False if it is repeated or too old."""
         behind = self.number - number
         if behind < 0:
-            kept = self.seen << -behind if -behind < NUMBERS_BEHIND_MAX else 0
-            self.seen = (kept | 1) % 2**NUMBERS_BEHIND_MAX
+            shifted = self.seen << -behind if -behind < REPLAY_WINDOW_CALLS else 0
+            self.seen = (shifted | 1) % 2**REPLAY_WINDOW_CALLS
             self.number = number
             return True
-        if behind >= NUMBERS_BEHIND_MAX or self.seen >> behind & 1:
+        if behind >= REPLAY_WINDOW_CALLS or self.seen >> behind & 1:
             return False
         self.seen |= 1 << behind
         return True
 
-    def returned(self, rival: int, now_s: float) -> None:
+    def count_alternation(self, rival: int, now_s: float) -> None:
         """Count a call that follows one of `rival`. Another rival or a pause restarts the count."""
-        returns = self.returns
-        if returns is None or returns.rival != rival or now_s - returns.last_s >= COPY_SILENT_S:
-            returns = self.returns = _Returns(rival, now_s)
-        returns.count += 1
-        returns.last_s = now_s
+        alternations = self.alternations
+        if (
+            alternations is None
+            or alternations.rival != rival
+            or now_s - alternations.last_s >= COPY_SILENT_S
+        ):
+            alternations = self.alternations = _Alternations(rival, now_s)
+        alternations.count += 1
+        alternations.last_s = now_s
 
 
 class Callers:
@@ -82,16 +86,16 @@ class Callers:
     def admit(
         self, state: State, sender: Sender, number: int, now_s: float, *, confirms: bool = False
     ) -> None:
-        """Accept a proven call once.
+        """Accept an authenticated call at most once.
 
         Args:
-            number: of the call: each process numbers its calls.
-            now_s: of a clock that only goes on.
-            confirms: whether the caller asks for a confirmation. Then it is answered though it was
-                removed or is an older process, and draws the consequence itself.
+            number: the call's sequence number within the sending process.
+            now_s: monotonic time.
+            confirms: the caller is starting and requests a `Confirmation`. It gets one even if it
+                was removed or fenced, and acts on that itself.
 
         Raises:
-            ExchangeRefused: `self` for this very process, `fork` for a copy of this agent or of the
+            ExchangeRefused: `self` for this process, `fork` for a copy of this agent or of the
                 sender, `removed`, `stale_boot` for an older process, `replay` for a known number.
         """
         if sender.boot == state.boot:
@@ -109,49 +113,53 @@ class Callers:
                 raise ExchangeRefused("removed", detail, about=(sender.agent, sender.inc, ""))
             check_process(state, sender)
         key = (sender.agent, sender.boot.nonce)
-        known = key in self._processes
+        is_known = key in self._processes
         process = self._processes.setdefault(key, _Process(-1, now_s))
-        if not process.take(number):
+        if not process.record(number):
             raise ExchangeRefused("replay", f"message {number} was already received")
-        process.heard_s = now_s
+        process.last_call_s = now_s
         latest = self._latest.get(sender.agent, sender.boot.nonce)
-        if known and latest != sender.boot.nonce:
-            process.returned(latest, now_s)
+        if is_known and latest != sender.boot.nonce:
+            process.count_alternation(latest, now_s)
         self._latest[sender.agent] = sender.boot.nonce
 
     def alternates(self, sender: Sender) -> bool:
         """Whether the sender's last call alternated with those of a copy: both are running."""
         process = self._processes[sender.agent, sender.boot.nonce]
-        returns = process.returns
-        if returns is None or returns.count < COPY_RETURNS or returns.last_s < process.heard_s:
+        alternations = process.alternations
+        if (
+            alternations is None
+            or alternations.count < ALTERNATIONS_MIN
+            or alternations.last_s < process.last_call_s
+        ):
             return False
-        rival = self._processes.get((sender.agent, returns.rival))
-        theirs = rival.returns if rival else None
-        return theirs is not None and theirs.count >= COPY_RETURNS
+        rival = self._processes.get((sender.agent, alternations.rival))
+        theirs = rival.alternations if rival else None
+        return theirs is not None and theirs.count >= ALTERNATIONS_MIN
 
     def copies_heard(self, sender: Sender, now_s: float) -> set[int]:
-        """The other processes of the sender's name, by nonce, that have called within seconds."""
+        """The nonces of the sender's copies that have called within HEARD_LATELY_S."""
         return {
             nonce
             for name, nonce in list(self._processes)
             if name == sender.agent
             and nonce != sender.boot.nonce
-            and now_s - self._processes[name, nonce].heard_s < HEARD_LATELY_S
+            and now_s - self._processes[name, nonce].last_call_s < HEARD_LATELY_S
         }
 
 
 def is_copy(state: State, sender: Sender) -> bool:
-    """Whether a message comes from another process of this agent's name."""
+    """Whether a message comes from another process with this agent's name."""
     return sender.agent == state.agent and sender.boot != state.boot
 
 
-def gives_way(state: State, inc: int) -> bool:
-    """Whether this agent stops taking writes for a copy that writes as `inc`: the younger does."""
+def yields_to_copy(state: State, inc: int) -> bool:
+    """Whether this agent must reject writes because a copy has the older incarnation `inc`."""
     return state.inc > inc
 
 
 def check_process(state: State, sender: Sender) -> None:
-    """Refuse (`stale_boot`, `fork`) a sender of whose incarnation a newer process was heard of."""
+    """Reject a sender (`stale_boot`, `fork`) if a newer process of its incarnation is known."""
     fence, about = state.fences.get(sender.inc), (sender.agent, sender.inc, "")
     if fence is None or sender.boot >= fence:
         return
@@ -173,13 +181,13 @@ def check_process(state: State, sender: Sender) -> None:
 def confirmation(
     state: State, sender: Sender, before: Boot, *, copy_runs: bool, now_ms: int | None = None
 ) -> Confirmation:
-    """What an agent knows of a process that starts.
+    """Report what this agent knows about a starting peer that wants to resume its incarnation.
 
     Args:
-        state: after the sender's older processes were fenced off.
-        before: the newest process of its incarnation before that.
-        copy_runs: whether a copy of the sender was heard lately.
-        now_ms: what this machine's clock shows.
+        state: the state after fencing the sender's older processes.
+        before: the incarnation's fence before that.
+        copy_runs: whether a copy of the sender has called recently.
+        now_ms: this machine's wall-clock time.
     """
     member, reading = state.ring.agents.get(sender.agent), state.cursors.get(sender.log)
     return Confirmation(
@@ -195,7 +203,7 @@ def confirmation(
 
 @dataclass(frozen=True, slots=True)
 class Removed:
-    """The ring has removed this agent: it takes no more writes."""
+    """The ring has removed this agent, so it must stop accepting writes."""
 
     detail: str
 
@@ -212,7 +220,7 @@ Consequence: TypeAlias = RetireIncarnation | Removed | CopyRuns
 
 
 def consequence_of(refusal: ExchangeRefused, state: State) -> Consequence | None:
-    """What a peer's refusal says about this agent; None where it says nothing."""
+    """What this agent must act on after a peer rejected its call; None if nothing."""
     agent, inc, url = refusal.about
     if not refusal.proven or agent != state.agent:
         return None
@@ -223,7 +231,7 @@ def consequence_of(refusal: ExchangeRefused, state: State) -> Consequence | None
             return RetireIncarnation(inc, Cause.BEHIND, refusal.detail)
         case "fork" if inc == state.inc:
             return RetireIncarnation(inc, Cause.COPY, refusal.detail)
-        case "fork" if url:  # else it is about the sender, whose incarnation is over already
+        case "fork" if url:  # without a URL, it concerns an incarnation that is already retired
             return CopyRuns(inc, url)
         case _:
             return None

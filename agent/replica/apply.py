@@ -1,10 +1,9 @@
-"""Applies one batch of operations to the state. Pure.
+"""Applies one batch of operations to the state.
 
-    state + cells + operations + time  ->  changed cells, the next state, answers
+    state + cells + operations + time  ->  changed cells, the next state, results
 
-The operations of clients and the chunks of peers take the same steps. An operation that is refused
-leaves no trace in the batch. Nothing is durable here: the store commits the whole outcome, or
-nothing of it.
+Client operations and peers' chunks follow the same steps. A rejected operation changes nothing. The
+outcome is not durable yet: the store must commit all of it or none.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ from agent.boards.rules.base import ReadSet
 from agent.crdt.slot import Kind
 from agent.errors import Refused
 from agent.replica.adjusted_standings import adjusted_standings
-from agent.replica.final_marks import with_late
+from agent.replica.final_marks import with_late_changes
 from agent.replica.operation import Answer, Operation
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.replica.write_batch import WriteBatch
 
 
 def read_set(state: State, operations: Sequence[Operation], now_ms: int) -> ReadSet:
-    """What operations that meet one catalog are known to read."""
-    # Cells of an incarnation may come before the ring's row that says whose it is. A vector alone
-    # says nothing: a faulty peer could name thousands, and each is looked up for each visitor.
+    """The data to prefetch for operations that all use the board definitions of `state`."""
+    # An incarnation's cells may arrive before its membership row. Incarnations that appear only in
+    # a vector are ignored: a faulty peer could list thousands, each costing a lookup per visitor.
     received = {
         int.from_bytes(row.slot[1:9])
         for operation in operations
@@ -46,12 +45,12 @@ def apply(
     records_max: int,
     load: Callable[[ReadSet], WorkingSet],
 ) -> tuple[Outcome, list[Answer]]:
-    """Apply operations in order. Those that are refused answer their error and change nothing.
+    """Apply operations in order. A rejected one changes nothing, and its result is the error.
 
     Args:
-        records_max: how many idempotency records are stored at the most.
-        load: reads cells, totals and groups of this state: first the `read_set` of the operations,
-            then what they meet beyond it.
+        records_max: the limit of unexpired idempotency records.
+        load: reads cells, totals and slot groups as of `state`. It is called once with the
+            operations' `read_set`, and again for anything else that they need.
     """
     reads = read_set(state, operations, now_ms)
     own_seq = state.seq + reads.keyed + 1
@@ -62,11 +61,11 @@ def apply(
     )
     answers: list[Answer] = []
     for operation in operations:
-        given = operation.apply_all(batch)
-        if operation.from_client and not all(isinstance(answer, Refused) for answer in given):
+        results = operation.apply_all(batch)
+        if operation.from_client and not all(isinstance(answer, Refused) for answer in results):
             batch.accepted = True
-        answers += given
+        answers += results
     outcome = batch.outcome()
     if standings := adjusted_standings(batch, outcome):
         outcome = replace(outcome, standings=standings)
-    return with_late(outcome, batch.loaded), answers
+    return with_late_changes(outcome, batch.loaded), answers

@@ -21,10 +21,10 @@ from agent.replica.write_batch import WriteBatch
 
 
 class BoardChange(Operation):
-    """A change of one board: it writes the cells that `cells` returns.
+    """A change to one board, which writes the cells that `cells` returns.
 
-    expected: tags of what is to be changed (agent/boards/definition_changes.py); None: whatever
-        there is.
+    expected: version tags, one of which the board must have (agent/boards/definition_changes.py);
+        None for an unconditional change.
     """
 
     __slots__ = ()
@@ -36,10 +36,10 @@ class BoardChange(Operation):
 
     @abstractmethod
     def cells(self, batch: WriteBatch, hlc: int) -> Writes:
-        """The new values of the board's cells, written at a hybrid time; or a refusal."""
+        """Return the board's new cell values for the hybrid time `hlc`, or raise Refused."""
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the board's cells, if it is still what the client has seen."""
+        """Write the board's cells, if the board still has the expected version."""
         hlc = hybrid_clock.tick(batch.state.hlc, batch.now_ms)
         definition_changes.check_expected(batch.state.catalog, self.board, self.expected)
         cells = self.cells(batch, hlc)
@@ -83,8 +83,8 @@ def _require_features(state: State, definition: Definition) -> None:
             state.ring.require(feature)
 
 
-def keys_are_shut(state: State, name: str, now_ms: int) -> bool:
-    """Whether a board's keys of this moment are closed: a clock was ahead when that was done."""
+def keys_are_closed(state: State, name: str, now_ms: int) -> bool:
+    """Whether a clock that was ahead has closed the board's current idempotency key bucket."""
     board = state.catalog.find(name)
     series = keys_series(name, 0 if board is None else board.generation)
     return state.marks.shut_ms(series, state.ring.names()) > now_ms + CLOCK_OFF_MS
@@ -92,14 +92,14 @@ def keys_are_shut(state: State, name: str, now_ms: int) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Define(BoardChange):
-    """Define a board, or change it. A retired one starts a new generation."""
+    """Create or change a board. A retired board starts a new generation."""
 
     board: str
     definition: Definition
     expected: frozenset[str] | None = None
 
     def cells(self, batch: WriteBatch, hlc: int) -> Writes:
-        """The new definition; none where it is in force."""
+        """The new definition's cells; none if it is already in effect."""
         state = batch.state
         _require_features(state, self.definition)
         cells = definition_changes.define(
@@ -116,7 +116,8 @@ class Define(BoardChange):
 class Reset(BoardChange):
     """Start a new generation of a board, with a new definition if one is given.
 
-    opens_keys: whether another shard needs that; else this one's marks decide.
+    opens_keys: start a new series of idempotency key buckets, because another shard's current
+        bucket is closed. If False, this shard's retention marks decide.
     """
 
     board: str
@@ -129,7 +130,7 @@ class Reset(BoardChange):
         state = batch.state
         if self.definition is not None:
             _require_features(state, self.definition)
-        opens_keys = self.opens_keys or keys_are_shut(state, self.board, batch.now_ms)
+        opens_keys = self.opens_keys or keys_are_closed(state, self.board, batch.now_ms)
         return definition_changes.reset(
             state.catalog, state.agent, self.board, self.definition, hlc, opens_keys=opens_keys
         )
@@ -137,7 +138,7 @@ class Reset(BoardChange):
 
 @dataclass(frozen=True, slots=True)
 class Retire(BoardChange):
-    """Retire a board: it takes no entries and has no ranks until it is defined anew."""
+    """Retire a board: it accepts no entries and has no ranks until it is defined again."""
 
     board: str
     expected: frozenset[str] | None = None

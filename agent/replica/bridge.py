@@ -1,12 +1,12 @@
-"""Rules of the bridge, which replicates between shard counts during a split. Pure.
+"""Rules of the bridge, which replicates between shard counts during a split.
 
-A shard reads the log of each related shard at the other count, and joins the rows that it would
-have after a split. It claims no version vector and no time, so to the protocol this is an
+A shard reads the log of each related shard at the other count, and merges the rows that it would
+have after a split. It adopts no version vector or timestamps, so to the protocol this is an
 unfinished transfer. Ordinary exchanges send these rows again once the counts agree, together with
-what does not cross.
+the rows that do not cross the bridge.
 
 The bridge's cursor on a log is stored under the negated log ID. A split inherits all cursors, and
-an ordinary exchange that started from this one would skip what did not cross.
+an ordinary exchange that started from this one would skip the rows that did not cross.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def parent_of(state: State) -> Cursor | None:
 
 
 def cursor_on(state: State, log: int, parent: Cursor | None) -> Cursor:
-    """Where to continue in a log. What was read of it or its parent before a split counts."""
+    """The position at which to resume a log, including progress in its parent before a split."""
 
     def read_to(log: int) -> int:
         return max(
@@ -71,5 +71,5 @@ def chunk_for(
 
 
 def merge_of(peer: str, chunk: Chunk) -> Merge:
-    """The operation that joins a chunk which was requested from `cursor_on`."""
+    """The operation that merges a chunk that was requested at the position from `cursor_on`."""
     return Merge(peer, replace(chunk, log=-chunk.log, start=0), vv=None)

@@ -1,7 +1,7 @@
-"""Catch-up: which peer a backlog is read from, how much per request, and the progress. Pure.
+"""Chooses which peer to read a backlog from and how much to request, and tracks the progress.
 
-A vector is adopted only at the head of a log (rule L), so after an outage every peer would send the
-same rows. One is read first, and its vector then filters the others' logs. These decisions affect
+A vector is adopted only at the head of a log, so after an outage every peer would send the same
+rows. One peer is read first, and its vector then filters the others' logs. These decisions affect
 only speed: any request, at any time, is safe. Times are seconds of a monotonic clock.
 """
 
@@ -16,12 +16,12 @@ from typing import NamedTuple
 from agent.replica.exchange import CHUNKS_MAX, Chunk, Reply, Request, contiguous
 
 LIVE_S = 5.0  # a log that was read to its head this recently was not interrupted
-STALL_S = 5.0  # without a shrinking backlog, before other peers are read too
-GROWING_S = 3.0  # without a shrinking backlog, before merging it stops yielding to requests
-SHORTER = 0.9  # backlogs that differ by less count as similar
+STALL_S = 5.0  # other peers are read too if the backlog has not shrunk for this long
+GROWING_S = 3.0  # merging stops yielding to requests if the backlog has not shrunk for this long
+SHORTER = 0.9  # a backlog counts as shorter below this fraction of another
 PACE_S = 10.0  # rates are averages over this time
-PACE_LEAST_S = 0.05
-GROWTH_MAX = 4  # of the chunks per request, from one request to the next
+ELAPSED_MIN_S = 0.05
+GROWTH_MAX = 4  # the factor by which the chunk count may grow from one request to the next
 
 
 class Progress(NamedTuple):
@@ -52,14 +52,14 @@ class Transfer:
     waits_for: str = ""
     _has_grown: bool = False
     _head_s: float = -inf
-    _began_s: float = inf  # of this backlog
-    _reading_s: float = inf  # since when it is read without a pause
+    _began_s: float = inf  # when this backlog was first seen
+    _reading_s: float = inf  # when uninterrupted reading began
     _shrank_s: float = -inf
     _least_left: float = inf
     _samples: deque[_Sample] = field(default_factory=deque)
 
     def advance(self, chunk: Chunk, now_s: float, waits_for: str = "") -> None:
-        """Note a chunk that was read, or with `waits_for` one that only reports the backlog."""
+        """Record a received chunk. With `waits_for`, it only reports the backlog's size."""
         if chunk.head:
             self._pause()
             self.left, self.done, self._head_s, self._began_s = 0, 0, now_s, inf
@@ -67,7 +67,7 @@ class Transfer:
         self.left = left = max(0, chunk.newest - chunk.to)
         self._began_s = min(self._began_s, now_s)
         samples = self._samples
-        if waits_for or (samples and chunk.to < samples[-1].lsn):  # or another log begins
+        if waits_for or (samples and chunk.to < samples[-1].lsn):  # a lower lsn means a new log
             self._pause()
         self.waits_for = waits_for
         if waits_for:
@@ -82,7 +82,7 @@ class Transfer:
         self._has_grown |= now_s - self._shrank_s > GROWING_S
 
     def interrupt(self) -> None:
-        """Note a failed exchange: other peers need not wait for this one any longer."""
+        """Record a failed exchange, so that other transfers stop waiting for this one."""
         self._pause()
         self._head_s = -inf
 
@@ -96,7 +96,7 @@ class Transfer:
         if not self._samples:
             return 0.0
         first, last = self._samples[0], self._samples[-1]
-        return (last.lsn - first.lsn) / max(now_s - first.at_s, PACE_LEAST_S)
+        return (last.lsn - first.lsn) / max(now_s - first.at_s, ELAPSED_MIN_S)
 
     def progress(self, now_s: float) -> Progress | None:
         """The state of the backlog; None unless one is being read or waits for another."""
@@ -145,14 +145,14 @@ def next_chunks(request: Request, reply: Reply, took_s: float, timeout_s: float)
     if reply.head or not request.chunks:
         return 1
     received = len(reply.chunks)
-    fitting = int(received * timeout_s / 4 / max(took_s, PACE_LEAST_S))
+    fitting = int(received * timeout_s / 4 / max(took_s, ELAPSED_MIN_S))
     return max(1, min(fitting, GROWTH_MAX * received, CHUNKS_MAX))
 
 
 def reads_ahead(request: Request, reply: Reply, read_to: int | None) -> bool:
     """Whether to send the next request before this reply is committed.
 
-    The first chunk of a backlog is committed before, because it decides which peer is read.
+    A backlog's first chunk is always committed first, because it decides which peer is read.
     """
     first = reply.chunk
     return (

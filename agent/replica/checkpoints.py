@@ -22,12 +22,12 @@ class Checkpoint(IntEnum):
     CONFIRMED = -1  # the lsn up to which this agent has confirmed tombstones
     ATTESTED = -2  # the lsn up to which it has reported them as purged
     POLICY_LOG = -3  # the log of shard 0 that this shard copies
-    POLICY_LSN = -4  # and up to where
+    POLICY_LSN = -4  # the lsn up to which it has copied that log
     JOINING = -5  # 1 while a database that started empty lacks the ring's data
     RESTORED = -6  # when the database was restored from a backup, in ms since 1970
     MERGE_UNTIL = -7  # backups up to this time have yet to be merged: agent/backups/merging.py
     PARENT_LOG = -8  # the log of the shard that this one was split from
-    PARENT_LSN = -9  # and where it ended
+    PARENT_LSN = -9  # that log's last lsn
     SKIPPED_UNTIL = -10  # a merge of the backups up to this time had to skip writes
 
     def of(self, state: State) -> int:
@@ -43,15 +43,15 @@ class SetCheckpoints(Operation):
     values: Mapping[Checkpoint, int]
 
     def writes(self, state: State) -> bool:
-        """It makes no cells."""
+        """Checkpoints are not cells."""
         return False
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Move them to the end of the cursors, where the store keeps changed ones."""
+        """Store changed checkpoints at the end of the cursors, where the store expects changes."""
         state = batch.state
-        moved = {int(key): Reading(state.agent, value) for key, value in self.values.items()}
-        changed = {key: at for key, at in moved.items() if state.cursors.get(key) != at}
+        requested = {int(key): Reading(state.agent, value) for key, value in self.values.items()}
+        changed = {key: at for key, at in requested.items() if state.cursors.get(key) != at}
         if changed:
-            kept = {log: at for log, at in state.cursors.items() if log not in changed}
-            batch.state = replace(state, cursors=kept | changed)
+            unchanged = {log: at for log, at in state.cursors.items() if log not in changed}
+            batch.state = replace(state, cursors=unchanged | changed)
         return bool(changed)

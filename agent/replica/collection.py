@@ -1,6 +1,6 @@
-"""Operations of garbage collection: set retention marks, delete cells, confirm erasures.
+"""Garbage collection operations: set retention marks, delete cells and confirm erasures.
 
-agent/retention/due.py decides what is due.
+agent/retention/due.py decides which are due.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class SetRetentionMarks(Operation):
         return ReadSet({cell_of(m.kind, m.series, agent, m.window)[0] for m in self.marks})
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the marks that move on, and those that are to be written again."""
+        """Write the marks that advance, and give uncovered marks with `again` a new stamp."""
         changed = False
         for mark in self.marks:
             state = batch.state
@@ -50,7 +50,7 @@ class SetRetentionMarks(Operation):
             elif (
                 mark.again
                 and current.seq > state.vv.get(current.inc, 0)
-                and current.minor < INT64_MAX  # a faulty peer's
+                and current.minor < INT64_MAX  # only a faulty peer reaches the limit
             ):
                 batch.write(key, (current.major, current.minor + 1, current.body))
                 changed = True
@@ -59,9 +59,10 @@ class SetRetentionMarks(Operation):
 
 @dataclass(frozen=True, slots=True)
 class ConfirmErasures(Operation):
-    """This agent has nothing of these names any more; by the ids of their tombstones.
+    """Confirm that this agent has deleted all cells of some erased names.
 
-    purged: none of its files holds them either.
+    ids: the IDs of the names' tombstones.
+    purged: the names are also gone from all of its files.
     """
 
     ids: tuple[bytes, ...]
@@ -85,7 +86,7 @@ class ConfirmErasures(Operation):
 
 @dataclass(frozen=True, slots=True)
 class ForgetNames(Operation):
-    """Take the names out of tombstones that every agent has confirmed."""
+    """Remove the names from tombstones that every agent has confirmed."""
 
     ids: tuple[bytes, ...]
 
@@ -94,7 +95,7 @@ class ForgetNames(Operation):
         return ReadSet({*map(erasures.tombstone_cell, self.ids)})
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the tombstones that have a name without it."""
+        """Rewrite each tombstone that still contains its name."""
         changed = False
         for key in map(erasures.tombstone_cell, self.ids):
             current = batch.value(key)
@@ -113,9 +114,9 @@ class DropSpaces(StoreOperation):
 
 @dataclass(frozen=True, slots=True)
 class DeleteCells(Operation):
-    """Delete cells that may not exist any more: of erased names, and marks of collected spaces.
+    """Delete cells of erased names, and the temporary marks of collected spaces.
 
-    Those that hold an impossible value are set aside; others among them stay.
+    Cells with an impossible value are quarantined. Any other cells in `keys` are kept.
     """
 
     keys: tuple[Key, ...]
@@ -126,7 +127,7 @@ class DeleteCells(Operation):
         return len(self.keys) + 1
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """The cells; of flags also the totals, and the cells that erased actors' flags move to."""
+        """The cells and, for flags, their totals and the pseudonymous cells that replace them."""
         flags = [key for key in self.keys if key[2][0] == Kind.FLAG and not is_own(key[0])]
         moved = {
             (space, member, slot[:1] + pseudonym(slot[1:]))
@@ -142,23 +143,23 @@ class DeleteCells(Operation):
 
 
 def _delete(batch: WriteBatch, key: Key) -> bool:
-    """Delete a cell if it may not exist any more; returns whether it existed."""
+    """Delete a cell if it is erased, collected or impossible; returns whether it was deleted."""
     row = batch.row(key)
     if row is None:
         return False
     if not is_possible(row):
-        _move_aside(batch, row)
+        _quarantine(batch, row)
         return True
-    if not batch.keeps_out(row):
+    if not batch.is_discarded(row):
         return False
     state = batch.state
     collected = state.marks.collects(row.space)
     batch.delete(row)
     kind = row.slot[0]
     if kind == ASIDE:
-        batch.state = state.with_aside(row._replace(major=1))
+        batch.state = state.with_quarantined(row._replace(major=1))
     elif row.space == BANS_SPACE:
-        batch.own(BANS_SPACE).bans.drop(row.member)
+        batch.writable_state(BANS_SPACE).bans.drop(row.member)
     elif kind in TALLIED_KINDS and not is_own(row.space):
         if kind != Kind.FLAG or collected or state.erased.in_space(row.space).closed(row.member):
             batch.totals[row[:2]] = None
@@ -167,15 +168,15 @@ def _delete(batch: WriteBatch, key: Key) -> bool:
     elif kind == Kind.SEAT and not collected:
         _vacate_seat(batch, row)
     elif kind == Kind.TOP and row.slot[1:9] == state.inc.to_bytes(8) and not collected:
-        # This agent's own place stays, free: if it were deleted, its versions would begin anew.
+        # Keep this agent's candidate slot, but empty: deleting it would restart its version.
         batch.write(key, heavy_hitters.vacated(row.value))
     return True
 
 
-def _move_aside(batch: WriteBatch, row: Row) -> None:
-    """Set an impossible value aside that an older version of the agent let into its cell.
+def _quarantine(batch: WriteBatch, row: Row) -> None:
+    """Quarantine an impossible value that an older release stored in a cell.
 
-    What the cell held before comes back from those agents that still have it, by a repair.
+    Repair then restores the previous value from the agents that still have it.
     """
     owner = row[:2]
     if row.slot[0] in TALLIED_KINDS and not is_own(row.space):
@@ -183,7 +184,7 @@ def _move_aside(batch: WriteBatch, row: Row) -> None:
         cells |= {each.slot: each.value for each in batch.rows.values() if each[:2] == owner}
         cells.pop(row.slot, None)
         batch.totals[owner] = total_of(cells.items())
-    Join(batch).set_aside(row)
+    Join(batch).quarantine(row)
     batch.delete(row)
 
 
@@ -214,6 +215,6 @@ def _rename_actor(batch: WriteBatch, row: Row) -> None:
         batch.write(key, new)
         batch.totals[owner] = grown(batch.totals.get(owner), Kind.FLAG, current, new)
     elif (renamed := batch.row(key)) is not None:
-        # A peer sent it before. It is put into the log again: the projector learns from the log
-        # alone that a score fell.
+        # A peer has already sent the renamed flag. Append it to the log again, because the
+        # projector learns only from the log that the score decreased.
         batch.put(renamed)

@@ -46,7 +46,7 @@ class Correct(Operation):
 
     window: a name or ID. By default a removal covers all open windows that began by `at_ms`, and a
         new score those that contain `at_ms`.
-    at_ms: None orders it after everything that this agent knows.
+    at_ms: the correction's time. None orders it after everything that this agent knows.
     by: the token's name, which is recorded once every agent can read it.
     preview: report the outcome without writing.
     """
@@ -81,7 +81,7 @@ class Correct(Operation):
         writes = [
             (owner, _with_offset(batch, board, owner, correction))
             for owner in owners.values()
-            if _replaces(correction, _known(batch, board, owner))
+            if _replaces(correction, _stored_adjustment(batch, board, owner))
         ]
         if self.preview:
             planned = {owner: self._planned(batch, board, owner, each) for owner, each in writes}
@@ -135,7 +135,7 @@ def _starts_in_grace(board: Board, now_ms: int, at_ms: int) -> Iterator[int]:
             window = series.before(window)
 
 
-def _known(batch: WriteBatch, board: Board, owner: MemberKey) -> Adjustment | None:
+def _stored_adjustment(batch: WriteBatch, board: Board, owner: MemberKey) -> Adjustment | None:
     return adjustment_in(batch.value((*owner, adjustment_slot(board))))
 
 
@@ -149,38 +149,38 @@ def _standing(batch: WriteBatch, board: Board, owner: MemberKey) -> Standing | N
 def _next_ms(batch: WriteBatch, board: Board, owner: MemberKey) -> int:
     """The earliest time, from now, at which a correction overrides the member's score."""
     times = [batch.now_ms]
-    if (known := _known(batch, board, owner)) and known.is_correction:
-        times.append(known.at_ms + 1)
+    if (stored := _stored_adjustment(batch, board, owner)) and stored.is_correction:
+        times.append(stored.at_ms + 1)
     if board.scoring.register is Kind.LATEST and (standing := _standing(batch, board, owner)):
         times.append(standing.reached_ms)
     return max(times)
 
 
-def _replaces(correction: Adjustment, known: Adjustment | None) -> bool:
-    if known is None or not known.is_correction:
+def _replaces(correction: Adjustment, stored: Adjustment | None) -> bool:
+    if stored is None or not stored.is_correction:
         return True
-    order, known_order = (correction.at_ms, correction.key), (known.at_ms, known.key)
-    if order == known_order and correction.target != known.target:
+    order, stored_order = (correction.at_ms, correction.key), (stored.at_ms, stored.key)
+    if order == stored_order and correction.target != stored.target:
         raise Conflict(
             "key_conflict",
             "a different correction already has this `at` and `key`",
             field="key",
             hint="send the same score in every retry, or use a later `at`",
         )
-    return order > known_order
+    return order > stored_order
 
 
 def _with_offset(
     batch: WriteBatch, board: Board, owner: MemberKey, correction: Adjustment
 ) -> Adjustment:
-    """Add the offset that takes the counters seen here to the score, and record those counters.
+    """Give a correction the offset from the local counters to its score, and their baseline.
 
     The offset also cancels discounted entries, because a discount does not apply below a baseline.
     """
     if board.scoring.register is not None:
         return correction
-    total, known, join = batch.total(owner), _known(batch, board, owner), Join(batch)
-    offset = correction.score - (total.score if total else 0) + (known.offset if known else 0)
+    total, stored, join = batch.total(owner), _stored_adjustment(batch, board, owner), Join(batch)
+    offset = correction.score - (total.score if total else 0) + (stored.offset if stored else 0)
     if batch.rows_of((*owner, discount.DISCOUNT_PREFIX)):
         offset -= discount.net_effect(join.cancellations(owner))
     if abs(offset) > OFFSET_MAX:
@@ -204,9 +204,9 @@ def _later_best(
     batch: WriteBatch, board: Board, owner: MemberKey, correction: Adjustment
 ) -> Value | None:
     """The best score that is dated after a delayed correction, and therefore kept."""
-    rule, known = board.scoring, _known(batch, board, owner)
+    rule, stored = board.scoring, _stored_adjustment(batch, board, owner)
     if rule.register is Kind.BEST:
-        slot = known.since_slot if known and known.is_correction else bytes([Kind.BEST])
+        slot = stored.since_slot if stored and stored.is_correction else bytes([Kind.BEST])
         value, key = batch.value((*owner, slot)), (*owner, correction.since_slot)
         if value is not None and rule.standing_in(value).reached_ms > correction.at_ms:
             return max(value, batch.value(key) or value)

@@ -1,9 +1,9 @@
-"""Departure: how far an agent is with leaving the ring, by what its peers hold.
+"""The phases in which an agent leaves the ring, which advance as its peers acknowledge its data.
 
     draining -> removing -> left
 
-The status "removed" is written only after every peer has confirmed everything that the agent held
-when it took its last write. The agent ends only after each of them has that status as well.
+The status "removed" is written only after every peer has acknowledged all data that the agent had
+when it accepted its last write. The agent exits only after every peer has that status too.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from agent.replica.state import State
 
 
 class Phase(StrEnum):
-    """How far an agent is with leaving."""
+    """An agent's progress in leaving the ring."""
 
     DRAINING = "draining"
     REMOVING = "removing"
@@ -25,7 +25,7 @@ class Phase(StrEnum):
 
 
 class Departure(NamedTuple):
-    """A phase, and what every peer has to hold before the next one begins."""
+    """A phase, and the data that every peer must have before the next phase begins."""
 
     phase: Phase
     target: Target
@@ -33,10 +33,10 @@ class Departure(NamedTuple):
     def lacking(
         self, peers: Mapping[str, PeerView], informed: Container[str]
     ) -> dict[str, int | None]:
-        """The peers that do not hold it, and how many rows each still has to get.
+        """The peers that lack the target, each with its missing log entries (None if unknown).
 
         Args:
-            informed: the peers that have refused this agent because it was removed.
+            informed: the peers that have rejected this agent because it was removed.
         """
         lacking = {name: view for name, view in peers.items() if not view.has(self.target)}
         if self.phase == Phase.REMOVING:
@@ -46,21 +46,21 @@ class Departure(NamedTuple):
 
 
 def current(before: Departure | None, state: State) -> Departure:
-    """The departure as it goes on: it begins with all that is here, and again with a new log."""
+    """Continue a departure, or begin draining. Draining restarts if the log ID has changed."""
     if before is not None and (before.phase != Phase.DRAINING or before.target.log == state.log):
         return before
     return Departure(Phase.DRAINING, Target(state.vv, state.log, state.lsn))
 
 
 def removing(state: State) -> Departure:
-    """Hand over the status "removed", which was just written."""
+    """Begin the phase that replicates the status "removed", which was just written."""
     return Departure(Phase.REMOVING, Target({state.inc: state.seq}, state.log, state.lsn))
 
 
 def next_phase(
     departure: Departure, state: State, peers: Mapping[str, PeerView], informed: Container[str]
 ) -> Phase:
-    """The phase that may begin now; that of the departure itself while it has to wait."""
+    """The phase that may begin now, or the current phase if the agent must wait."""
     if departure.lacking(peers, informed):
         return departure.phase
     if departure.phase == Phase.REMOVING:

@@ -48,7 +48,7 @@ class Discount(Operation):
         if batch.erased(self.member, board.scope):
             raise MemberErased
         state.ring.require(DISCOUNTS)  # older agents would subtract overlapping entries twice
-        state.ring.require(KEY_HISTORY)  # or misjudge the overlap with old duplicates
+        state.ring.require(KEY_HISTORY)  # older agents would misjudge overlaps with old duplicates
         outcome = Discounted({}, [])
         for space in self.spaces:
             board_window, owner = state.catalog.window_of(space), (space, self.member)
@@ -86,6 +86,6 @@ def _discounts(counters: dict[int, Value], cells: dict[bytes, Value]) -> dict[by
 
 
 def _amount(writes: dict[bytes, Value], cells: dict[bytes, Value]) -> int:
-    """What these writes would subtract from the score."""
+    """The amount that these writes would subtract from the score."""
     before, after = total_of(cells.items()), total_of((cells | writes).items())
     return (before.score if before else 0) - (after.score if after else 0)

@@ -1,4 +1,4 @@
-"""Writes of entries: read, count and coalesce them."""
+"""Operations that count clients' entries, and the coalescing of small writes."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ from agent.replica.write_batch import WriteBatch
 
 @dataclass(frozen=True, slots=True)
 class Write(Operation):
-    """Entries of one client request: at most one item per board.
+    """The entries of one client request, with at most one `BoardEntries` per board.
 
-    partial: entries that are refused are named, and the others are counted; else all or none are.
+    partial: report rejected entries and count the others. Otherwise all are counted or none.
     token: the name of the caller's token, for the archive.
     """
 
@@ -48,7 +48,7 @@ class Write(Operation):
         return sum(len(board_entries.entries) for board_entries in self.by_board)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """What the boards' rules read for their entries."""
+        """The data that the boards' scoring rules need for these entries."""
         writer, sets = batch.writer(), []
         for board_entries in self.by_board:
             board = batch.state.catalog.find(board_entries.board)
@@ -60,11 +60,11 @@ class Write(Operation):
         return reads
 
     def apply(self, batch: WriteBatch) -> Answer:
-        """Count the entries, and take over what they change."""
-        return self.take(batch, self.count(batch))
+        """Count the entries, and write their effects to the batch."""
+        return self.write_effects(batch, self.count(batch))
 
     def count(self, batch: WriteBatch) -> list[Effect]:
-        """Count the entries by their boards' rules, or refuse them; the batch does not change."""
+        """Compute each board's effect without changing the batch, or raise Refused."""
         hlc = batch.state.hlc
         effects = []
         writer = batch.writer()
@@ -78,10 +78,10 @@ class Write(Operation):
             writer = replace(writer, records_left=writer.records_left - len(effect.records))
         return effects
 
-    def take(self, batch: WriteBatch, effects: Sequence[Effect]) -> Written:
-        """Take over what was counted."""
+    def write_effects(self, batch: WriteBatch, effects: Sequence[Effect]) -> Written:
+        """Write the effects that `count` computed to the batch."""
         for effect in effects:
-            take_effect(batch, effect)
+            write_effect(batch, effect)
         return Written(
             tuple(effect.scores for effect in effects),
             tuple(effect.notes for effect in effects),
@@ -91,12 +91,12 @@ class Write(Operation):
 
 @dataclass(frozen=True, slots=True)
 class CountedWrite(Operation):
-    """A large write that was counted beside the writer thread, over a state from before.
+    """A large write whose effects were computed on a snapshot, outside the writer thread.
 
-    It is taken over as it is where nothing that it has read has changed since (optimistic
-    concurrency control); otherwise it is counted again.
+    The effects are committed if nothing that they depend on has changed since (optimistic
+    concurrency control). Otherwise the write is counted again.
 
-    state, loaded: what it was counted over.
+    state, loaded: the snapshot's state, and the data that was read from it.
     """
 
     write: Write
@@ -117,7 +117,7 @@ class CountedWrite(Operation):
         return sum(len(effect.records) for effect in self.effects)
 
     def holds(self, now: State, changed: Iterable[Key], records_max: int) -> bool:
-        """Whether it would be counted in the same way after these cells have `changed`."""
+        """Whether the effects are still valid in the state `now`, given the `changed` cells."""
         before = self.state
         if not (
             now.inc == before.inc
@@ -128,24 +128,24 @@ class CountedWrite(Operation):
             and self._records <= max(0, now.records_left(records_max))
         ):
             return False
-        timed = any(each.hlc != before.hlc and not each.records for each in self.effects)
-        if timed and now.hlc != before.hlc:
-            return False  # its values have times of the clock; in records these can be moved
+        has_hybrid_times = any(each.hlc != before.hlc and not each.records for each in self.effects)
+        if has_hybrid_times and now.hlc != before.hlc:
+            return False  # its values contain hybrid times, and `apply` updates only records
         return not self.loaded.depends_on(changed)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """Nothing more; each record gets a number of its own."""
+        """Load nothing, but reserve a sequence number for each idempotency record."""
         return ReadSet(keyed=self._records)
 
     def apply(self, batch: WriteBatch) -> Answer:
-        """Take over what was counted, at the time of the clock."""
+        """Write the effects, with new hybrid times in their records if the clock has advanced."""
         batch.loaded.update(self.loaded)
         hlc = batch.state.hlc
-        has_moved = hlc != self.state.hlc
+        clock_advanced = hlc != self.state.hlc
         effects = []
         for effect in self.effects:
             records = effect.records
-            if has_moved:
+            if clock_advanced:
                 records = {}
                 for key, (_, at_ms, body) in effect.records.items():
                     hlc = hybrid_clock.tick(hlc, batch.now_ms)
@@ -153,7 +153,7 @@ class CountedWrite(Operation):
             else:
                 hlc = max(hlc, effect.hlc)
             effects.append(replace(effect, records=records, hlc=hlc))
-        return self.write.take(batch, effects)
+        return self.write.write_effects(batch, effects)
 
 
 def counted(
@@ -163,7 +163,7 @@ def counted(
     now_ms: int,
     records_max: int,
 ) -> CountedWrite:
-    """Count a write over a state, whose cells, totals and groups `load` reads; or refuse it."""
+    """Compute a write's effects on the snapshot that `load` reads, or raise Refused."""
     reads = read_set(state, [write], now_ms)
     batch = WriteBatch(
         state, load(reads), now_ms, 0, sorted(reads.incs), records_max, load, only_entries=True
@@ -172,22 +172,22 @@ def counted(
 
 
 class CoalescedWrites(Write):
-    """Requests of one entry each for one board, counted together in one pass.
+    """Single-entry requests for one board, counted in one pass.
 
-    A hot key hit by many small requests needs that. Each is still accepted or refused for itself.
+    This keeps many small writes to a hot key cheap. Each is still accepted or rejected separately.
     """
 
     __slots__ = ()
 
     def apply_all(self, batch: WriteBatch) -> list[Answer]:
-        """Apply the entries; one answer for each."""
+        """Apply the entries, and return one result for each."""
         (board_entries,) = self.by_board
         try:
             board = batch.state.catalog.board(board_entries.board)
         except Refused as error:
             return [copy_of(error) for _ in board_entries.entries]
         effect = _count_or_skip(board, board_entries, batch, batch.writer(), batch.state.hlc)
-        take_effect(batch, effect)
+        write_effect(batch, effect)
         notes = effect.notes
         answers: list[Answer] = [
             Written(([scores],), ({0: notes[i]} if i in notes else {},))
@@ -204,18 +204,25 @@ def _count_or_skip(
     """Count entries, and report those with `skip_closed` as skipped instead of rejected."""
     effect = count_entries(board, board_entries, batch, writer, hlc)
     if effect.refused:
-        places = {index: place for place, index in enumerate(board_entries.indexes)}
+        positions = {index: position for position, index in enumerate(board_entries.indexes)}
         refused, effect.refused = effect.refused, []
         for index, error in refused:
-            if error.code == "window_closed" and board_entries.entries[places[index]].skip_closed:
-                effect.notes[places[index]] = Note(skipped=True)
+            if (
+                error.code == "window_closed"
+                and board_entries.entries[positions[index]].skip_closed
+            ):
+                effect.notes[positions[index]] = Note(skipped=True)
             else:
                 effect.refused.append((index, error))
     return effect
 
 
-def take_effect(batch: WriteBatch, effect: Effect) -> None:
-    """Write what one board's entries changed: its records first (rule O)."""
+def write_effect(batch: WriteBatch, effect: Effect) -> None:
+    """Write one board's effect to the batch.
+
+    Idempotency records must precede their counters in the log, or a peer could receive an increment
+    without being able to detect it as a duplicate.
+    """
     batch.write_key_records(effect.records)
     batch.write_counters(effect.counters)
     batch.write_all(effect.values)
@@ -226,9 +233,9 @@ def take_effect(batch: WriteBatch, effect: Effect) -> None:
 
 
 def coalesced(operations: Sequence[Operation]) -> list[Operation]:
-    """The operations with each run of single entries for one board as one `CoalescedWrites`."""
+    """Combine consecutive single-entry writes to the same board into `CoalescedWrites`."""
     steps: list[Operation] = []
-    entries: list[Entry] = []  # the run so far, all of `board`
+    entries: list[Entry] = []  # the current run of entries for `board`
     board = ""
 
     def end_run() -> None:
@@ -242,7 +249,7 @@ def coalesced(operations: Sequence[Operation]) -> list[Operation]:
             and not operation.partial
             and len(operation.by_board) == 1
             and len(operation.by_board[0].entries) == 1
-            and operation.by_board[0].indexes[0] == 0  # else it is one of a larger request
+            and operation.by_board[0].indexes[0] == 0  # otherwise it is part of a larger request
         ):
             board_entries = operation.by_board[0]
             if board_entries.board != board:

@@ -1,8 +1,8 @@
-"""Exchange protocol: builds requests, replies and chunks (docs/internals/protocol.md). Pure.
+"""Builds the requests, replies and chunks of an exchange (docs/internals/protocol.md).
 
-agent/gossip and cluster/simulator drive these functions. A push was filtered with a version vector
-that the receiver had in one process, so it names that process (`to_boot`); in another one it is
-ignored.
+agent/gossip and cluster/simulator drive these functions. A push omits the rows that the receiver's
+version vector covers. That vector may be rolled back in a restart, so the push names the process
+that sent the vector (`to_boot`), and any other process ignores it.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from agent.limits import CHUNK_SCANNED_ROWS_MAX, COMMITS_MAX, PEER_MESSAGE_BYTES
 from agent.replica.implied import SentRecords
 from agent.replica.log_stamps import LogStamps
 
-CHUNKS_MAX = 8  # of one reply
-REPLY_ROW_BYTES_MAX = PEER_MESSAGE_BYTES_MAX // 2  # of a reply with several chunks
+CHUNKS_MAX = 8  # per reply
+REPLY_ROW_BYTES_MAX = PEER_MESSAGE_BYTES_MAX // 2  # limits a reply with several chunks
 
 VersionVector: TypeAlias = Mapping[int, int]
 """incarnation -> seq: every write up to it is included in the state."""
 
 Times: TypeAlias = Mapping[str, int]
-"""agent -> ms since 1970: up to when a state holds all of that agent's commits."""
+"""agent -> ms since 1970: the state includes all of that agent's commits up to this time."""
 
 
 class Cursor(NamedTuple):
@@ -35,14 +35,14 @@ class Cursor(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """How far a log has been read, and whose it is."""
+    """A stored cursor: the agent that owns the log, and the last lsn read."""
 
     agent: str
     lsn: int
 
 
 class Boot(NamedTuple):
-    """One process of an agent: a durable number that rises at each start, and random bits."""
+    """Identifies an agent's process by a durable count of its starts and a random nonce."""
 
     number: int
     nonce: int
@@ -53,7 +53,7 @@ NO_BOOT = Boot(0, 0)
 
 @dataclass(frozen=True, slots=True)
 class Sender:
-    """Who sends a message: the agent's name, its incarnation, log and process."""
+    """A message's sender: the agent's name, incarnation, log ID and process."""
 
     agent: str
     inc: int
@@ -63,10 +63,11 @@ class Sender:
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Consecutive changes of one agent's log, all of them with start < lsn <= to.
+    """The entries of one agent's log with start < lsn <= to, except those the receiver covers.
 
-    Rows that the receiver's version vector covers are left out. `head`: nothing lies above `to`;
-    only then may the receiver claim the sender's version vector (rule L), and are `times` given.
+    head: the log ends at `to`. Only then has the receiver all of the sender's writes, and may adopt
+        its version vector and `times`.
+    newest: the log's last lsn, for reporting the backlog; 0 at the head.
     """
 
     log: int
@@ -85,20 +86,20 @@ def rows_in(chunk: Chunk | None) -> tuple[Row, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What the caller of an exchange sends, all of one snapshot.
+    """The caller's message in an exchange, built from one snapshot.
 
-    digest, vv: the caller's durable version vector; `vv` is None where the peer has it already.
-    base: empty, or the digest of a vector that the peer has: `vv` is then what is new since.
-    known: the digest of the peer's vector that the caller has; empty without one.
-    cursor: where to continue in the peer's log; None before the first chunk. It may be ahead of
-        the durable cursor, so it acknowledges nothing.
-    push: the caller's own changes; None while it does not know the peer's process and vector.
+    digest, vv: the caller's durable version vector; `vv` is None if the peer already has it.
+    base: if not empty, the digest of a vector that the peer has. `vv` holds only the changes since.
+    known: the digest of the caller's copy of the peer's vector; empty if it has none.
+    cursor: where to continue in the peer's log; None before the first chunk. It may be ahead of the
+        durable cursor, so it acknowledges nothing.
+    push: a chunk of the caller's log; None until it knows the peer's process and vector.
     to_boot: the process for which `push` was filtered.
     root: the fingerprint of all of the caller's cells; 0 while cells are being deleted.
-    alarms: what is wrong with the service of the caller's region, as sentences.
+    alarms: messages that describe service problems in the caller's region.
     chunks: how many consecutive chunks the reply may have. With 0 its chunk has no rows, and only
         reports the backlog. Older agents always send one.
-    whole: the caller's whole vector, for its own use; not sent.
+    whole: the caller's complete vector, for its own use; not sent.
     """
 
     sender: Sender
@@ -117,14 +118,13 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """The answer to a request, all of one snapshot taken after the push was joined.
+    """The response to a `Request`, built from one snapshot after the push was merged.
 
-    digest, vv, base, root, whole: as in a request, of the answerer.
-    chunk: the answerer's changes; None where it needs the caller's vector first
-        (`need_vv`).
-    cursor: the answerer's cursor on the caller's log, after the push.
-    now_ms: the answerer's clock.
-    behind: by agent, how many entries of the answerer's log it has not confirmed; at head only.
+    digest, vv, base, root, whole: as in `Request`, but describing the responder.
+    chunk: a chunk of the responder's log; None if it needs the caller's vector first (`need_vv`).
+    cursor: the responder's cursor on the caller's log, after the push.
+    now_ms: the responder's wall-clock time.
+    behind: per agent, its unacknowledged entries in the responder's log. Sent only at the head.
     more: the chunks that follow `chunk`, if the request allowed several.
     """
 
@@ -154,11 +154,11 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class ChunkLimits:
-    """The limits of one chunk; it always advances, unless `rows_max` is 0.
+    """The limits of one chunk. A chunk always advances the cursor, unless `rows_max` is 0.
 
     rows_max: bounds how long the receiver's writer is busy with one chunk.
-    bytes_max: bounds a message; of the rows as packed, before compression.
-    scanned_max: log entries looked at; bounds the time a reply takes.
+    bytes_max: bounds the size of the encoded rows, before compression.
+    scanned_max: bounds the log entries examined, and thus the time to build a reply.
     """
 
     rows_max: int = 2_000
@@ -167,7 +167,10 @@ class ChunkLimits:
 
 
 class LogSnapshot(Protocol):
-    """One consistent state of an agent, as of one read transaction (rule S)."""
+    """An agent's state as of one read transaction.
+
+    The vector and the rows must be of the same moment, or the vector could cover unsent writes.
+    """
 
     @property
     def newest_lsn(self) -> int:
@@ -199,15 +202,15 @@ def vv_digest(vv: VersionVector) -> bytes:
 
 
 def vv_join(mine: VersionVector, theirs: VersionVector) -> VersionVector:
-    """The element-wise maximum of two version vectors; `mine` itself where nothing changes."""
-    news = {inc: seq for inc, seq in theirs.items() if COMMITS_MAX >= seq > mine.get(inc, 0)}
-    return {**mine, **news} if news else mine
+    """The element-wise maximum of two version vectors; `mine` itself if nothing changes."""
+    delta = {inc: seq for inc, seq in theirs.items() if COMMITS_MAX >= seq > mine.get(inc, 0)}
+    return {**mine, **delta} if delta else mine
 
 
 def times_join(mine: Times, theirs: Times) -> Times:
-    """The element-wise maximum of two times maps, joined exactly where the vectors are."""
-    news = {agent: ms for agent, ms in theirs.items() if ms > mine.get(agent, -(2**63))}
-    return {**mine, **news} if news else mine
+    """The element-wise maximum of two `Times`. Merge them only together with their vectors."""
+    delta = {agent: ms for agent, ms in theirs.items() if ms > mine.get(agent, -(2**63))}
+    return {**mine, **delta} if delta else mine
 
 
 def row_bytes(row: Row) -> int:
@@ -232,16 +235,15 @@ def build_chunk(
     limits: ChunkLimits,
     records: SentRecords | None = None,
 ) -> Chunk:
-    """The next chunk of this agent's log for a reader at `start` that covers `covered`.
+    """The next chunk of this agent's log for a reader at `start` whose vector is `covered`.
 
-    `times` must be no later than the snapshot. Everything in the chunk is of one snapshot.
-    `records` are those of the preceding chunks in the same message. A chunk ends within an entry's
-    rows only if they alone exceed its limits.
+    `times` must be no later than the snapshot. `records` are those of the preceding chunks in the
+    same message. A chunk ends within an entry's rows only if they alone exceed its limits.
     """
     rows: list[Row] = []
     entry_at, entry_after = 0, start  # the last entry's index in `rows`, and the lsn before it
 
-    def ended(to: int) -> Chunk:
+    def partial_chunk(to: int) -> Chunk:
         if entry_after > start:
             del rows[entry_at:]
             to = entry_after
@@ -259,31 +261,31 @@ def build_chunk(
                 if not rows or not is_same_entry(row, rows[-1]):
                     entry_at, entry_after = len(rows), to
                 if len(rows) == limits.rows_max or (rows and size > limits.bytes_max):
-                    return ended(to)
+                    return partial_chunk(to)
                 rows.append(row)
                 records.add(row)
             to, unscanned = lsn, unscanned - 1
         if not unscanned and to < newest:
-            return ended(to)
+            return partial_chunk(to)
     return Chunk(log, start, max(newest, start), True, tuple(rows), times)
 
 
 def contiguous(chunk: Chunk, read_to: int | None) -> bool:
-    """Whether a chunk begins at or below what its receiver has read of that log.
+    """Whether a chunk starts at or before the receiver's cursor on the same log.
 
-    From 0 a chunk always does. Otherwise it must continue the same log (rules C and P): a chunk
-    behind a gap, or of a log that is not known, is ignored, and asked for anew.
+    Without a cursor, it must start at 0. Merging any other chunk would skip rows, so it is ignored
+    and requested again.
     """
     return chunk.start == 0 or (read_to is not None and chunk.start <= read_to)
 
 
 def advanced(chunk: Chunk, read_to: int | None) -> int:
-    """How far the log is read after a contiguous chunk was joined."""
+    """The cursor's lsn after merging a contiguous chunk."""
     return max(read_to or 0, chunk.to)
 
 
-def beyond(cursor: Cursor | None, me: Sender, newest_lsn: int) -> bool:
-    """Whether a peer has read beyond the end of this agent's log: an older file was put back."""
+def is_beyond_head(cursor: Cursor | None, me: Sender, newest_lsn: int) -> bool:
+    """Whether a peer's cursor is past the end of this log, so the database was rolled back."""
     return cursor is not None and cursor.log == me.log and COMMITS_MAX >= cursor.lsn > newest_lsn
 
 
@@ -295,7 +297,7 @@ class SentVector(NamedTuple):
 
 
 class Target(NamedTuple):
-    """What all peers must have before an agent leaves: commits, and its log up to an lsn."""
+    """The commits and the log position that all peers must have before an agent leaves."""
 
     vv: VersionVector
     log: int
@@ -304,13 +306,13 @@ class Target(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerView:
-    """What this agent knows of a peer's process; not stored, and void when the peer restarts.
+    """This agent's knowledge of a peer's process. It is kept in memory until the peer restarts.
 
-    boot: the process it is true of.
-    vv, digest: the newest version vector that it has sent. It has this and more.
-    acked: its cursor on this agent's log.
-    sent: this agent's vector that it has, as its last reply showed.
-    offered: this agent's vector in the last reply to it.
+    boot: the process that it describes.
+    vv, digest: the newest version vector that the peer has sent; a lower bound of its state.
+    acked: the peer's cursor on this agent's log.
+    sent: the vector of this agent that the peer has, according to its last reply.
+    offered: the vector in this agent's last reply to the peer, which may not have arrived.
     """
 
     boot: Boot | None = None
@@ -321,7 +323,7 @@ class PeerView:
     offered: SentVector | None = None
 
     def behind(self, log: int, lsn: int) -> int | None:
-        """How many entries of my log, up to an lsn, it has not confirmed; None if unknown."""
+        """The number of log entries up to `lsn` that the peer lacks; None if unknown."""
         if self.acked is None:
             return None
         return max(0, lsn - (self.acked.lsn if self.acked.log == log else 0))
@@ -332,35 +334,35 @@ class PeerView:
         return theirs is not None and all(theirs.get(inc, 0) >= seq for inc, seq in vv.items())
 
     def has(self, target: Target) -> bool:
-        """Whether it durably has everything that a leaving agent leaves behind."""
+        """Whether the peer has durably stored all data of a leaving agent."""
         return self.covers(target.vv) and self.behind(target.log, target.lsn) == 0
 
 
-def met(view: PeerView, sender: Sender) -> PeerView:
-    """The view after a message: everything is forgotten if the sender's process changed."""
+def view_for(view: PeerView, sender: Sender) -> PeerView:
+    """Keep the view if it describes the sender's process; otherwise start an empty one."""
     return view if view.boot == sender.boot else PeerView(sender.boot)
 
 
 def heard_request(view: PeerView, request: Request) -> PeerView:
-    """The view of the caller after its request."""
-    return _heard_vector(met(view, request.sender), request)
+    """Update the view of a peer after receiving its request."""
+    return _with_vector(view_for(view, request.sender), request)
 
 
 def heard_reply(view: PeerView, request: Request, reply: Reply) -> PeerView:
-    """The view of the answerer after its reply to `request`."""
+    """Update the view of a peer after receiving its reply to `request`."""
     sent = None
     if not reply.need_vv and request.whole is not None:
         sent = SentVector(request.digest, request.whole)
-    view = replace(met(view, reply.sender), acked=reply.cursor, sent=sent)
-    return _heard_vector(view, reply)
+    view = replace(view_for(view, reply.sender), acked=reply.cursor, sent=sent)
+    return _with_vector(view, reply)
 
 
 def answered(view: PeerView, reply: Reply) -> PeerView:
-    """The view of the caller after the reply to it."""
+    """Update the view of a peer after sending it a reply."""
     return replace(view, offered=SentVector(reply.digest, reply.whole or {}))
 
 
-def _heard_vector(view: PeerView, message: Request | Reply) -> PeerView:
+def _with_vector(view: PeerView, message: Request | Reply) -> PeerView:
     vv = vector_of(message, view)
     return view if vv is None else replace(view, vv=vv, digest=message.digest)
 
@@ -383,8 +385,8 @@ def vector_of(message: Request | Reply, view: PeerView) -> VersionVector | None:
     return vv if vv_digest(vv) == message.digest else None
 
 
-def _news(vv: VersionVector, sent: SentVector | None) -> tuple[bytes, VersionVector]:
-    """(base, the part of a vector to send) to a peer that has `sent`."""
+def _vector_delta(vv: VersionVector, sent: SentVector | None) -> tuple[bytes, VersionVector]:
+    """The `base` and `vv` fields for a peer that already has the vector `sent`."""
     if sent is None or not sent.digest:
         return b"", vv
     return sent.digest, {inc: seq for inc, seq in vv.items() if sent.vv.get(inc) != seq}
@@ -400,13 +402,13 @@ def build_request(
     chunks: int = 1,
     after: Chunk | None = None,
 ) -> Request:
-    """The request to a peer.
+    """Build a request to a peer.
 
     Args:
-        peer_log, view: its log, 0 while unknown, and what is known of it.
-        chunks: how many to request.
-        after: its last chunk that was received but is not committed yet. Should that fail, the
-            reply lies behind a gap and is ignored (rule P).
+        peer_log: the peer's log ID; 0 while unknown.
+        chunks: how many chunks to request.
+        after: the peer's last chunk, if it was received but is not committed yet. If that commit
+            fails, the reply starts beyond the cursor and is ignored.
     """
     vv = snapshot.vv
     digest = vv_digest(vv)
@@ -414,14 +416,14 @@ def build_request(
     if view.vv is not None:
         start = view.acked.lsn if view.acked is not None and view.acked.log == me.log else 0
         push = build_chunk(snapshot, me.log, start, view.vv, times, limits)
-    base, news = _news(vv, view.sent)
+    base, delta = _vector_delta(vv, view.sent)
     read_to = snapshot.read_to(peer_log)
     if after is not None and after.log == peer_log:
         read_to = advanced(after, read_to)
     return Request(
         sender=me,
         digest=digest,
-        vv=None if base == digest else news,
+        vv=None if base == digest else delta,
         known=view.digest,
         cursor=None if read_to is None else Cursor(peer_log, read_to),
         push=push,
@@ -444,7 +446,7 @@ def is_probe(request: Request) -> bool:
 
 
 def push_to_join(request: Request, me: Sender) -> Chunk | None:
-    """The pushed chunk, if it was filtered for this very process; else None (ignored)."""
+    """The pushed chunk, or None if it was filtered for another process and must be ignored."""
     return request.push if request.to_boot == me.boot else None
 
 
@@ -458,18 +460,18 @@ def build_reply(
     limits: ChunkLimits,
     behind: Mapping[str, int] | None = None,
 ) -> Reply:
-    """The reply to a request; `view` is that of the caller, after `heard_request`."""
+    """Build the reply to a request. `view` must already be updated by `heard_request`."""
     vv = snapshot.vv
     digest = vv_digest(vv)
     sent = view.offered if view.offered and view.offered.digest == request.known else view.sent
     if sent is None or sent.digest != request.known:
         sent = None
-    base, news = _news(vv, sent)
+    base, delta = _vector_delta(vv, sent)
     read_to = snapshot.read_to(request.sender.log)
     reply = Reply(
         sender=me,
         digest=digest,
-        vv=None if request.known == digest else news,
+        vv=None if request.known == digest else delta,
         chunk=None,
         cursor=None if read_to is None else Cursor(request.sender.log, read_to),
         now_ms=now_ms,
@@ -495,9 +497,9 @@ def build_reply(
 
 
 def diverged(request: Request, reply: Reply) -> bool:
-    """Whether two states claim the same writes and yet differ: no exchange would repair that.
+    """Whether two agents have equal vectors but different cells, which no exchange would repair.
 
-    It is no proof: rows whose vector was not claimed yet (a transfer that was cut) differ as well.
+    This is only a hint: an interrupted transfer also leaves rows that no vector covers yet.
     """
     roots = request.root, reply.root
     return request.digest == reply.digest and roots[0] != roots[1] and 0 not in roots

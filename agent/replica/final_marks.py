@@ -1,4 +1,4 @@
-"""Operations on finals, and the changes of closed windows."""
+"""Operations that write certification marks, and the tracking of changes to closed windows."""
 
 from __future__ import annotations
 
@@ -31,58 +31,59 @@ from agent.replica.state import Outcome, State, WorkingSet
 from agent.replica.write_batch import WriteBatch
 
 VERSIONS_MAX = 2 ** (8 * VERSION_BYTES) - 1
-# How many closed windows are remembered as changed since they closed.
+# The limit of closed windows whose last change is tracked individually in `State.touched`.
 TOUCHED_MAX = 4_096
 
 
 @dataclass(frozen=True, slots=True)
-class SayFinal(Operation):
-    """Write how far this agent is with a window's final: see agent/boards/finals/protocol.py.
+class SetFinalMark(Operation):
+    """Publish this agent's progress in certifying a window; see agent/boards/finals/protocol.py.
 
-    kind: DIGEST, FROZEN or CERTIFICATE; said: the body of its mark.
-    version: of the final; nothing is written where a newer one is being made.
-    lsn: of the state that it is true of; nothing is written where the window has changed since.
-        None: whatever has changed.
+    kind: DIGEST, FROZEN or CERTIFICATE.
+    version: the version of the final standings. A DIGEST or FROZEN mark of a newer one is kept.
+    body: the mark's body.
+    lsn: the log position that the mark describes. Nothing is written if the window has changed
+        since. None skips this check.
     """
 
     space: bytes
     kind: Kind
     version: int
-    said: bytes
+    body: bytes
     lsn: int | None = None
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the mark if it is new, and true."""
+        """Write the mark, unless it exists or is outdated."""
         if self.lsn is not None:
             changed = changed_since(batch.state, self.space, self.lsn)
             if changed or any(key[0] == self.space for key in batch.rows):
                 return False
-        agent, passing = batch.state.agent, self.kind in PASSING_KINDS
-        if passing:
+        agent, is_temporary = batch.state.agent, self.kind in PASSING_KINDS
+        if is_temporary:
             key = said_key(self.kind, self.space, agent)
         else:
             kind = kind_in(batch.state.shard, self.kind)
             key = versioned_key(kind, self.space, self.version, agent)
         current = batch.value(key)
-        if not passing:
+        if not is_temporary:
             if current is None:
-                batch.write(key, (1, batch.now_ms, self.said))
+                batch.write(key, (1, batch.now_ms, self.body))
             return current is None
         number = 1
         if current is not None:
-            if current[0] > self.version or current[::2] == (self.version, self.said):
+            if current[0] > self.version or current[::2] == (self.version, self.body):
                 return False
             is_vote = self.kind == Kind.FROZEN and vote_in(current[2]) is not None
-            if is_vote and current[0] == self.version and self.said:
+            if is_vote and current[0] == self.version and self.body:
                 return False  # an agent votes once
             number = current[1] + 1 if current[0] == self.version else 1
-        batch.write(key, (self.version, number, self.said))
+        batch.write(key, (self.version, number, self.body))
         return True
 
 
 @dataclass(frozen=True, slots=True)
 class AddMarks(Operation):
-    """Write those of some marks that are missing. Any agent may write them; they never expire."""
+    """Write marks unless they exist. Any agent may write these marks, and they never expire."""
 
     cells: tuple[tuple[Key, Value], ...]
 
@@ -116,7 +117,7 @@ def return_cell(space: bytes, version: int, now_ms: int) -> tuple[Key, Value]:
 
 @dataclass(frozen=True, slots=True)
 class OverrideFinal(Operation):
-    """Begin the next version of a window's final without some agents: an operator asks for it."""
+    """Start a new version of a window's final standings, which excludes the agents in `without`."""
 
     space: bytes
     version: int
@@ -153,7 +154,7 @@ class OverrideFinal(Operation):
 
 @dataclass(frozen=True, slots=True)
 class MakeHashKey(Operation):
-    """Make the ring's key for hashing names, of 16 random bytes, if it has none yet."""
+    """Store 16 random bytes as the ring's key for hashing names, unless it already has one."""
 
     key: bytes
 
@@ -167,7 +168,7 @@ class MakeHashKey(Operation):
 
 @dataclass(frozen=True, slots=True)
 class MarkUnchanged(StoreOperation):
-    """Record that this shard's live standings were those of a list, in the state of `lsn`.
+    """Record that this shard's live standings matched a certified list at `lsn`.
 
     Until the window changes, no comparison is needed, even after a restart (store/lists/marks.py).
     """
@@ -179,20 +180,22 @@ class MarkUnchanged(StoreOperation):
     bans: Bans
 
     def is_outdated(self, state: State) -> bool:
-        """Whether the standings may have changed since."""
+        """Whether the standings may have changed since `lsn`."""
         return changed_since(state, self.space, self.lsn) or self.bans is not state.bans
 
 
-def with_late(outcome: Outcome, loaded: WorkingSet) -> Outcome:
-    """The outcome with what it does to windows that some agent has closed."""
+def with_late_changes(outcome: Outcome, loaded: WorkingSet) -> Outcome:
+    """Add an outcome's changes to closed windows to `Outcome.late` and `State.touched`."""
     state = outcome.state
     dropped = {row[0] for row in outcome.deleted}
     late: dict[bytes, int | None] = {}
     for space in outcome.spaces | dropped:
-        board_window = _closed(state, space)
+        board_window = _closed_window(state, space)
         if board_window is not None:
             outcome = outcome.expanded()
-            late[space] = None if space in dropped else _added(board_window, space, outcome, loaded)
+            late[space] = (
+                None if space in dropped else _digest_change(board_window, space, outcome, loaded)
+            )
     if not late:
         return outcome
     touched, floor = {**state.touched, **dict.fromkeys(late, state.lsn)}, state.touched_floor
@@ -217,13 +220,16 @@ def is_seated(state: State, space: bytes, total: int) -> bool:
     )
 
 
-def _closed(state: State, space: bytes) -> BoardWindow | None:
-    """A window of a board in use that some agent has closed, and that is kept.
+def _closed_window(state: State, space: bytes) -> BoardWindow | None:
+    """The window of a space, if it is ranked, not collected, and closed by any agent.
 
-    Whichever agent: a new one may hold the window's final before it closes the window itself.
+    A peer's close mark counts, because a new agent may receive the final standings before it closes
+    the window itself.
     """
-    place = series_window_of(space)
-    if place is None or not state.marks.closed_by_any(place.series, place.window):
+    series_window = series_window_of(space)
+    if series_window is None or not state.marks.closed_by_any(
+        series_window.series, series_window.window
+    ):
         return None
     if state.marks.collects(space):
         return None
@@ -231,7 +237,7 @@ def _closed(state: State, space: bytes) -> BoardWindow | None:
     return board_window if board_window is not None and board_window.counted.shown else None
 
 
-def _added(
+def _digest_change(
     board_window: BoardWindow, space: bytes, outcome: Outcome, loaded: WorkingSet
 ) -> int | None:
     rule = board_window.board.scoring
@@ -242,14 +248,14 @@ def _added(
     rows = {row[:2]: row for row in outcome.rows if row[0] == space and row[2][0] in rule.kinds}
     if rule.register is not None and any(row.slot[0] != rule.register for row in rows.values()):
         return None  # repair can deliver an adjustment before its marker
-    added = 0
+    change = 0
     for (_, member), row in rows.items():
-        before, after = _change(rule, row, outcome, loaded)
-        added += standing_digest(member, after) - standing_digest(member, before)
-    return added
+        before, after = _standing_change(rule, row, outcome, loaded)
+        change += standing_digest(member, after) - standing_digest(member, before)
+    return change
 
 
-def _change(
+def _standing_change(
     rule: ScoringRule, row: Row, outcome: Outcome, loaded: WorkingSet
 ) -> tuple[Standing | None, Standing | None]:
     if rule.register is not None:
@@ -257,5 +263,5 @@ def _change(
         before = None if old is None else rule.standing_in(old.value)
         return before, rule.standing_in(row.value)
     total = loaded.total(row[:2])
-    now = outcome.totals.get(row[:2], total)
-    return rule.standing(total), rule.standing(now)
+    new_total = outcome.totals.get(row[:2], total)
+    return rule.standing(total), rule.standing(new_total)

@@ -28,7 +28,7 @@ from agent.replica.write_batch import WriteBatch
 _groups_of = attrgetter("groups")
 
 
-Named: TypeAlias = tuple[Grouping, bytes, bytes]
+EntryGroup: TypeAlias = tuple[Grouping, bytes, bytes]
 """A validated group of an entry: its grouping, its slot, and its value or tier."""
 
 
@@ -47,15 +47,15 @@ class GroupWriter:
         self.values: dict[Key, Value] = {}
 
     def checked(
-        self, given: Mapping[str, str | None], *, allows_tiers: bool = False
-    ) -> list[Named]:
+        self, requested: Mapping[str, str | None], *, allows_tiers: bool = False
+    ) -> list[EntryGroup]:
         """Validate the `groups` of an entry; raises Malformed.
 
         Args:
             allows_tiers: accept a league's tiers, which exports contain. They seat nobody.
         """
         named = []
-        for name, text in given.items():
+        for name, text in requested.items():
             if name not in self._by_name:
                 find_grouping(self._groupings, name, "groups")  # raises
             grouping, slot, field = self._by_name[name]
@@ -70,7 +70,13 @@ class GroupWriter:
         return named
 
     def assign(
-        self, space: bytes, member: bytes, named: Named, at_ms: int | None, *, imports: bool = False
+        self,
+        space: bytes,
+        member: bytes,
+        named: EntryGroup,
+        at_ms: int | None,
+        *,
+        imports: bool = False,
     ) -> bool:
         """Put a member into a group of one window; returns whether its group changed.
 
@@ -96,23 +102,23 @@ class GroupWriter:
         self.values[key] = value
         return value[2] != (b"" if current is None else current[2])
 
-    def has_group_since(self, space: bytes, member: bytes, named: Named, at_ms: int) -> bool:
+    def has_group_since(self, space: bytes, member: bytes, named: EntryGroup, at_ms: int) -> bool:
         """Whether an entry of this time, or a later one, has decided the member's group."""
         key = (space, member, named[1])
         current = self.values.get(key) or self._cells.value(key)
         return current is not None and current[0] >= hybrid_clock.of_ms(at_ms)
 
     def seat_entrants(self, space: bytes, members: Sequence[bytes]) -> None:
-        """Seat the members that have no seat in a window, in each league that knows its tiers."""
+        """Seat a window's unseated members, in each league whose tiers for it are known."""
         value, new = self._cells.value, self.values
         for league in self._leagues:
             counted, slot = league.counted, league.grouping.slot
             if not space.startswith(league.prefix):
                 continue
-            waiting = [m for m in members if not value(key := (space, m, slot)) and key not in new]
-            window = waiting and counted.series.window(space[len(counted.prefix) :].decode())
+            unseated = [m for m in members if not value(key := (space, m, slot)) and key not in new]
+            window = unseated and counted.series.window(space[len(counted.prefix) :].decode())
             if window and league.can_seat(window, value(league.seating_key(self._writer.inc))):
-                self.seat(league, window, waiting)
+                self.seat(league, window, unseated)
 
     def seat(
         self,
@@ -122,7 +128,7 @@ class GroupWriter:
         *,
         is_certified: bool = False,
     ) -> None:
-        """Give a seat to those members that have none, or one in another tier than theirs."""
+        """Seat the members that have no seat, or whose seat is in the wrong tier."""
         space, grouping, cells = league.counted.space_of(window), league.grouping, self._cells
         slot, tier_keys = grouping.slot, [*map(league.tier_key, members)]
         cells.prefetch(tier_keys)
@@ -133,17 +139,17 @@ class GroupWriter:
             if (tier := league.due_tier(window, cell, current, is_certified=is_certified)) is None:
                 continue
             if current is None and cell is not None and cell[0] > window.end_ms:
-                tier = self._next_played(league, window, member, cell[0]) or tier
+                tier = self._next_seat_tier(league, window, member, cell[0]) or tier
             division = self._take_seat(space, grouping, tier.encode())
             if is_certified:
                 self.values[key] = groups.provisional_seat(division, current)
             else:
                 self.values[key] = groups.seat(division, self._writer.now_ms, current)
 
-    def _next_played(
+    def _next_seat_tier(
         self, league: BoardLeague, window: Window, member: bytes, until_ms: int
     ) -> str | None:
-        """The tier of a member's first later seat: the one that it had before later results."""
+        """The tier of a member's next seat after `window`, which later moves did not affect."""
         later = league.counted.series.after(window)
         while later is not None and later.end_ms <= until_ms:
             key = league.counted.space_of(later), member, league.grouping.slot
@@ -165,7 +171,7 @@ class GroupWriter:
 
 
 def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadSet:
-    """What `count_entries` will read, except for open divisions and the tiers of new members."""
+    """The data that `count_entries` reads, except for open divisions and new members' tiers."""
     reads = board.scoring.reads(board, entries, writer)
     assert board.definition is not None
     if board.definition.groups:
@@ -228,19 +234,21 @@ def _count_with_groups(
 ) -> Effect:
     retries = UndatedRetries(board, batch, cells, writer)
     batch, assigner = retries.batch, GroupWriter(board, cells, writer)
-    named: list[Sequence[Named]] = []
+    named: list[Sequence[EntryGroup]] = []
     uncounted: dict[int, Refused | None] = {}
     unscored = Counting(board, batch, cells, writer, hlc)
-    for place, entry in enumerate(batch.entries):
+    for position, entry in enumerate(batch.entries):
         try:
-            its_groups: Sequence[Named] = assigner.checked(entry.groups) if entry.groups else ()
+            entry_groups: Sequence[EntryGroup] = (
+                assigner.checked(entry.groups) if entry.groups else ()
+            )
             if entry.add is None and entry.score is None and _has_only_groups(entry):
-                _check_unscored(board, unscored, place, entry)
-                uncounted[place] = None
-            named.append(its_groups)
+                _check_unscored(board, unscored, position, entry)
+                uncounted[position] = None
+            named.append(entry_groups)
         except Refused as error:
             drop_frames(error)
-            uncounted[place] = error
+            uncounted[position] = error
             named.append(())
     effect = _count_valid(board, batch, uncounted, cells, writer, hlc)
     effect.notes.update(unscored.effect.notes)
@@ -249,12 +257,14 @@ def _count_with_groups(
         batch.indexes[at] for at, note in effect.notes.items() if note.counted_ms is not None
     }
     routed, assign = _routed(board, batch.entries, writer), assigner.assign
-    for index, its_groups, (entry, at_ms, routes) in zip(batch.indexes, named, routed, strict=True):
-        if its_groups and index not in refused:
+    for index, entry_groups, (entry, at_ms, routes) in zip(
+        batch.indexes, named, routed, strict=True
+    ):
+        if entry_groups and index not in refused:
             member = entry.member.encode()
             for route in routes:
-                for each in its_groups:
-                    # A duplicate only adds a group that its original lacks here.
+                for each in entry_groups:
+                    # A retry assigns a group only if its original has not done so in this region.
                     if index not in duplicates or not assigner.has_group_since(
                         route.space, member, each, writer.now_ms if at_ms is None else at_ms
                     ):
@@ -264,7 +274,7 @@ def _count_with_groups(
     return effect
 
 
-def _check_unscored(board: Board, counting: Counting, place: int, entry: Entry) -> None:
+def _check_unscored(board: Board, counting: Counting, position: int, entry: Entry) -> None:
     """Validate an entry that only names groups, as a rule would."""
     counting.check_member(name_bytes(entry.member))
     if entry.key is not None:
@@ -273,13 +283,13 @@ def _check_unscored(board: Board, counting: Counting, place: int, entry: Entry) 
             hint = "send the same `at` in every retry, or use a UUIDv7 or ULID as the key"
             detail = "missing; an entry with a `key` requires the event time"
             raise Malformed(detail, field="at", hint=hint)
-    counting.routes(place, counting.time_of(entry))
+    counting.routes(position, counting.time_of(entry))
 
 
 def _routed(
     board: Board, entries: Iterable[Entry], writer: Writer
 ) -> Iterator[tuple[Entry, int | None, tuple[Route, ...]]]:
-    """Each entry, not validated yet, with its own time if it has one, and its open windows."""
+    """Yield each unvalidated entry with its event time, if it has one, and its open windows."""
     routing, now_ms = writer.routing(board), writer.now_ms
     routes, _, from_ms, to_ms = routing.at(now_ms)
     for entry in entries:
@@ -298,17 +308,21 @@ def _count_valid(
     writer: Writer,
     hlc: int,
 ) -> Effect:
-    """Count a batch without the entries at some places, and reject those that have an error."""
+    """Count all entries except those at the positions in `uncounted`, whose errors are reported."""
     if not uncounted:
         return count_each(board.scoring, board, batch, cells, writer, hlc)
-    places = [place for place in range(len(batch.entries)) if place not in uncounted]
+    positions = [position for position in range(len(batch.entries)) if position not in uncounted]
     valid = BoardEntries(
-        batch.board, [batch.entries[at] for at in places], [batch.indexes[at] for at in places]
+        batch.board,
+        [batch.entries[at] for at in positions],
+        [batch.indexes[at] for at in positions],
     )
     effect = count_each(board.scoring, board, valid, cells, writer, hlc)
-    scores = dict(zip(places, effect.scores, strict=True))
-    effect.scores = [scores.get(place, {}) for place in range(len(batch.entries))]
-    effect.notes = {places[at]: note for at, note in effect.notes.items()}
-    effect.refused += [(batch.indexes[place], error) for place, error in uncounted.items() if error]
+    scores = dict(zip(positions, effect.scores, strict=True))
+    effect.scores = [scores.get(position, {}) for position in range(len(batch.entries))]
+    effect.notes = {positions[at]: note for at, note in effect.notes.items()}
+    effect.refused += [
+        (batch.indexes[position], error) for position, error in uncounted.items() if error
+    ]
     effect.refused.sort(key=lambda refused: refused[0])
     return effect

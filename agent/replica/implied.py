@@ -1,4 +1,4 @@
-"""The counter slots that follow from idempotency records (rule V). Pure."""
+"""Derives counter slots from idempotency records, which carry the values that they produced."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _RECORD = int(Kind.RECORD)
 
 
 class SentRecords:
-    """The records in one message, whose receiver derives their slots by itself.
+    """Tracks the idempotency records in one message, so that it can omit the slots they imply.
 
     A store omits these slots only until its next flush. Records are decoded on demand, so a message
     without slots costs no decoding.
@@ -42,7 +42,7 @@ class SentRecords:
 
 
 def counters_of(row: Row) -> list[Row]:
-    """The counter slots that a record implies, as they were after it, with its stamp."""
+    """The counter slots as they were after a record's entry, with the record's stamp."""
     record = idempotency_record.unpack(row[3:6])
     keys_space, member, slot, _, _, _, inc, seq = row
     if record is None or len(slot) < 11:

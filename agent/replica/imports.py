@@ -33,9 +33,9 @@ from agent.replica.corrections import (
     stored_score,
     write_adjustment,
 )
-from agent.replica.entries import Write, take_effect
+from agent.replica.entries import Write, write_effect
 from agent.replica.features import IMPORTED_DATA
-from agent.replica.grouping import GroupWriter, Named, count_entries
+from agent.replica.grouping import EntryGroup, GroupWriter, count_entries
 from agent.replica.join import Join
 from agent.replica.operation import Imported, Operation
 from agent.replica.state import State
@@ -114,7 +114,7 @@ class ImportScores(_Import):
             for each in named:
                 moved |= assigner.assign(space, member, each, None, imports=not self.replace)
             cells = (((space, member, each[1]), each) for each in named)
-            if not all(_is_in(assigner.values.get(k) or batch.value(k), g) for k, g in cells):
+            if not all(_is_in_group(assigner.values.get(k) or batch.value(k), g) for k, g in cells):
                 summary.groups_kept.append(index)
             if moved and summary.unchanged > unchanged:
                 summary.unchanged -= 1
@@ -134,9 +134,9 @@ class ImportScores(_Import):
         reached_ms = NEVER_MS if entry.at is None else time_ms(entry.at, batch.now_ms)
         data = _packed_data(batch.state, board, entry)
         key = (space, member, adjustment_slot(board))
-        known = adjustment_in(batch.value(key))
-        is_corrected = known is not None and known.is_correction
-        live = _live_standing(batch, board, (space, member), known)
+        stored = adjustment_in(batch.value(key))
+        is_corrected = stored is not None and stored.is_correction
+        live = _live_standing(batch, board, (space, member), stored)
         if self.replace and (is_corrected or live is not None):
             if live is not None and live.score == score and data in (b"", live.data):
                 summary.unchanged += 1
@@ -150,17 +150,17 @@ class ImportScores(_Import):
             return
         if rule.register is None and live is not None and live[:2] == (score, reached_ms):
             summary.repeats_live.append(index)
-        at_ms = batch.now_ms if known is None else max(batch.now_ms, known.at_ms + 1)
+        at_ms = batch.now_ms if stored is None else max(batch.now_ms, stored.at_ms + 1)
         offset = 0 if rule.register else score
         new = Adjustment(Action.IMPORTED, at_ms, score, offset, reached_ms, data=data)
-        if not self.dry_run:  # an unchanged row too: it must replace imports not yet received
+        if not self.dry_run:  # even an unchanged row must replace imports not yet received
             write_adjustment(join, key, new)
         if isinstance(rule, Register) and live is not None:
             standing = rule.adjusted(new, lambda slot: batch.value((space, member, slot)))
             if standing is not None and standing.score != score:
                 summary.superseded += 1
                 return
-        if known is not None and known._replace(at_ms=at_ms) == new:
+        if stored is not None and stored._replace(at_ms=at_ms) == new:
             summary.unchanged += 1
         else:
             summary.imported += 1
@@ -169,15 +169,15 @@ class ImportScores(_Import):
         self, batch: WriteBatch, board: Board, owner: MemberKey, score: Score, data: bytes
     ) -> None:
         Correct(board.name, owner[1], score, self.window, reason=REPLACED, by=self.by).apply(batch)
-        if data:  # a correction has none, but an equal entry that follows it does
-            known = adjustment_in(batch.value((*owner, OVERLAY_SLOT)))
-            assert known is not None
+        if data:  # a correction cannot carry data, so add an entry with the same score
+            stored = adjustment_in(batch.value((*owner, OVERLAY_SLOT)))
+            assert stored is not None
             assert isinstance(board.scoring, Register)
-            value = board.scoring.value_for(Standing(known.score, known.at_ms, data))
-            batch.write((*owner, known.since_slot), value)
+            value = board.scoring.value_for(Standing(stored.score, stored.at_ms, data))
+            batch.write((*owner, stored.since_slot), value)
 
 
-def _is_in(cell: Value | None, named: Named) -> bool:
+def _is_in_group(cell: Value | None, named: EntryGroup) -> bool:
     """Whether a member's cell holds the named group, or a division of the named tier."""
     grouping, _, group = named
     current = b"" if cell is None else cell[2]
@@ -185,16 +185,16 @@ def _is_in(cell: Value | None, named: Named) -> bool:
 
 
 def _live_standing(
-    batch: WriteBatch, board: Board, owner: MemberKey, known: Adjustment | None
+    batch: WriteBatch, board: Board, owner: MemberKey, stored: Adjustment | None
 ) -> Standing | None:
     """The member's standing, unless an import alone accounts for it."""
-    rule, is_corrected = board.scoring, known is not None and known.is_correction
+    rule, is_corrected = board.scoring, stored is not None and stored.is_correction
     if isinstance(rule, Register):
         if is_corrected or batch.row((*owner, rule.register.to_bytes())):
             return rule.standing_from(lambda slot: batch.value((*owner, slot)))
         return None
     total = batch.total(owner)
-    if total is not None and (is_corrected or total.score != (known.offset if known else 0)):
+    if total is not None and (is_corrected or total.score != (stored.offset if stored else 0)):
         return rule.standing(total)
     return None
 
@@ -213,7 +213,7 @@ class ImportResults(_Import):
     """Count dated entries on a board whose entries are idempotent without expiring keys."""
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """What the entries read."""
+        """The same data as for a write of these entries."""
         return Write((self.board_entries,)).reads(batch)
 
     def apply(self, batch: WriteBatch) -> Imported:
@@ -225,21 +225,26 @@ class ImportResults(_Import):
         codes = {error.index: error.code for error in summary.refused}
         changed = {member for _, member, _ in effect.values}
         checker = GroupWriter(board, batch, writer)
-        for place, (_, member, routes) in enumerate(writer.routed(board, board_entries.entries)):
-            code, note = codes.get(board_entries.indexes[place]), effect.notes.get(place) or Note()
+        for position, (_, member, routes) in enumerate(writer.routed(board, board_entries.entries)):
+            code, note = (
+                codes.get(board_entries.indexes[position]),
+                effect.notes.get(position) or Note(),
+            )
             if routes.closed and code in (None, "window_closed"):
                 closed.update(route.window for route in routes.closed if route.shown)
             if code is not None:
                 continue
-            given, is_moved, is_kept = board_entries.entries[place].groups, False, False
-            for named, route in product(checker.checked(given), routes.open) if given else ():
+            entry_groups, is_moved, is_kept = board_entries.entries[position].groups, False, False
+            for named, route in (
+                product(checker.checked(entry_groups), routes.open) if entry_groups else ()
+            ):
                 key = (route.space, member, named[1])
                 before = batch.value(key)
-                is_applied = _is_in(effect.values.get(key, before), named)
-                is_moved |= is_applied and not _is_in(before, named)
+                is_applied = _is_in_group(effect.values.get(key, before), named)
+                is_moved |= is_applied and not _is_in_group(before, named)
                 is_kept |= not is_applied
             if is_kept:
-                summary.groups_kept.append(board_entries.indexes[place])
+                summary.groups_kept.append(board_entries.indexes[position])
             if note.superseded and len(note.superseded) == sum(r.shown for r in routes.open):
                 summary.superseded += 1
             elif not is_moved and (note.counted_ms is not None or member not in changed):
@@ -248,7 +253,7 @@ class ImportResults(_Import):
                 summary.imported += 1
         summary.closed = dict(closed)
         if not self.dry_run:
-            take_effect(batch, effect)
+            write_effect(batch, effect)
         return summary
 
 

@@ -1,7 +1,7 @@
-"""Joins the cells of other agents to a batch, and writes what follows from them.
+"""Merges (joins) other agents' rows into a batch, and writes the changes derived from them.
 
-What follows: a member's total, the slots that an idempotency record implies, the compensations of a
-key that was counted twice, and the windows that a retraction belongs to.
+These are a member's total, the counter slots that an idempotency record implies, compensations for
+a key that was counted twice, and a retraction's copies in other windows.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ _SKETCHES = frozenset({Kind.HLL, Kind.SKETCH})
 
 
 class ImpliedCounters(dict[Row, list[Row]]):
-    """The counter slots that each record implies, decoded once for loading and joining."""
+    """Caches the counter slots that each record implies, for both prefetching and merging."""
 
     def __missing__(self, record: Row) -> list[Row]:
         counters = self[record] = counters_of(record)
@@ -66,7 +66,7 @@ class ImpliedCounters(dict[Row, list[Row]]):
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """Joins cells to a batch. `peer`: the agent that sent them; empty where it is not known."""
+    """Merges rows into a batch. `peer` is the agent that sent them, or empty if unknown."""
 
     batch: WriteBatch
     peer: str = ""
@@ -74,17 +74,17 @@ class Join:
     _results: dict[MemberKey, ResultTotal] = field(default_factory=dict)
 
     def join(self, row: Row) -> bool:
-        """Join a received row, which keeps its stamp. Returns whether it changed the state."""
+        """Merge a received row, which keeps its stamp. Returns whether it changed the state."""
         batch = self.batch
         state = batch.state
         space, member, slot, major, minor, body, inc, seq = row
         kind = slot[0]
-        if batch.keeps_out(row):
-            return kind == _RECORD and self._count_late(row, self.join)
+        if batch.is_discarded(row):
+            return kind == _RECORD and self._merge_expired_record(row, self.join)
         if not is_possible(row):
-            return self.set_aside(row)
-        own = inc == state.inc and not state.retired_because
-        if own and seq > state.seq:
+            return self.quarantine(row)
+        is_local = inc == state.inc and not state.retired_because
+        if is_local and seq > state.seq:
             batch.alarms.peer_ahead += 1
             batch.retire(Cause.BEHIND, "a peer has a newer write than the local database")
         current, value, old = batch.row((space, member, slot)), (major, minor, body), None
@@ -92,48 +92,48 @@ class Join:
             old = current[3:6]
             if seq == current[7] and inc == current[6] and value != old:
                 batch.alarms.forked += 1
-                if own:
+                if is_local:
                     batch.retire(Cause.COPY, "another process used the same sequence number")
             if value <= old:
-                return space == BANS_SPACE and self._ban_again(row, current)
+                return space == BANS_SPACE and self._reinstate_ban(row, current)
         if seq <= state.vv.get(inc, 0):
             batch.alarms.covered_changed += 1
-            if own:
+            if is_local:
                 batch.retire(Cause.BEHIND, "a peer has a newer value than the local database")
         batch.put(row)
         if kind in COUNTER_KINDS and not is_own(space):
             if slot[1:9] == state.inc.to_bytes(8):
-                # Whatever its stamp: an imported cell has the importer's.
+                # The slot identifies the writer, because an imported row has the importer's stamp.
                 batch.retire(Cause.BEHIND, "a peer has a higher counter than the local database")
             owner = (space, member)
             batch.totals[owner] = grown(batch.total(owner), kind, old, value)
             return True
-        self._follow(row, current, self.join)
+        self._derive(row, current, self.join)
         if space == BANS_SPACE:
-            self._ban_again(current, row)
+            self._reinstate_ban(current, row)
         return True
 
     def adopt(self, row: Row) -> bool:
-        """Join a row as this agent's own write. Returns whether it changed the state."""
+        """Merge a row as a local write, with a new stamp. Returns whether it changed the state."""
         batch = self.batch
         if not is_importable(row):
             return False
-        if batch.keeps_out(row):
-            return row.slot[0] == _RECORD and self._count_late(row, self.adopt)
+        if batch.is_discarded(row):
+            return row.slot[0] == _RECORD and self._merge_expired_record(row, self.adopt)
         if not is_possible(row):
-            return self.set_aside(row)
+            return self.quarantine(row)
         current = batch.row(row[:3])
         if current is not None and row[3:6] <= current[3:6]:
             return False
         write = batch.write_record if row.slot[0] == _RECORD else batch.write
         write(row[:3], row[3:6])
-        self._follow(batch.rows[row[:3]], current, self.adopt)
+        self._derive(batch.rows[row[:3]], current, self.adopt)
         return True
 
-    def set_aside(self, row: Row) -> bool:
-        """Keep an impossible value where nothing counts it. Returns whether it is new.
+    def quarantine(self, row: Row) -> bool:
+        """Store an impossible value in a cell that affects no score. Returns whether it is new.
 
-        As this agent's own write: the stamp that it came with may be as wrong.
+        This is a local write, because the row's stamp may be wrong too.
         """
         key, value = set_aside(row, self.peer)
         current = self.batch.value(key)
@@ -143,7 +143,7 @@ class Join:
         return True
 
     def retract(self, space: bytes, member: bytes, key: bytes, at_ms: int) -> bool:
-        """Take a result back in one window; returns whether that is new."""
+        """Retract a result in one window. Returns whether that changed anything."""
         batch, cell = self.batch, (space, member, retraction_slot(key))
         if batch.state.marks.collects(space) or batch.value(cell) is not None:
             return False
@@ -152,7 +152,7 @@ class Join:
         return True
 
     def update_total(self, row: Row, current: Row | None) -> None:
-        """Keep the total of a member of which a cell rose from `current`."""
+        """Update a member's total after `row` has replaced `current`."""
         batch, kind, owner = self.batch, row.slot[0], row[:2]
         total, old = batch.total(owner), None if current is None else current[3:6]
         if kind == Kind.HLL:
@@ -223,49 +223,55 @@ class Join:
         after = hyperloglog.merged([*others, row[3:6]])
         return with_registers(batch.total(owner), before, after, new=current is None)
 
-    def _follow(self, row: Row, current: Row | None, take: Callable[[Row], bool]) -> None:
-        """Write what follows from a row joined over `current`; `take` joins what it implies."""
+    def _derive(self, row: Row, current: Row | None, merge: Callable[[Row], bool]) -> None:
+        """Write the changes derived from `row`, which replaced `current`.
+
+        `merge` is `join` or `adopt`, and is applied to the rows that `row` implies.
+        """
         kind = row.slot[0]
         if kind in _SKETCHES:
-            self._know(int.from_bytes(row.slot[1:9]))
+            self._remember_incarnation(int.from_bytes(row.slot[1:9]))
         if is_own(row.space):
-            self._follow_own(row)
+            self._derive_from_system_row(row)
         elif kind in TALLIED_KINDS:
             self.update_total(row, current)
             if kind == Kind.RETRACTION and current is None:
                 self._retract_siblings(row)
             elif kind == Kind.COMPENSATION and current is not None and any(row.slot[1:3]):
-                self._cancel(row.key, current.value)  # it may cover other entries
+                self._cancel(row.key, current.value)  # the replaced value may cover other entries
         elif kind == Kind.LATEST:
             self._advance_clock(row.major)
         elif kind == _RECORD:
-            self._follow_record(row, current, take)
+            self._derive_from_record(row, current, merge)
 
-    def _know(self, inc: int) -> None:
-        """Note the incarnation of a sketch: after an import the ring's cells may not name it."""
+    def _remember_incarnation(self, inc: int) -> None:
+        """Remember a sketch's incarnation, which has no membership cell if it was imported."""
         seen = self.batch.state.seen
         if inc not in seen and inc <= INT64_MAX:
             self.batch.state = self.batch.state.updated(seen={**seen, inc: 0})
 
-    def _follow_record(self, row: Row, current: Row | None, take: Callable[[Row], bool]) -> None:
-        """Join the slots that a record names: an agent that has a record has what it did (rule V).
+    def _derive_from_record(
+        self, row: Row, current: Row | None, merge: Callable[[Row], bool]
+    ) -> None:
+        """Merge the counter slots that an idempotency record implies, and compensate duplicates.
 
-        Peers get the record alone, and these slots from it. Slots that no record says any more
-        change here once more, so that they are sent by themselves.
+        An agent that has a record must have its increments, or it could compensate one that it
+        never counted. Peers receive only the record, and derive the slots. The slots of a replaced
+        record are no longer implied, so they are logged again and sent as ordinary rows.
         """
         batch = self.batch
-        batch.more_records += current is None
+        batch.records_delta += current is None
         for slot in () if current is None else counters_of(current):
-            kept = batch.row(slot[:3])
-            if kept is not None:
-                batch.put(kept)
+            stored = batch.row(slot[:3])
+            if stored is not None:
+                batch.put(stored)
         for slot in self._raise_slots(row):
-            if take(slot) and is_possible(slot):  # an impossible one was set aside
+            if merge(slot) and is_possible(slot):  # an impossible value was quarantined
                 batch.implied.add(slot[:3])
         self._compensate(row)
 
     def _raise_slots(self, record: Row) -> list[Row]:
-        """Join those slots of a peer's new record that simply grow; returns the others.
+        """Fast path: merge a peer's implied slots that simply grow, and return the others.
 
         Most replicated changes are such slots. They share their record's member and stamp, so the
         checks of `join` that depend on these are made once.
@@ -284,14 +290,14 @@ class Join:
                 if slot[3] <= current[3] or seq == current[7]:
                     return slots[index:]
                 old = current[3:6]
-                rows.pop(key, None)  # rule B
+                rows.pop(key, None)  # a changed row moves to the end of the log
             rows[key] = slot
             totals[owner] = grown(batch.total(owner), slot[2][0], old, slot[3:6])
             batch.implied.add(key)
         return []
 
-    def _follow_own(self, row: Row) -> None:
-        """As `_follow`, of a cell in one of the agents' own spaces."""
+    def _derive_from_system_row(self, row: Row) -> None:
+        """Advance the clock or the fences for a row of a system space."""
         batch = self.batch
         if row.slot[0] == Kind.DEFINITION:
             self._advance_clock(row.minor)
@@ -308,11 +314,10 @@ class Join:
         if hlc != batch.state.hlc:
             batch.state = batch.state.updated(hlc=hlc)
 
-    def _ban_again(self, ban: Row | None, lift: Row) -> bool:
-        """Write a ban again that was lifted because a shorter one of another region ended.
+    def _reinstate_ban(self, ban: Row | None, lift: Row) -> bool:
+        """Reinstate a ban that lost to the expiry of a shorter, concurrent ban.
 
-        The lift had not seen it. Every agent that meets both writes the same. Returns whether this
-        one did.
+        Every agent that receives both rows writes the same value. Returns whether it was written.
         """
         if ban is None or ban_in(lift) is None or ban.major + 1 != lift.major:
             return False
@@ -322,44 +327,52 @@ class Join:
         self.batch.write(lift.key, (lift.major + 1, ban.minor, ban.body))
         return True
 
-    def _count_late(self, row: Row, take: Callable[[Row], bool]) -> bool:
-        """Count the slots of a record that came after the records of its time were deleted."""
+    def _merge_expired_record(self, row: Row, merge: Callable[[Row], bool]) -> bool:
+        """Merge the counter slots of a record that arrived after its bucket was collected."""
         if self.batch.state.erased.forbids(row):
             return False
-        changed = [take(slot) for slot in counters_of(row)]
+        changed = [merge(slot) for slot in counters_of(row)]
         self.batch.alarms.late_facts += any(changed)
         return any(changed)
 
     def _compensate(self, row: Row) -> None:
-        """Subtract what a record duplicates of others with its key (rule W)."""
-        batch, (own, near) = self.batch, duplicate_groups(row)
+        """Cancel the duplicate increments among the records that have this record's key.
+
+        Every agent computes the same compensation, so a duplicate is subtracted exactly once even
+        if the agent that counted it is lost.
+        """
+        batch, (same_bucket, adjacent_bucket) = self.batch, duplicate_groups(row)
         stored, changed = batch.loaded.groups, batch.grouped
         if (
-            stored.get(own) == stored.get(near) == ()
-            and len(changed[own]) == 1
-            and near not in changed
+            stored.get(same_bucket) == stored.get(adjacent_bucket) == ()
+            and len(changed[same_bucket]) == 1
+            and adjacent_bucket not in changed
         ):
             return  # the only record of its key
         space, record = decode_space(row.space), idempotency_record.unpack(row.value)
         if space is None or record is None or not is_of_key(row.slot):
             return
         key, inc = key_in(row.slot)
-        redated = [other for other in batch.records([near]) if is_redated(record, other[1])]
-        others = [other for other in batch.records([own]) + redated if other[0] != inc]
+        redated = [
+            other for other in batch.records([adjacent_bucket]) if is_redated(record, other[1])
+        ]
+        others = [other for other in batch.records([same_bucket]) + redated if other[0] != inc]
         copies = sorted([*others, (inc, record)], key=lambda each: (each[1].hlc, each[0]))
         by_inc = dict([*others, (inc, record)])
-        for place, loser, amount in idempotency_record.excess(space.board, (inc, record), others):
-            if batch.state.marks.collects(place):
+        for window_space, loser, amount in idempotency_record.excess(
+            space.board, (inc, record), others
+        ):
+            if batch.state.marks.collects(window_space):
                 continue
             entries = [
                 Counted(writer, effect.amount, effect.after)
                 for writer, copy in copies
                 for effect in copy.effects
-                if space_of(space.board, copy.generation, effect) == place
+                if space_of(space.board, copy.generation, effect) == window_space
             ]
             after = next(e.after for e in entries if (e.inc, e.amount) == (loser, amount))
             bucket = by_inc[loser].at_ms // RECORD_BUCKET_MS
-            cell = (place, row.member, slot_of_key(Kind.COMPENSATION, key, loser))
+            cell = (window_space, row.member, slot_of_key(Kind.COMPENSATION, key, loser))
             self._cancel(cell, compensation.of_duplicate(bucket, amount, after, entries[0]))
 
     def _cancel(self, cell: Key, entries: Value) -> None:
@@ -385,7 +398,7 @@ class Join:
             self.update_total(self.batch.rows[cell], current)
 
     def _retract_siblings(self, row: Row) -> None:
-        """Take a result back in the windows that its retraction did not know of."""
+        """Repeat a retraction in the result's other windows, which its writer may not have had."""
         space = decode_space(row.space)
         if space is None:
             return
@@ -398,8 +411,8 @@ class Join:
 
 
 def is_importable(row: Row) -> bool:
-    """Whether a removed agent's file brings such a cell: none of the ring, nor of finals.
+    """Whether a row may be imported from another database.
 
-    The rows of a final would not come with its certificate.
+    Ring membership is excluded. So are certification marks, which would arrive without their lists.
     """
     return row.space != RING_SPACE and not (row.space == MARKS_SPACE and row.slot[0] in FINAL_KINDS)

@@ -19,7 +19,7 @@ from agent.replica.write_batch import WriteBatch
 
 @dataclass(frozen=True, slots=True)
 class ApplyMoves(Operation):
-    """Raise the tier cells of some rows of a list, and record that `rows` of it are applied."""
+    """Write the tiers from part of a certified list, and record that `rows` rows are applied."""
 
     tiers: Mapping[Key, Value]
     progress: Key
@@ -35,7 +35,7 @@ class ApplyMoves(Operation):
         return ReadSet({*self.tiers, self.progress})
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the progress even if it is equal: a peer's may never be covered here."""
+        """Rewrite the progress even if it is equal: the vector may never cover a peer's stamp."""
         batch.write_all(
             {
                 key: value
@@ -58,7 +58,7 @@ class OpenSeating(Operation):
     start_ms: int
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Raise this incarnation's cell."""
+        """Advance this incarnation's seating cell."""
         key = self.league.seating_key(batch.state.inc)
         current = batch.value(key)
         if is_new := current is None or current[0] < self.start_ms:
@@ -68,7 +68,7 @@ class OpenSeating(Operation):
 
 @dataclass(frozen=True, slots=True)
 class SeatMembers(Operation):
-    """Seat those of some members that have no seat in a window, or one in the wrong tier."""
+    """Seat the given members that have no seat in a window, or one in the wrong tier."""
 
     league: BoardLeague
     window: Window
@@ -119,7 +119,7 @@ class MarkSeated(Operation):
 class SetTiers(Operation):
     """Set members' tiers from the current window on, and move those that have a seat in it.
 
-    changes: each has its index in the request, a member and a tier.
+    changes: tuples of (index in the request, member, tier).
     """
 
     board: str

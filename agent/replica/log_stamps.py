@@ -1,4 +1,4 @@
-"""The newest stamps in each span of the log, so that a reader skips what it covers. Pure.
+"""Indexes the newest stamps in each span of the log, to skip spans that a reader's vector covers.
 
 After an outage, each agent's log holds a backlog that its readers obtained elsewhere. Entries from
 before the start of the process are in no span, and are scanned.
@@ -26,7 +26,7 @@ class Span(NamedTuple):
 
 
 class LogStamps:
-    """The spans of one log. One thread adds; any may read, also for an earlier snapshot."""
+    """The spans of one log. One thread adds to it; any may read it, even for an older snapshot."""
 
     def __init__(self, span_entries: int = SPAN_ENTRIES, spans_max: int = SPANS_MAX) -> None:
         self._span_entries, self._spans_max = span_entries, spans_max
@@ -62,7 +62,7 @@ class LogStamps:
     def uncovered(
         self, start: int, end: int, covered: Mapping[int, int], length_max: int
     ) -> Iterator[tuple[int, int]]:
-        """The ranges (low, high] of (start, end] outside which a vector covers every entry.
+        """Yield the ranges (low, high] within (start, end] that may hold entries beyond `covered`.
 
         A range is split at the first span boundary beyond `length_max`, so that the caller can stop
         without all spans being examined.

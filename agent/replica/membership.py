@@ -1,9 +1,9 @@
-"""Ring membership: the ring's agents and their incarnations, as cells. Pure.
+"""Ring membership: the ring's agents and their incarnations, as cells.
 
 An agent's cell is (epoch, status, body) with an `AgentBody`. An agent raises the epoch when its
-body changes; within one epoch the status only advances. A removal is final: its epoch is beyond
-every one that the agent, which may not know of it, could still announce. An incarnation's cell is
-(boot number, nonce, b"") of its newest process, and is written by itself alone.
+body changes; within one epoch the status only advances. A removal is permanent: its epoch exceeds
+any that the agent could announce while unaware of it. An incarnation's cell is (boot number, nonce,
+b"") of its newest process, and only that incarnation writes it.
 """
 
 from __future__ import annotations
@@ -45,12 +45,14 @@ class AgentBody(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class RingAgent:
-    """One agent of the ring. `url`: where its peers reach it; `version`: empty if not known.
+    """One agent of the ring.
 
-    shards: all that its machine runs; empty on a ring without shards, and for older versions.
-    shard: the shard that announced it. After a split here, that is an ancestor of this shard until
-        the agent has split too; `url` is then where this shard will be.
-    uploads: what it is configured to store at `backup.to`; None for older versions.
+    url: where its peers reach it.
+    version: its release; empty if unknown.
+    shards: the shards on its machine; empty on a ring without shards, and for older releases.
+    shard: the shard that announced it. After a local split, that is an ancestor of this shard until
+        the agent has split too; `url` is then the future address of its matching shard.
+    uploads: what it is configured to store at `backup.to`; None for older releases.
     """
 
     name: str
@@ -68,15 +70,15 @@ class RingAgent:
 
 @dataclass(frozen=True, slots=True)
 class Confirmation:
-    """A peer's answer to an agent that asks to keep its incarnation.
+    """A peer's response to a starting agent that wants to resume its incarnation.
 
-    seen: the greatest commit of that incarnation that it holds or claims.
-    boot: the newest process of it that the peer knew before it was asked.
-    newest_inc: the newest incarnation of that agent's name; 0 where it knows none.
-    read_to: how far it has read that agent's log; 0 where it has not.
-    status: that agent's status in the ring; None where it does not know it.
-    other_url: where another process of that name has called from within the last seconds; or empty.
-    now_ms: what its machine's clock showed; None from an agent of the first version.
+    seen: the incarnation's highest seq in the peer's rows or version vector.
+    boot: the incarnation's newest process that the peer knew before this request.
+    newest_inc: the agent's newest incarnation; 0 if the peer knows none.
+    read_to: the peer's cursor on the agent's log; 0 if it has none.
+    status: the agent's status in the ring; None if the peer does not know the agent.
+    other_url: the agent's announced URL, if another process with its name has called recently.
+    now_ms: the peer's wall-clock time; None from the first release.
     """
 
     seen: int
@@ -91,28 +93,28 @@ class Confirmation:
 class Cause(StrEnum):
     """Why an incarnation was retired: the label of the metric that counts new incarnations."""
 
-    UNCLEAN = "unclean"  # the last process did not end cleanly
-    FILE = "file"  # the database is a copy, or was put back
-    REDIS = "redis"  # the region's Redis names another process
-    UNCONFIRMED = "unconfirmed"  # a peer did not confirm it
-    COPY = "twin"  # another process writes as it
-    BEHIND = "behind"  # a peer knows more of it than this file
+    UNCLEAN = "unclean"  # the previous process did not shut down cleanly
+    FILE = "file"  # the database was copied or restored
+    REDIS = "redis"  # the identity marker in Redis belongs to another process
+    UNCONFIRMED = "unconfirmed"  # a peer did not confirm the incarnation
+    COPY = "twin"  # another process writes as the same incarnation
+    BEHIND = "behind"  # the local database lacks some of the incarnation's writes
 
 
 class Retirement(NamedTuple):
-    """Why an incarnation writes no more: the cause for code, the sentence for operators."""
+    """Why an incarnation was retired: a `cause` for programs, and a `detail` for operators."""
 
     cause: Cause
     detail: str
 
 
 def pack_retirement(retirement: Retirement | None) -> str:
-    """The text that a file stores; empty for None."""
+    """Encode a retirement for the database; empty for None."""
     return "" if retirement is None else f"{retirement.cause}: {retirement.detail}"
 
 
 def unpack_retirement(stored: str) -> Retirement | None:
-    """Read the stored text; files of older versions have the sentence alone."""
+    """Decode a stored retirement. Older releases stored only the detail."""
     if not stored:
         return None
     cause, _, detail = stored.partition(": ")
@@ -122,13 +124,13 @@ def unpack_retirement(stored: str) -> Retirement | None:
 
 
 class Ring:
-    """The ring's agents by name, and the agent behind each incarnation. Immutable.
+    """An immutable view of the ring's membership cells.
 
-    agents: by name, in the order of the names.
+    agents: name -> agent, sorted by name.
     agent_of: incarnation -> agent's name.
 
     Args:
-        shard: whose ring it is; None without shards.
+        shard: the local shard; None on a ring without shards.
     """
 
     __slots__ = ("_cells", "_shard", "agent_of", "agents")
@@ -153,7 +155,7 @@ class Ring:
         }
 
     def with_rows(self, rows: Iterable[Row]) -> Ring:
-        """The ring after these changed cells; rows of other spaces are passed over."""
+        """The ring after these changes. Rows of other spaces are ignored."""
         changed = {(row.member, row.slot): row.value for row in rows if row.space == RING_SPACE}
         return Ring(self._cells | changed, self._shard) if changed else self
 
@@ -166,7 +168,7 @@ class Ring:
         return [agent.name for agent in self.active()]
 
     def peers_of(self, name: str) -> list[RingAgent]:
-        """The agents that are not removed, but one."""
+        """The agents that are not removed, except `name`."""
         return [agent for agent in self.active() if agent.name != name]
 
     def agents_lacking(self, feature: str) -> list[str]:
@@ -184,14 +186,14 @@ class Ring:
             )
 
     def former_urls(self) -> set[str]:
-        """The URLs of removed agents at which no other agent is now."""
+        """The URLs of removed agents that no current agent uses."""
         return {agent.url for agent in self.agents.values()} - {each.url for each in self.active()}
 
     def stays_without(self, name: str, region: str = "") -> bool:
-        """Whether an agent has a peer that does not leave as well; if wanted, in one region.
+        """Whether an agent has a peer that is not leaving, optionally in a given region.
 
-        Of agents that begin to leave at the same time each waits for all others to have its cell:
-        the last one finds that out before it is gone.
+        A leaving agent waits until all peers have its status. So if all agents begin to leave
+        concurrently, the last one learns that before it is removed.
         """
         return any(
             peer.status == Status.ACTIVE and region in ("", peer.region)
@@ -199,7 +201,7 @@ class Ring:
         )
 
     def agent(self, name: str) -> RingAgent:
-        """The agent of a name, also one that was removed; or `unknown_agent`."""
+        """Find an agent by name, even a removed one, or raise `unknown_agent`."""
         agent = self.agents.get(name)
         if agent is None:
             detail = f"the ring has no agent {name[:80]!r}"
@@ -207,22 +209,21 @@ class Ring:
         return agent
 
     def was_removed(self, name: str) -> bool:
-        """Whether an agent was removed: whatever still comes from it is not joined."""
+        """Whether an agent was removed, in which case its chunks are no longer merged."""
         agent = self.agents.get(name)
         return agent is not None and agent.status == Status.REMOVED
 
     def newest_inc(self, name: str) -> int:
-        """The newest incarnation of an agent; 0 where none is known."""
+        """The newest incarnation of an agent; 0 if none is known."""
         return max((inc for inc, agent in self.agent_of.items() if agent == name), default=0)
 
     def as_of(
         self, times: Mapping[str, int], agent: str, own_ms: int | None
     ) -> dict[str, int | None]:
-        """By region, the time (ms since 1970) up to which a state includes it.
+        """Per region, the time (ms since 1970) up to which a state includes all of its writes.
 
-        That is the least over the region's agents; None while nothing is known of one of them.
-        `own_ms` is the time of the state itself, for this agent's own entry; None while it has
-        not caught up.
+        That is the minimum over the region's agents, or None if any of their times is unknown.
+        `own_ms` is the time for the local `agent`, and None until it has caught up.
         """
         times_by_region: dict[str, int | None] = {}
         for other in self.active():
@@ -235,12 +236,12 @@ class Ring:
 
 
 def agent_key(name: str) -> Key:
-    """The cell of an agent in the ring."""
+    """The key of an agent's membership cell."""
     return (RING_SPACE, name.encode(), slot_of_one(Kind.AGENT))
 
 
 def incarnation_key(name: str, inc: int) -> Key:
-    """The cell of one of an agent's incarnations."""
+    """The key of an incarnation's cell."""
     return (RING_SPACE, name.encode(), slot_of_replica(Kind.INCARNATION, inc))
 
 
@@ -278,7 +279,7 @@ def pack_agent(
     shards: Iterable[int] = (),
     uploads: Iterable[str] | None = None,
 ) -> bytes:
-    """The body of an agent's cell in the ring."""
+    """Encode the body of an agent's membership cell."""
     optional = {"version": version, "features": sorted(features), "shards": sorted(shards)}
     content = {"region": region, "url": url} | {k: v for k, v in optional.items() if v}
     if uploads is not None:
@@ -315,6 +316,7 @@ def _agent(name: str, value: Value, incs: tuple[int, ...], shard: int) -> RingAg
 
 def _announcer(content: AgentBody, shard: int) -> int:
     """The shard that wrote an agent's cell: this one, or else its nearest ancestor."""
-    announced = content.shards or ((0,) if ONE_LIST in content.features else ())  # or is too old
+    # No `shards` means one shard, or an older release that does not announce them.
+    announced = content.shards or ((0,) if ONE_LIST in content.features else ())
     ancestors = (shard % count for count in reversed(SHARDS))
     return next((each for each in ancestors if each in announced), shard)

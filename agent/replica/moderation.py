@@ -17,14 +17,15 @@ from agent.replica.join import Join
 from agent.replica.operation import Operation
 from agent.replica.write_batch import WriteBatch
 
-UNGATED_MAX = 200_000  # banned members, and erasures, without LARGE_MODERATION
+UNGATED_MAX = 200_000  # more banned members or erasures than this require LARGE_MODERATION
 
 
 @dataclass(frozen=True, slots=True)
 class Retract(Operation):
-    """Take a kept result back, in every window of its board.
+    """Retract a stored result in every window of its board.
 
-    at_ms: the result's time; spaces: where it was seen to stand.
+    at_ms: the result's event time.
+    spaces: the spaces in which the caller found the result.
     """
 
     board: str
@@ -61,7 +62,7 @@ class SetBan(Operation):
     from_client = True
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the ban unless it stands already."""
+        """Write the ban, unless one with the same expiry and reason is active."""
         _check_not_erased(batch, self.member, self.scope)
         if bans.window_in(self.scope):
             batch.state.ring.require(DISQUALIFY)
@@ -91,7 +92,7 @@ class LiftBan(Operation):
     from_client = True
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the lift where the member is banned."""
+        """Lift the ban if it is active."""
         _check_not_erased(batch, self.member, self.scope)
         current = batch.value(bans.ban_key(self.member, self.scope))
         if current is None or not flag.is_on(current):
@@ -104,7 +105,7 @@ class LiftBan(Operation):
 
 @dataclass(frozen=True, slots=True)
 class LiftExpiredBans(Operation):
-    """Lift bans that have ended by themselves, as (member, scope)."""
+    """Lift expired bans, which are given as (member, scope)."""
 
     bans: tuple[tuple[bytes, str], ...]
 
@@ -118,7 +119,7 @@ class LiftExpiredBans(Operation):
         return ReadSet({bans.ban_key(*each) for each in self.bans})
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the lifts where the end has passed: all agents write the same cells."""
+        """Lift each ban whose expiry has passed. All agents write the same values."""
         changed = False
         for member, scope in self.bans:
             current = batch.value(bans.ban_key(member, scope))
@@ -136,7 +137,7 @@ class LiftExpiredBans(Operation):
 class ContinueBans(Operation):
     """Disqualify members from a window, each with the reason and the time of its expired ban.
 
-    until_ms: when the window expires, after which they need no place among the active bans.
+    until_ms: when the window expires. The disqualifications then stop counting toward BANS_MAX.
     """
 
     scope: str
@@ -170,7 +171,7 @@ class ContinueBans(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Erase(Operation):
-    """Close a name for good. `key`: 16 random bytes, used where there is no key for hashing yet."""
+    """Erase a name permanently. `key`, 16 random bytes, becomes the hash key if there is none."""
 
     name: bytes
     key: bytes
@@ -204,17 +205,17 @@ class Erase(Operation):
 
 @dataclass(frozen=True, slots=True)
 class Dismiss(Operation):
-    """Dismiss impossible values, by the cells that keep them: an operator has dealt with them."""
+    """Dismiss quarantined values that an operator has handled, given their quarantine cells."""
 
     keys: tuple[Key, ...]
 
     def apply(self, batch: WriteBatch) -> bool:
         """Empty the cells."""
         batch.check_member()
-        known = [key for key in self.keys if key in batch.state.aside]
-        for key in known:
+        quarantined = [key for key in self.keys if key in batch.state.aside]
+        for key in quarantined:
             batch.replace(key, dismissed(batch.now_ms))
-        return bool(known)
+        return bool(quarantined)
 
 
 def _check_not_erased(batch: WriteBatch, name: bytes, scope: str) -> None:

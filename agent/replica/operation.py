@@ -1,6 +1,7 @@
-"""Operation: one change of the state, with its cost, reads and effect. Pure.
+"""The base class of operations, which change an agent's state, and the types of their results.
 
-Each kind is one frozen dataclass beside its subject. The store knows none of them by name.
+Each operation is a frozen dataclass in the module of its feature. The store schedules it by the
+properties that `Operation` declares.
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ from agent.replica.write_batch import WriteBatch
 
 
 class Written(msgspec.Struct, frozen=True):
-    """Answer to a Write: by group, the member's scores after each entry, by window.
+    """The result of a Write. `scores` and `notes` have one item per board of the request.
 
-    notes: by group and place in it, what else is to be said of an entry.
-    refused: of a partial Write, the entries that were not counted. Their scores mean nothing.
+    scores: for each entry, the member's score per window after that entry.
+    notes: further details, such as that an entry was a duplicate, by the entry's position.
+    refused: the rejected entries of a partial Write. Their scores are meaningless.
     """
 
     scores: tuple[list[dict[str, int]], ...]
@@ -34,7 +36,7 @@ class Written(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Merged:
-    """Answer to Merge, Import, Mend, Repair: whether it was joined, and how many cells changed."""
+    """The result of a merge, import or repair: whether it applied, and how many cells changed."""
 
     joined: bool
     changed: int
@@ -42,7 +44,7 @@ class Merged:
 
 @dataclass(frozen=True, slots=True)
 class Corrected:
-    """Answer to Correct: the member's standing per window, before and after."""
+    """The result of Correct: the member's standing per window, before and after."""
 
     changed: bool
     at_ms: int
@@ -52,7 +54,7 @@ class Corrected:
 
 @dataclass(frozen=True, slots=True)
 class Discounted:
-    """Answer to Discount.
+    """The result of Discount.
 
     amounts: the stored amount that was subtracted, per window.
     corrected: the windows in which a correction has already replaced some or all of it.
@@ -64,7 +66,7 @@ class Discounted:
 
 @dataclass(slots=True)
 class Imported:
-    """Answer to ImportScores and ImportResults: rows per outcome, and per closed window."""
+    """The result of a bulk write, such as an import: rows per outcome, and per closed window."""
 
     imported: int = 0
     unchanged: int = 0
@@ -88,7 +90,7 @@ class Imported:
 
 @dataclass(frozen=True, slots=True)
 class Rewound:
-    """Answer to Rewind.
+    """The result of Rewind.
 
     counts: the number of members per outcome.
     changes: each member whose standing changed, with its standing before and after.
@@ -99,27 +101,27 @@ class Rewound:
 
 
 Answer: TypeAlias = Written | Corrected | Discounted | Imported | Rewound | bool | Merged | Refused
-"""A bool: whether anything changed."""
+"""An operation's result. A bool says whether anything changed."""
 
 
 class Operation:  # not an ABC, whose `isinstance` would slow every write
-    """One change of an agent's state. A subclass says what differs from the answers here."""
+    """One change to an agent's state. Subclasses implement `apply`, and override the defaults."""
 
     __slots__ = ()
 
     @property
     def received(self) -> Sequence[Row]:
-        """The rows that it brings from another agent."""
+        """The operation's rows that came from another agent."""
         return ()
 
     @property
     def cost(self) -> int:
-        """How much work it is, in entries or rows."""
+        """The amount of work, in entries or rows."""
         return len(self.received) + 1
 
     @property
     def from_client(self) -> bool:
-        """Whether it waits with the clients' writes, and is refused while this agent leaves."""
+        """Whether it is queued with client writes, and rejected while this agent is leaving."""
         return False
 
     @property
@@ -134,16 +136,15 @@ class Operation:  # not an ABC, whose `isinstance` would slow every write
 
     @property
     def alone(self) -> bool:
-        """Whether it is a transaction of its own: the operations behind it may meet other boards,
-        or write as another incarnation."""
+        """Whether it needs its own transaction, for example to change a board or incarnation."""
         return any(row.space == BOARDS_SPACE for row in self.received)
 
     def writes(self, state: State) -> bool:
-        """Whether it makes this agent's own changes, which need an incarnation to write as."""
+        """Whether it may make local writes, which require an incarnation that is not retired."""
         return True
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """What to load before it is applied, all at once. The rest is loaded when it is met."""
+        """The data to prefetch in bulk before `apply`. Anything else is loaded on demand."""
         return ReadSet()
 
     @abstractmethod
@@ -151,7 +152,7 @@ class Operation:  # not an ABC, whose `isinstance` would slow every write
         """Change the batch, or raise Refused and change nothing."""
 
     def apply_all(self, batch: WriteBatch) -> list[Answer]:
-        """Apply it, and answer each request that it stands for: one, but for coalesced writes."""
+        """Apply it, and return a result or error per request. Coalesced writes have several."""
         try:
             return [self.apply(batch)]
         except Refused as error:
@@ -159,16 +160,16 @@ class Operation:  # not an ABC, whose `isinstance` would slow every write
 
 
 class StoreOperation(Operation):
-    """A change that the store makes by itself, not through a batch."""
+    """An operation that the store executes directly, without a `WriteBatch`."""
 
     __slots__ = ()
 
     alone = True
 
     def writes(self, state: State) -> bool:
-        """It makes no cells of this agent's own."""
+        """Store operations make no local writes."""
         return False
 
     def apply(self, batch: WriteBatch) -> Answer:
-        """Not here."""
+        """Never called: the committer dispatches these operations by type."""
         raise AssertionError("see agent/store/committer.py")

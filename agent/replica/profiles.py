@@ -29,7 +29,7 @@ class ProfileChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SetProfiles(Operation):
-    """Apply profile writes in order. Those of erased members are listed as refused.
+    """Apply profile writes in order, and report those of erased members as rejected.
 
     keep_data: a profile without data keeps the stored data.
     """
@@ -52,14 +52,14 @@ class SetProfiles(Operation):
         """Write each cell, even with unchanged content: it must win over unseen earlier writes."""
         batch.state.ring.require(PROFILES)
         outcome = Imported()
-        for position, member, given, at_ms in self.changes:
+        for position, member, requested, at_ms in self.changes:
             if batch.erased(member):
                 outcome.refused.append(entry_error(position, MemberErased()))
                 continue
             key = profile.profile_key(member)
-            current, packed = batch.value(key), given
+            current, packed = batch.value(key), requested
             if self.keep_data and current is not None:
-                packed = profile.with_data_of(current[2], given)
+                packed = profile.with_data_of(current[2], requested)
             value = profile.written(current, packed, at_ms, batch.now_ms)
             if current is None or value > current:
                 batch.write(key, value)

@@ -1,4 +1,4 @@
-"""Operations that join rows of other agents: merge, repair, import and mend."""
+"""Operations on rows from other agents: merge a chunk, import a database and repair cells."""
 
 from __future__ import annotations
 
@@ -18,52 +18,54 @@ from agent.replica.exchange import Chunk, Reading, Sender, Times, VersionVector
 from agent.replica.join import ImpliedCounters, Join
 from agent.replica.membership import Cause
 from agent.replica.operation import Merged, Operation, StoreOperation
-from agent.replica.state import State, read_further, seen_further
+from agent.replica.state import State, advance_cursor, advance_seen
 from agent.replica.write_batch import WriteBatch
 
-TIMES_MAX = 4_096  # agents of which it is known up to when this agent has their commits
+TIMES_MAX = 4_096  # above this many agents in `State.times`, those outside the ring are dropped
 _RECORD = int(Kind.RECORD)
-# Kinds of rows from which own writes may follow: see agent/replica/write_batch.py.
+# Merging rows of these kinds may cause local writes: see agent/replica/join.py.
 _CAUSES_WRITES = frozenset({Kind.RECORD, Kind.RETRACTION})
 
 
 class _Rows(Operation):
-    """Cells of other agents."""
+    """An operation that carries other agents' rows."""
 
     __slots__ = ()
     rows: tuple[Row, ...]
 
     @property
     def received(self) -> Sequence[Row]:
-        """The cells."""
+        """The carried rows."""
         return self.rows
 
 
 class _FromPeer(_Rows):
-    """Cells of a peer, joined as what they are."""
+    """An operation that merges a peer's rows with their original stamps."""
 
     __slots__ = ()
     peer: str
     counters: ImpliedCounters
 
     def writes(self, state: State) -> bool:
-        """Whether joining these rows makes this agent write cells of its own."""
+        """Whether merging these rows may cause local writes."""
         return any(
             row.slot[0] in _CAUSES_WRITES or row.space == BANS_SPACE or not is_possible(row)
             for row in self.received
         )
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """What joining the rows reads."""
+        """The data that merging the rows needs."""
         return _reads_of(self.received, batch.incs, self.counters)
 
 
 @dataclass(frozen=True, slots=True)
 class Merge(_FromPeer):
-    """A peer's chunk, and the version vector that it lets this agent claim if it reached the head.
+    """Merge a chunk of a peer's log.
 
-    now_ms: by this agent's physical clock, as the chunk's times are; 0: that of the batch.
-    sender: the process that sent it, which may have been fenced while the chunk waited (rule Z).
+    vv: the peer's version vector, which is adopted if the chunk reaches the head of the log.
+    now_ms: the local wall-clock time, to check the chunk's times against; 0 uses the batch's time.
+    sender: the sending process. If it was fenced while the chunk was queued, the chunk is ignored,
+        because its successor may reuse the sequence numbers.
     """
 
     peer: str
@@ -79,7 +81,7 @@ class Merge(_FromPeer):
         return self.chunk.rows
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """What joining the rows reads.
+        """The data that merging the rows needs.
 
         The sender filtered by an older vector, so it relays most rows of third agents again. Those
         are only compared with the stored cell.
@@ -87,23 +89,23 @@ class Merge(_FromPeer):
         if self._is_duplicate(batch.state):
             return ReadSet()
         vv, rows = batch.state.vv, self.received
-        news = [row for row in rows if row.seq > vv.get(row.inc, 0)]
-        reads = _reads_of(news, batch.incs, self.counters)
-        if len(news) < len(rows):
+        uncovered = [row for row in rows if row.seq > vv.get(row.inc, 0)]
+        reads = _reads_of(uncovered, batch.incs, self.counters)
+        if len(uncovered) < len(rows):
             reads.cells.update(row[:3] for row in rows)
         return reads
 
     def _is_duplicate(self, state: State) -> bool:
-        """Whether the cursor has passed this chunk: a backlog is both pushed and pulled.
+        """Whether the cursor has passed this chunk, as when a backlog is both pushed and pulled.
 
-        A head is always joined, because its vector may cover rows that a later chunk omitted as
-        superseded. So is a chunk from the start of a log, which does not depend on the cursor.
+        A chunk at the head is always merged, because its vector may cover rows that a later chunk
+        omitted as superseded. So is one from the start of a log, which depends on no cursor.
         """
         chunk, reading = self.chunk, state.cursors.get(self.chunk.log)
         return not chunk.head and reading is not None and 0 < chunk.start < chunk.to <= reading.lsn
 
     def apply(self, batch: WriteBatch) -> Merged:
-        """Join the rows, move the cursor, and at the head of the log claim the peer's vector."""
+        """Merge the rows, advance the cursor, and at the head of the log adopt the vector."""
         chunk, state = self.chunk, batch.state
         reading = state.cursors.get(chunk.log)
         read_to = None if reading is None else reading.lsn
@@ -120,26 +122,28 @@ class Merge(_FromPeer):
             and state.caught_up
             and not state.ring.with_rows(batch.rows.values()).peers_of(state.agent)
         ):
-            # Who else is in the ring may come later: alone, this agent would agree with itself.
+            # The peers' membership rows may be in a later chunk. Until then, this agent must not
+            # make the ring's decisions as its only agent.
             batch.state = batch.state.updated(caught_up=False)
-        moved = Reading(self.peer, exchange.advanced(chunk, read_to))
-        if moved != reading:
-            cursors = read_further(batch.state.cursors, chunk.log, moved)
+        advanced = Reading(self.peer, exchange.advanced(chunk, read_to))
+        if advanced != reading:
+            cursors = advance_cursor(batch.state.cursors, chunk.log, advanced)
             batch.state = batch.state.updated(cursors=cursors)
-        batch.state = batch.state.updated(seen=seen_further(batch.state.seen, chunk.rows))
+        batch.state = batch.state.updated(seen=advance_seen(batch.state.seen, chunk.rows))
         if chunk.head and self.vv is not None:
-            self._claim(batch, self.vv)
+            self._adopt_vector(batch, self.vv)
         return Merged(True, changed)
 
-    def _claim(self, batch: WriteBatch, vv: VersionVector) -> None:
-        """Take over the vector of the peer, as its whole log has been read."""
+    def _adopt_vector(self, batch: WriteBatch, vv: VersionVector) -> None:
+        """Adopt the peer's vector and times, after its whole log has been read."""
         state = batch.state
         if not state.retired_because and COMMITS_MAX >= vv.get(state.inc, 0) > state.seq:
             batch.alarms.peer_ahead += 1
             batch.retire(Cause.BEHIND, f"{self.peer} has a newer commit than the local database")
         latest_ms = (self.now_ms or batch.now_ms) + CLOCK_OFF_MS
         times = exchange.times_join(
-            _not_ahead(state.times, latest_ms), _not_ahead(self.chunk.times or {}, latest_ms)
+            _without_future(state.times, latest_ms),
+            _without_future(self.chunk.times or {}, latest_ms),
         )
         if len(times) > TIMES_MAX:
             times = {name: ms for name, ms in times.items() if name in state.ring.agents}
@@ -147,8 +151,8 @@ class Merge(_FromPeer):
         batch.state = batch.state.updated(vv=joined, times=times)
 
 
-def _not_ahead(times: Times, latest_ms: int) -> Times:
-    """Times without those that only a clock which was wrong can have given."""
+def _without_future(times: Times, latest_ms: int) -> Times:
+    """Drop the times after `latest_ms`, which can only come from a wrong clock."""
     if max(times.values(), default=latest_ms) <= latest_ms:
         return times
     return {agent: ms for agent, ms in times.items() if ms <= latest_ms}
@@ -156,9 +160,9 @@ def _not_ahead(times: Times, latest_ms: int) -> Times:
 
 @dataclass(frozen=True, slots=True)
 class RepairMissing(_FromPeer):
-    """Cells that a peer holds and this agent lacks, though it has read the peer's log beyond them.
+    """Merge a peer's rows that are missing here, although the cursor on its log has passed them.
 
-    Each one that changes the state is an alarm (`covered_changed`): an exchange would not bring it.
+    No exchange would deliver them, so each one that changes the state counts as `covered_changed`.
     """
 
     rows: tuple[Row, ...]
@@ -168,7 +172,7 @@ class RepairMissing(_FromPeer):
     alone = True
 
     def apply(self, batch: WriteBatch) -> Merged:
-        """Join the rows: no cursor moves, and nothing is claimed."""
+        """Merge the rows without changing any cursor or adopting a vector."""
         join = Join(batch, self.peer, self.counters).join
         before = batch.alarms.covered_changed
         changed = sum([join(row) for row in self.rows])
@@ -178,30 +182,30 @@ class RepairMissing(_FromPeer):
 
 @dataclass(frozen=True, slots=True)
 class Import(_Rows):
-    """Cells from a removed agent's file, joined as this agent's own writes."""
+    """Merge rows as local writes, for example from a removed agent, a backup or shard 0."""
 
     rows: tuple[Row, ...]
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """What joining the rows reads. Each record gets a number of its own."""
+        """The data that merging the rows needs, and a sequence number for each record."""
         reads = _reads_of(self.rows, batch.incs, ImpliedCounters())
         reads.keyed = sum(row.slot[0] == Kind.RECORD for row in self.rows)
         return reads
 
     def apply(self, batch: WriteBatch) -> Merged:
-        """Join the rows."""
+        """Merge the rows with new stamps."""
         adopt = Join(batch).adopt
         return Merged(True, sum([adopt(row) for row in self.rows]))
 
 
 @dataclass(frozen=True, slots=True)
 class SumsFix:
-    """What is wrong with the sums over cells that are right themselves.
+    """Fixes for stored fingerprints, counts and totals that disagree with their cells.
 
-    runs: what to add to the sums of runs (agent/store/runs.py), and with them to the root.
-    flips, cells, records: what else to add to the root, and to the numbers of cells and of records.
-    members: those whose totals are to be added up again.
-    dropped: damaged cells of which no agent has a value: they are deleted, and the sums follow.
+    runs: the differences to add to the sums of runs (agent/store/runs.py), and thus to the root.
+    flips, cells, records: further differences for the root fingerprint, cell and record counts.
+    members: the members whose totals must be recomputed.
+    dropped: corrupt cells that no agent can restore. They are deleted, and the sums are updated.
     """
 
     runs: Mapping[int, tuple[int, int, int]] = field(default_factory=dict)
@@ -214,13 +218,13 @@ class SumsFix:
 
 @dataclass(frozen=True, slots=True)
 class RepairCorrupt(_Rows, StoreOperation):
-    """Replace damaged cells by the values that peers have.
+    """Replace corrupt cells with recovered values, and fix stored sums.
 
-    A cell that is damaged no more when its turn comes is joined like any other. Damaged ones can't
-    be loaded, so the store does it.
+    The store does this directly, because corrupt cells cannot be loaded into a batch. A cell that
+    is intact by then keeps the greater of the two values.
 
-    lost: incarnations that wrote values which no agent has any more. If this agent's own is among
-        them, it ends at once: it would go on from an older value, and a peer may know a later one.
+    lost: incarnations that wrote values that could not be recovered. If the local one is among
+        them, it is retired: it would continue from an older value, and a peer may have a later one.
     """
 
     rows: tuple[Row, ...] = ()
@@ -229,7 +233,7 @@ class RepairCorrupt(_Rows, StoreOperation):
 
 
 def _reads_of(rows: Iterable[Row], incs: Iterable[int], counters: ImpliedCounters) -> ReadSet:
-    """What joining rows reads in most cases."""
+    """The data that merging these rows usually needs."""
     reads = ReadSet()
     cells, totals = reads.cells, reads.totals
     for row in rows:

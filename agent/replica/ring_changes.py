@@ -18,9 +18,9 @@ from agent.replica.write_batch import WriteBatch
 
 @dataclass(frozen=True, slots=True)
 class Announce(Operation):
-    """Tell the ring who this agent is, how it is reached, and as which process it writes.
+    """Publish this agent's membership details and its current process to the ring.
 
-    version: of its program, to be shown; empty: not known.
+    version: its release, for display; empty if unknown.
     """
 
     region: str
@@ -31,14 +31,19 @@ class Announce(Operation):
     uploads: tuple[str, ...] | None = None
 
     def writes(self, state: State) -> bool:
-        """Only where the ring does not know all of it yet."""
-        known = state.ring.agents.get(state.agent)
-        return known is None or self != Announce(
-            known.region, known.url, known.version, known.features, known.shards, known.uploads
+        """Whether the details differ from those already announced."""
+        announced = state.ring.agents.get(state.agent)
+        return announced is None or self != Announce(
+            announced.region,
+            announced.url,
+            announced.version,
+            announced.features,
+            announced.shards,
+            announced.uploads,
         )
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write this agent's cell where it differs, and that of its incarnation."""
+        """Write the membership cell if it has changed, and the incarnation's cell."""
         state = batch.state
         key = agent_key(state.agent)
         body = membership.pack_agent(
@@ -58,14 +63,14 @@ class Announce(Operation):
 
 @dataclass(frozen=True, slots=True)
 class ChangeAgent(Operation):
-    """An operator's change of an agent in the ring: its status moves on, or its URL changes."""
+    """Advance an agent's status or change its URL, at an operator's request."""
 
     name: str
     status: Status | None = None
     url: str | None = None
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Write the agent's cell where that changes it."""
+        """Write the agent's membership cell if it changes."""
         key = agent_key(self.name)
         current = batch.value(key)
         if current is None:
@@ -78,18 +83,18 @@ class ChangeAgent(Operation):
 
 
 class IdentityChange(Operation):
-    """A change of the incarnations that may write, or of what this agent knows of itself."""
+    """A change to this agent's identity or catch-up status, or to an incarnation's fence."""
 
     __slots__ = ()
 
     def writes(self, state: State) -> bool:
-        """Never as the incarnation that was in use before."""
+        """These operations never write as the previous incarnation, so it may be retired."""
         return False
 
 
 @dataclass(frozen=True, slots=True)
 class NewIncarnation(IdentityChange):
-    """Go on under a new incarnation and a new log id; the old ones are never written again."""
+    """Switch to a new incarnation and log ID. The previous incarnation never writes again."""
 
     inc: int
     log: int
@@ -108,7 +113,7 @@ class NewIncarnation(IdentityChange):
 
 @dataclass(frozen=True, slots=True)
 class RetireIncarnation(IdentityChange):
-    """Never write as an incarnation again; if it is in use, the committer begins a new one."""
+    """Stop writing as an incarnation. If it is the current one, the committer starts a new one."""
 
     inc: int
     cause: Cause
@@ -126,7 +131,7 @@ class RetireIncarnation(IdentityChange):
 
 @dataclass(frozen=True, slots=True)
 class Fence(IdentityChange):
-    """Remember the newest process of an incarnation: older ones are refused from now on."""
+    """Record an incarnation's newest process, so that its older processes are rejected."""
 
     inc: int
     boot: Boot
@@ -138,9 +143,9 @@ class Fence(IdentityChange):
 
 @dataclass(frozen=True, slots=True)
 class CaughtUp(IdentityChange):
-    """The logs of all peers were read: nothing that this agent once knew is missing."""
+    """Record that this agent has read all peers' logs, and so recovered its replicated writes."""
 
     def apply(self, batch: WriteBatch) -> bool:
-        """Note it in the state."""
+        """Set `State.caught_up`."""
         batch.state = replace(batch.state, caught_up=True)
         return True

@@ -1,4 +1,4 @@
-"""State of an agent beside its cells, and the outcome of a batch. Pure."""
+"""An agent's state apart from its cells, the data loaded for a batch, and a batch's outcome."""
 
 from __future__ import annotations
 
@@ -30,38 +30,43 @@ from agent.crdt.total import Total
 from agent.replica.exchange import NO_BOOT, Boot, Reading, Times, VersionVector
 from agent.replica.membership import Retirement, Ring
 
-# A log is renewed with each incident; a reader keeps its place in the newest ones of each agent.
+# An agent gets a new log ID after each incident. Cursors are kept for this many of its newest logs.
 LOGS_OF_AGENT_MAX = 8
-CHECKPOINT_KEYS = range(-1_000, 0)  # among the cursors: see checkpoints.py
-_OWN = {MARKS_SPACE: "marks", BANS_SPACE: "bans", ERASED_SPACE: "erased"}  # fields of `State`
-ASIDE_KEPT_MAX = 1_000  # impossible values that are named; the others only stored
+CHECKPOINT_KEYS = range(-1_000, 0)  # reserved keys in `State.cursors`: see checkpoints.py
+# The field of `State` that holds each of these system spaces.
+_FIELD_BY_SPACE = {MARKS_SPACE: "marks", BANS_SPACE: "bans", ERASED_SPACE: "erased"}
+ASIDE_KEPT_MAX = 1_000  # quarantined values that are listed; further ones are only stored
 
 
 @dataclass(frozen=True)
 class State:
-    """The state of an agent beside its cells; durable with them, except `times`.
+    """An agent's state apart from its cells. It is committed with them, unless noted otherwise.
 
-    boot: this process.
-    retired_because: why `inc` writes no more: the next own write begins another one. None while it
-        is in use.
-    vv: incarnation -> seq: every write up to it is included.
-    seen: incarnation -> the greatest seq of any row that was ever stored, in `vv` or not.
-    fences: incarnation -> its newest known process; older ones are refused.
-    cursors: log id -> how far that log was read.
-    caught_up: whether everything that this agent ever acknowledged is included: not while a new or
-        restored file still has to read the peers' logs.
-    records: how many records are stored.
-    expired_records: how many of them are past their retention. Not stored.
-    disk_low: why there is no disk space for new records; empty if there is. Not stored.
-    marks, bans, erased: what the agents' own spaces say of windows and of members.
-    aside: the impossible values that no operator has dismissed yet, at most ASIDE_KEPT_MAX.
-    numbered_lsn: how much of the log `seq` includes: to have that commit is to have all up to here.
-        Not stored.
-    touched, touched_floor: the lsns at which closed windows have changed; all others have not
-        changed above the floor. Not stored.
-    seated: by closed window and league, an lsn at which all of its members had the right seat. Not
-        stored.
-    shard: which shard of its region this is; None on a ring without shards.
+    inc, seq: the current incarnation, and the number of its last commit.
+    log, lsn: the log's ID, and the position of its last entry.
+    hlc: the hybrid logical clock.
+    vv: incarnation -> the seq up to which all of its writes are included.
+    cursors: log ID -> how far that log was read.
+    boot: the current process.
+    retired_because: why `inc` was retired, or None. If set, the next write needs a new incarnation.
+    seen: incarnation -> the highest seq of any received row, even if `vv` does not cover it.
+    fences: incarnation -> its newest known process. Older processes are rejected.
+    caught_up: False while a new or restored database has yet to read the peers' logs, and so may
+        lack writes that this agent has acknowledged.
+    records: the number of stored idempotency records.
+    marks, bans, erased: the decoded retention marks, bans and erasures.
+    aside: up to ASIDE_KEPT_MAX quarantined values that no operator has dismissed.
+    shard: this shard's number; None on a ring without shards.
+
+    These are kept only in memory:
+
+    times: agent -> the time up to which all of its writes are included.
+    expired_records: how many of the `records` are past their retention.
+    disk_low: why there is no disk space for new records; empty if there is.
+    numbered_lsn: the lsn at commit `seq`. A peer that covers that commit has the log up to here.
+    touched, touched_floor: space -> the lsn of a closed window's last change. Unlisted closed
+        windows have not changed after the floor.
+    seated: (closed window, league) -> an lsn at which all of its members had the right seat.
     """
 
     agent: str
@@ -110,11 +115,11 @@ class State:
         return 0 if self.disk_low else records_max - self.live_records
 
     def as_of(self, now_ms: int) -> dict[str, int | None]:
-        """By region, the time up to which this state, no older than `now_ms`, includes it (ms)."""
+        """Per region, the time (ms) up to which its writes are included; `now_ms` for our own."""
         return self.ring.as_of(self.times, self.agent, now_ms if self.caught_up else None)
 
     def times_at(self, now_ms: int) -> Times:
-        """The times of this state and its own; `now_ms` must be no later than the state."""
+        """`times` with this agent's own time. `now_ms` must be no later than the state."""
         return {**self.times, self.agent: now_ms} if self.caught_up else self.times
 
     def awaited(self, read: Collection[str], seeds: Collection[str]) -> list[str]:
@@ -124,22 +129,23 @@ class State:
 
         Args:
             read: the agents whose logs this process has read to the head.
-            seeds: those that may lead to unknown agents. They count until a peer has caught up
-                itself, because agents that lost their files at once know nothing of the others.
+            seeds: the seeds that may lead to unknown agents. They count until some peer has caught
+                up, because agents that lost their databases together do not know the rest of the
+                ring.
         """
         names = {peer.name for peer in self.ring.peers_of(self.agent)}
-        # Without peers, a log that was read in part may still name some.
-        met = {reading.agent for reading in self.cursors.values()} - {self.agent}
-        unread = names.difference(read) if names else met - self.ring.agents.keys()
+        # If no peer is known yet, the rest of a partly read log may still introduce some.
+        senders = {reading.agent for reading in self.cursors.values()} - {self.agent}
+        unread = names.difference(read) if names else senders - self.ring.agents.keys()
         return sorted(unread or (seeds if names.isdisjoint(self.times) else ()))
 
     def copied(self, space: bytes) -> State:
-        """The same state with a copy of one own space's content, which `note` may change."""
-        content = getattr(self, _OWN[space])
-        return self.updated(**{_OWN[space]: content.copy()})
+        """The state with a private copy of one system space, which `note` may then change."""
+        content = getattr(self, _FIELD_BY_SPACE[space])
+        return self.updated(**{_FIELD_BY_SPACE[space]: content.copy()})
 
-    def with_aside(self, row: Row) -> State:
-        """The same state after a cell changed that keeps an impossible value."""
+    def with_quarantined(self, row: Row) -> State:
+        """The state after a change to a quarantine cell."""
         if row.key not in self.aside and len(self.aside) >= ASIDE_KEPT_MAX:
             return self
         value, kept = aside_in(row), dict(self.aside)
@@ -149,16 +155,16 @@ class State:
         return self.updated(aside=kept)
 
     def note(self, row: Row) -> None:
-        """Apply a changed cell of an own space in place: only to a copy that `copied` made."""
-        getattr(self, _OWN[row.space]).take(row)
+        """Apply a row of a system space in place. Call this only on a result of `copied`."""
+        getattr(self, _FIELD_BY_SPACE[row.space]).take(row)
 
 
 class WorkingSet(msgspec.Struct, frozen=True):
-    """The cells and totals that the operations need, as loaded; None for those never written.
+    """The cells and totals that were loaded for a batch, with None for those that do not exist.
 
-    groups: by (space, member, prefix), all cells whose slot begins with the prefix, in the order of
-        their slots. They are in `cells` as well.
-    counters, keys: as in `ReadSet`. The records of keys are in `cells` as well.
+    groups: (space, member, prefix) -> the cells whose slot has that prefix, sorted by slot. They
+        are also in `cells`.
+    counters, keys: as in `ReadSet`. The keys' idempotency records are also in `cells`.
     """
 
     cells: dict[Key, Row | None]
@@ -167,14 +173,14 @@ class WorkingSet(msgspec.Struct, frozen=True):
     counters: Counters = {}
     keys: dict[Buckets, dict[EntryKey, tuple[Row, ...]]] = {}
 
-    def update(self, more: WorkingSet) -> None:
+    def update(self, other: WorkingSet) -> None:
         """Add what another load has read from the same state."""
-        self.cells.update(more.cells)
-        self.totals.update(more.totals)
-        self.groups.update(more.groups)
-        for column, counters in more.counters.items():
+        self.cells.update(other.cells)
+        self.totals.update(other.totals)
+        self.groups.update(other.groups)
+        for column, counters in other.counters.items():
             self.counters.setdefault(column, {}).update(counters)
-        for buckets, keys in more.keys.items():
+        for buckets, keys in other.keys.items():
             self.keys.setdefault(buckets, {}).update(keys)
 
     def derive(self, reads: ReadSet, expanded: WorkingSet) -> None:
@@ -198,7 +204,7 @@ class WorkingSet(msgspec.Struct, frozen=True):
         return self.totals.get(owner)
 
     def depends_on(self, changed: Iterable[Key]) -> bool:
-        """Whether changes of these cells may have outdated anything here."""
+        """Whether changes to these cells may have made any of the loaded data stale."""
         counted = {space: counters for (space, _), counters in self.counters.items()}
         for space, member, slot in changed:
             if (
@@ -215,35 +221,42 @@ class WorkingSet(msgspec.Struct, frozen=True):
 
 
 class Alarms(msgspec.Struct):
-    """Counts of invariant violations, each with a metric that should stay 0."""
+    """Counts of invariant violations, each with a metric that should stay 0.
+
+    covered_changed: rows that changed a cell although the vector or cursor had passed them.
+    forked: signs that two processes write as one incarnation.
+    peer_ahead: signs that a peer has commits of this incarnation that are missing here.
+    late_facts: entries that arrived after their idempotency keys had expired.
+    """
 
     covered_changed: int = 0
     forked: int = 0
     peer_ahead: int = 0
     late_facts: int = 0
 
-    def add(self, more: Alarms) -> None:
-        """Count those of another batch as well."""
-        self.covered_changed += more.covered_changed
-        self.forked += more.forked
-        self.peer_ahead += more.peer_ahead
-        self.late_facts += more.late_facts
+    def add(self, other: Alarms) -> None:
+        """Add another batch's counts."""
+        self.covered_changed += other.covered_changed
+        self.forked += other.forked
+        self.peer_ahead += other.peer_ahead
+        self.late_facts += other.late_facts
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Everything that one batch changed. The row at index i gets the lsn `state.lsn + 1 + i`.
+    """Everything that one batch changed.
 
-    totals: new totals; None for a member that has no cells any more.
-    new_cells: how many of the rows are cells that did not exist before.
-    deleted: cells that cease to exist, as they were.
-    implied: cells whose values follow from records among the rows (rule V): peers need the records
-        alone.
-    late: by space of a window that some agent has closed and that changed all the same: what that
-        adds to the sum of its standings' digests; None where that is not known.
+    state: the state after the batch.
+    rows: the changed cells in log order. Row i gets the previous state's lsn + 1 + i.
+    totals: the new totals; None for a member that no longer has cells.
+    new_cells: how many of the changed cells did not exist before.
+    deleted: the last rows of the deleted cells.
+    implied: the cells that peers derive from idempotency records in `rows`, and need not be sent.
+    late: for each changed window that some agent has closed, the change in the sum of its
+        standings' digests, or None if that is unknown.
     standings: see agent/replica/adjusted_standings.py.
-    spaces: those of the rows and counters.
-    counters: further changes, which follow the rows in the log.
+    spaces: the spaces of the rows and counters.
+    counters: changed local counters in compact form, which follow `rows` in the log.
     """
 
     state: State
@@ -272,7 +285,7 @@ class Outcome:
         return replace(self, rows=rows, totals=totals, implied=implied, counters=NO_COUNTER_CHANGES)
 
     def durable_change(self, before: State) -> bool:
-        """Whether there is anything to write (`times` alone is not)."""
+        """Whether the outcome needs a commit. A change to `times` alone does not."""
         now = self.state
         return bool(self.rows or self.deleted or self.counters.columns) or not (
             now.vv is before.vv
@@ -285,29 +298,29 @@ class Outcome:
         )
 
 
-def read_further(
+def advance_cursor(
     cursors: Mapping[int, Reading], log: int, reading: Reading
 ) -> Mapping[int, Reading]:
-    """The cursors after a log was read further, with that log last.
+    """Return the cursors with a new position in `log`, which becomes the last item.
 
     Only an agent's newest logs are kept. The bridge's cursors, whose keys are negated log IDs, are
     kept until an ordinary exchange with their agent.
     """
     logs = (key for key in cursors if key != log and key not in CHECKPOINT_KEYS)
-    known = [key for key in logs if cursors[key].agent == reading.agent]
-    newest = [key for key in known if key > 0][1 - LOGS_OF_AGENT_MAX :]
-    forgotten = {*known} - {*newest} if log > 0 else ()
+    agent_logs = [key for key in logs if cursors[key].agent == reading.agent]
+    newest = [key for key in agent_logs if key > 0][1 - LOGS_OF_AGENT_MAX :]
+    forgotten = {*agent_logs} - {*newest} if log > 0 else ()
     kept = {key: at for key, at in cursors.items() if key != log and key not in forgotten}
     return {**kept, log: reading}
 
 
-def seen_further(seen: VersionVector, rows: Sequence[Row]) -> VersionVector:
-    """The greatest seq of each incarnation, after these rows."""
-    news: dict[int, int] = {}
+def advance_seen(seen: VersionVector, rows: Sequence[Row]) -> VersionVector:
+    """Raise each incarnation's highest seq to include these rows."""
+    raised: dict[int, int] = {}
     for row in rows:
-        if row[7] > seen.get(row[6], 0) and row[7] > news.get(row[6], 0):
-            news[row[6]] = row[7]
-    return {**seen, **news} if news else seen
+        if row[7] > seen.get(row[6], 0) and row[7] > raised.get(row[6], 0):
+            raised[row[6]] = row[7]
+    return {**seen, **raised} if raised else seen
 
 
 class Watch:

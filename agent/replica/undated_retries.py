@@ -29,7 +29,7 @@ def stores_keys(board: Board) -> bool:
 
 
 def recent_key_cells(board: Board, entry: Entry, writer: Writer) -> Iterator[Key]:
-    """The cells that remember an entry; none if it needs no remembering."""
+    """The cells that record an entry's key; none if its retries need no dating."""
     if entry.key is None or not entry.groups or given_time(entry) is not None:
         return
     if writer.remembers_keys and not stores_keys(board):
@@ -49,7 +49,7 @@ class UndatedRetries:
         self._cells, self._now_ms = cells, writer.now_ms
         self._new: dict[bytes, tuple[int, list[Key]]] = {}  # by fingerprint: index and cells
         entries = list(batch.entries)
-        for place, entry in enumerate(entries):
+        for position, entry in enumerate(entries):
             if entry.key is None or not (keys := [*recent_key_cells(board, entry, writer)]):
                 continue
             try:
@@ -57,12 +57,12 @@ class UndatedRetries:
             except Refused:  # invalid data, which the board's rule reports
                 continue
             times = [recent_keys.time_of(cells.value(key), fingerprint) for key in keys]
-            if known := [at_ms for at_ms in times if at_ms is not None]:
-                entries[place] = replace(entry, at=min(*known, writer.now_ms))
+            if original_times := [at_ms for at_ms in times if at_ms is not None]:
+                entries[position] = replace(entry, at=min(*original_times, writer.now_ms))
             elif fingerprint in self._new:
-                entries[place] = replace(entry, at=writer.now_ms)
+                entries[position] = replace(entry, at=writer.now_ms)
             else:
-                self._new[fingerprint] = batch.indexes[place], keys
+                self._new[fingerprint] = batch.indexes[position], keys
         self.batch = BoardEntries(batch.board, entries, batch.indexes)
 
     def remember(self, effect: Effect) -> None:
@@ -75,7 +75,7 @@ class UndatedRetries:
 
 
 def _fingerprint(entry: Entry) -> bytes:
-    """Covers the content too, because these boards let other entries reuse a key."""
+    """Hash an entry's key and content, because these boards let other entries reuse a key."""
     score = sorted(entry.score.items()) if isinstance(entry.score, dict) else entry.score
     groups = sorted((entry.groups or {}).items())
     text = ascii((entry.member, entry.key, str(score), entry.actor, entry.present, groups))

@@ -1,6 +1,6 @@
-"""Write batch: the loaded cells with the changes so far on top. Pure.
+"""A write batch: uncommitted changes, overlaid on the loaded cells.
 
-Operations read from it and write to it; `outcome` is what the store commits.
+Operations read from it and write to it. The store then commits its `outcome`.
 """
 
 from __future__ import annotations
@@ -64,18 +64,19 @@ def _load_counter(
 class WriteBatch(msgspec.Struct):
     """The state and the cells as this batch has changed them so far.
 
-    own_seq: the number of this batch's own rows. Each record has one of its own below it, so that
-        the value of a slot after it and the slot's newest value never have the same stamp.
-    incs: all incarnations known, those of the batch's rows among them.
+    own_seq: the seq of this batch's local writes. Each idempotency record gets a separate, lower
+        one, so that a slot value that it implies never shares a stamp with a later value.
+    incs: all known incarnations, including those of the received rows.
     records_max: the limit of idempotency records within their retention.
-    load: reads what was not loaded before, once it is met.
+    load: reads data that was not prefetched.
     only_entries: whether all operations are local entries. Nothing reads their counters as cells
         then, so these stay in `changed_counters` instead of becoming rows and totals.
-    rows, deleted, totals: what has changed.
-    wrote: whether any of the rows is this agent's own.
-    accepted: whether a client's operation was accepted, also if it changed nothing.
-    copied: the own spaces of which `state` holds this batch's own copy.
-    implied: changed cells whose values follow from records of this batch.
+    rows, deleted, totals: the changes so far.
+    wrote: whether any change is a local write.
+    accepted: whether a client's operation was accepted, even if it changed nothing.
+    records_delta: the change in the number of stored idempotency records.
+    copied: the system spaces of which `state` has a copy that is private to this batch.
+    implied: the changed cells whose values are implied by this batch's records.
     """
 
     state: State
@@ -93,7 +94,7 @@ class WriteBatch(msgspec.Struct):
     wrote: bool = False
     accepted: bool = False
     records_written: int = 0
-    more_records: int = 0
+    records_delta: int = 0
     grouped: dict[SlotGroup, dict[bytes, Row]] = {}
     copied: set[bytes] = set()
     implied: set[Key] = set()
@@ -141,7 +142,7 @@ class WriteBatch(msgspec.Struct):
         return [row for _, row in sorted(rows.items()) if row[:3] not in self.deleted]
 
     def counters(self, column: Column) -> dict[bytes, OwnCounter]:
-        """The newest own counters of a window."""
+        """This incarnation's newest counters in one window and slot, by member."""
         if not self.only_entries:
             return _Counters(partial(self._counter, *column))
         if column not in self._counters:
@@ -167,7 +168,7 @@ class WriteBatch(msgspec.Struct):
         return [*stored, *(row for row in self._key_records[key] if row.space in buckets)]
 
     def records(self, groups: Sequence[SlotGroup]) -> list[tuple[int, IdempotencyRecord]]:
-        """The records in these groups of slots, by incarnation."""
+        """The idempotency records in these slot groups, each with its incarnation."""
         records = []
         for group in groups:
             for row in self.rows_of(group):
@@ -177,12 +178,12 @@ class WriteBatch(msgspec.Struct):
         return records
 
     def prefetch(self, keys: Iterable[Key]) -> None:
-        """Load cells that `read_set` did not name at once, instead of one by one."""
+        """Load, in one call, any of these cells that are not loaded yet."""
         if missing := {key for key in keys if key not in self.loaded.cells}:
             self._load_more(ReadSet(missing))
 
     def _load_more(self, reads: ReadSet) -> WorkingSet:
-        """Load what `read_set` did not name."""
+        """Load data that was not prefetched."""
         more = self.load(reads)
         self.loaded.update(more)
         return more
@@ -198,7 +199,7 @@ class WriteBatch(msgspec.Struct):
             raise RemovedAgent(self.state.agent)
 
     def writer(self) -> Writer:
-        """The writer of entries, for the boards' rules."""
+        """The context that scoring rules need to count local entries."""
         state = self.state
         return Writer(
             agent=state.agent,
@@ -207,7 +208,7 @@ class WriteBatch(msgspec.Struct):
             marks=state.marks,
             incs=self.incs,
             records_max=self.records_max,
-            records_left=state.records_left(self.records_max) - self.more_records,
+            records_left=state.records_left(self.records_max) - self.records_delta,
             disk_low=state.disk_low,
             remembers_keys=not state.ring.agents_lacking(KEY_HISTORY),
         )
@@ -215,7 +216,7 @@ class WriteBatch(msgspec.Struct):
     # --- writing ---------------------------------------------------------------------------
 
     def put(self, row: Row) -> None:
-        """Change a cell. A change moves its row to the end of the batch (rule B)."""
+        """Change a cell, and move its row to the end of the log so that peers read it again."""
         key = row[:3]
         if self.deleted:
             self.deleted.pop(key, None)
@@ -231,19 +232,19 @@ class WriteBatch(msgspec.Struct):
             if slot[0] == Kind.COMPENSATION:  # these are also read by key
                 self.grouped.setdefault((space, member, slot[:-8]), {})[slot] = row
         elif space in (MARKS_SPACE, BANS_SPACE, ERASED_SPACE):
-            self.own(space).note(row)  # what comes next in the batch looks at it
+            self.writable_state(space).note(row)  # later operations in the batch must see it
         elif slot[0] == ASIDE:
-            self.state = self.state.with_aside(row)
+            self.state = self.state.with_quarantined(row)
 
-    def own(self, space: bytes) -> State:
-        """The state, whose copy of what an own space says this batch may change."""
+    def writable_state(self, space: bytes) -> State:
+        """The state with this batch's private copy of a system space, made on first use."""
         if space not in self.copied:
             self.copied.add(space)
             self.state = self.state.copied(space)
         return self.state
 
     def write(self, key: Key, value: Value) -> None:
-        """Change a cell as this agent's own write."""
+        """Change a cell as a local write, with this batch's stamp."""
         self.put(row_of((*key, *value, self.state.inc, self.own_seq)))
         self.wrote = True
 
@@ -258,7 +259,7 @@ class WriteBatch(msgspec.Struct):
         self.wrote = self.wrote or bool(values)
 
     def replace(self, key: Key, value: Value) -> None:
-        """As `write`, for a cell that was not read before: its old value has to be loaded."""
+        """As `write`, but first load the old value, for a cell that the batch has not read."""
         self.value(key)
         self.write(key, value)
 
@@ -267,10 +268,10 @@ class WriteBatch(msgspec.Struct):
         key = row[:3]
         self.rows.pop(key, None)
         self.deleted[key] = row
-        self.more_records -= row.slot[0] == _RECORD
+        self.records_delta -= row.slot[0] == _RECORD
 
     def write_record(self, key: Key, value: Value) -> None:
-        """Change the cell of an idempotency record: it gets a number of its own (rule O)."""
+        """Write an idempotency record with a separate seq, below that of the batch's slots."""
         self.records_written += 1
         seq = self.state.seq + self.records_written
         assert seq < self.own_seq
@@ -292,11 +293,11 @@ class WriteBatch(msgspec.Struct):
                 self.put(row)
         assert seq < self.own_seq
         self.records_written += len(records)
-        self.more_records += len(records)
+        self.records_delta += len(records)
         self.wrote = self.wrote or bool(records)
 
     def write_counters(self, columns: Counters) -> None:
-        """Change own counters."""
+        """Write this incarnation's changed counters."""
         if not self.only_entries:
             for key, counter in CounterChanges(columns).cells():
                 self.totals[key[:2]] = total_part(counter)
@@ -311,7 +312,7 @@ class WriteBatch(msgspec.Struct):
                 self.changed_counters.setdefault(column, {}).update(counters)
                 self.wrote = True
 
-    # --- what is known of agents, windows and names ----------------------------------------
+    # --- identity, retention and outcome ---------------------------------------------------
 
     def retire(self, cause: Cause, detail: str) -> None:
         """Retire this agent's incarnation, unless it is retired already."""
@@ -325,8 +326,8 @@ class WriteBatch(msgspec.Struct):
         self.state = self.state.updated(fences={**self.state.fences, inc: boot})
         return True
 
-    def keeps_out(self, row: Row) -> bool:
-        """Whether a cell may not exist any more: its window is collected, or its name erased."""
+    def is_discarded(self, row: Row) -> bool:
+        """Whether a row must not be stored, because its space is collected or its name erased."""
         state = self.state
         space = row[0]
         if space == MARKS_SPACE and row.slot[0] in PASSING_KINDS:
@@ -349,8 +350,8 @@ class WriteBatch(msgspec.Struct):
                     new_cells += stored[member][6] == ABSENT
                 if status < CHANGED or not INT64_MIN <= score <= INT64_MAX:
                     is_compact = False  # stores expect one log entry per counter, and 64 bits
-        # A client's position is this agent's newest commit. Where its write changed nothing, what
-        # stands instead may have come from a peer since: that gets into a new commit.
+        # A write's position is this agent's newest commit. A write that changed nothing may depend
+        # on rows that were received after that commit, so it needs a new commit to cover them.
         if self.wrote or (self.accepted and state.numbered_lsn < lsn):
             seq = self.own_seq
             vv = {**state.vv, state.inc: seq}
@@ -361,7 +362,7 @@ class WriteBatch(msgspec.Struct):
             has_policy = not _POLICY_SPACES.isdisjoint(spaces)
             policy = [row for row in rows if row[0] in _POLICY_SPACES] if has_policy else []
             state = state.updated(
-                records=state.records + self.more_records,
+                records=state.records + self.records_delta,
                 lsn=lsn,
                 catalog=state.catalog.with_rows(policy),
                 ring=state.ring.with_rows(policy),

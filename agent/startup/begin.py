@@ -53,7 +53,7 @@ async def begin(
     identity_above: Callable[[int], Identity],
     clock: RingClock,
 ) -> None:
-    """Decide this process's identity, and record it in the database, token and Redis (ID5).
+    """Decide this process's identity, and record it in the database, token and Redis.
 
     Args:
         identity_above: returns a new identity whose incarnation is above the given one.

@@ -1,4 +1,4 @@
-"""Decides whether a starting agent keeps its identity (protocol rules ID2 and ID3). Pure.
+"""Decides whether a starting agent keeps its identity (docs/internals/protocol.md). Pure.
 
 An incarnation's slots must never decrease, and its sequence numbers must never be reused. A crash,
 a restored file, a disk rollback or a copied folder shows in at least one of these: the database's

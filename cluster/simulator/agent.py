@@ -24,8 +24,8 @@ from agent.replica.admission import (
     check_process,
     confirmation,
     consequence_of,
-    gives_way,
     is_copy,
+    yields_to_copy,
 )
 from agent.replica.catch_up import Transfer, awaited_peer, next_chunks, reads_ahead
 from agent.replica.departure import Departure, Phase, current, next_phase, removing
@@ -228,7 +228,7 @@ class SimulatedAgent:
     def met_copy(self, inc: int) -> None:
         """A copy of this agent is running: the younger of both takes no more writes."""
         self._seen["twin met"] += 1
-        if gives_way(self.state, inc):
+        if yields_to_copy(self.state, inc):
             self.closed = "fork"
 
     def confirm(
@@ -360,7 +360,7 @@ class SimulatedAgent:
 
     def _check_reader(self, cursor: Cursor | None, now_ms: int) -> None:
         """Retire the incarnation where a peer has read further in this log than it goes."""
-        if exchange.beyond(cursor, self.me, self.state.lsn):
+        if exchange.is_beyond_head(cursor, self.me, self.state.lsn):
             detail = "a peer has read its log further than it goes"
             self.run([RetireIncarnation(self.state.inc, Cause.BEHIND, detail)], now_ms)
 

@@ -46,7 +46,7 @@ from agent.finals.standings import Ordered, Summed, summed
 from agent.finals.steps import Copied, CopyStandings, PendingWindow
 from agent.finals.supply import Need
 from agent.finals.unrevisable import moderated_after
-from agent.replica.final_marks import AddMarks, MarkUnchanged, SayFinal
+from agent.replica.final_marks import AddMarks, MarkUnchanged, SetFinalMark
 from agent.replica.moderation import ContinueBans
 from agent.replica.operation import Operation
 from agent.replica.state import State
@@ -227,12 +227,12 @@ class Certifying:
             raise Unavailable("busy", "a shard does not respond")
         return [*filter(None, self.around.shards)]
 
-    def _observe(self, mark: SayFinal, before: Final) -> None:
+    def _observe(self, mark: SetFinalMark, before: Final) -> None:
         if mark.kind == Kind.CERTIFICATE:
             self._seen["certificate adopted" if before.certified_by(()) else "certified"] += 1
         elif mark.kind == Kind.FROZEN:
-            self._seen["frozen" if mark.said else "thawed"] += 1
-            self.around.on_freeze(mark.space, mark.said)
+            self._seen["frozen" if mark.body else "thawed"] += 1
+            self.around.on_freeze(mark.space, mark.body)
         elif self._is_unconfirmed or self._is_paused:
             self._disk.problems.append("published a digest while it had to wait")
 
@@ -278,7 +278,7 @@ class Certifying:
 
     async def submit(self, operation: Operation) -> bool:
         await pause()
-        mark = operation if isinstance(operation, SayFinal) else None
+        mark = operation if isinstance(operation, SetFinalMark) else None
         before = mark and final_in(self._disk.snapshot(), mark.space)
         (answer,) = self._run([operation], self.around.now_ms)
         if isinstance(answer, TallyringError):

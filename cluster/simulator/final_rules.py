@@ -13,7 +13,7 @@ from typing import Any
 from agent.boards.finals.protocol import Final, Step, content_digest, next_step
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.finals import steps
-from agent.replica.final_marks import SayFinal
+from agent.replica.final_marks import SetFinalMark
 from agent.retention.due import find_due
 from cluster.simulator import keeping
 
@@ -77,8 +77,8 @@ def _never_thawing(original: NextStep) -> NextStep:
     return frozen
 
 
-def _whatever_has_come(original: Callable[..., SayFinal]) -> Callable[..., SayFinal]:
-    def said(*arguments: object) -> SayFinal:
+def _whatever_has_come(original: Callable[..., SetFinalMark]) -> Callable[..., SetFinalMark]:
+    def said(*arguments: object) -> SetFinalMark:
         return replace(original(*arguments), lsn=None)
 
     return said

@@ -81,7 +81,7 @@ class Voter:
                     slot = versioned_key(mark.kind, self.space, 0, self.name)[2]
                 else:
                     slot = said_key(mark.kind, self.space, self.name)[2]
-                self.cells[slot] = (0, self.cells.get(slot, (0, 0))[1] + 1, mark.said)
+                self.cells[slot] = (0, self.cells.get(slot, (0, 0))[1] + 1, mark.body)
 
     def receive(self, other, slots):
         for slot in slots:

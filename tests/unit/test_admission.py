@@ -9,7 +9,14 @@ import pytest
 from agent.crdt.member_status import Status
 from agent.errors import ExchangeRefused
 from agent.replica import admission
-from agent.replica.admission import Callers, CopyRuns, Removed, consequence_of, gives_way, is_copy
+from agent.replica.admission import (
+    Callers,
+    CopyRuns,
+    Removed,
+    consequence_of,
+    is_copy,
+    yields_to_copy,
+)
 from agent.replica.exchange import Boot, Cursor, PeerView, Sender, Target
 from agent.replica.membership import Cause
 from agent.replica.ring_changes import ChangeAgent, RetireIncarnation
@@ -122,8 +129,8 @@ def test_a_copy_of_this_agent_is_refused_and_the_younger_one_gives_way() -> None
     with pytest.raises(ExchangeRefused, match="fork") as caught:
         callers.admit(state, copy, 1, 0.0, confirms=True)
     assert caught.value.about == (state.agent, state.inc, "http://us:7401")
-    assert gives_way(replace(state, inc=copy.inc), state.inc)
-    assert not gives_way(state, copy.inc)
+    assert yields_to_copy(replace(state, inc=copy.inc), state.inc)
+    assert not yields_to_copy(state, copy.inc)
 
 
 def test_a_removed_agent_is_refused_but_told_when_it_asks_for_a_confirmation() -> None:

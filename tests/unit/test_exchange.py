@@ -146,10 +146,10 @@ def test_a_cursor_only_rises(read_to: int | None, expected: int) -> None:
 
 
 def test_a_reader_that_is_ahead_of_my_log_shows_that_it_was_set_back() -> None:
-    assert exchange.beyond(Cursor(EU.log, 8), EU, 7)
-    assert not exchange.beyond(Cursor(EU.log, 7), EU, 7)
-    assert not exchange.beyond(Cursor(99, 8), EU, 7)
-    assert not exchange.beyond(None, EU, 7)
+    assert exchange.is_beyond_head(Cursor(EU.log, 8), EU, 7)
+    assert not exchange.is_beyond_head(Cursor(EU.log, 7), EU, 7)
+    assert not exchange.is_beyond_head(Cursor(99, 8), EU, 7)
+    assert not exchange.is_beyond_head(None, EU, 7)
 
 
 def test_vectors_and_times_join_to_their_maximum() -> None:
@@ -292,9 +292,9 @@ def test_a_reply_starts_at_the_callers_cursor_on_this_log_only() -> None:
 
 def test_a_view_is_invalid_when_the_other_restarts() -> None:
     view = PeerView(US.boot, {1: 1}, b"d", Cursor(11, 5), SentVector(b"t", {}))
-    assert exchange.met(view, US) is view
+    assert exchange.view_for(view, US) is view
     restarted = replace(US, boot=Boot(2, 5))
-    assert exchange.met(view, restarted) == PeerView(restarted.boot)
+    assert exchange.view_for(view, restarted) == PeerView(restarted.boot)
     # A reply without a vector names it by its digest; a view of another process does not count.
     reply = Reply(restarted, b"d", None, None, None, 0)
     assert exchange.vector_of(reply, view) is None

@@ -267,7 +267,7 @@ def test_score_format_survives_a_reset_between_freezing_and_certifying(fields):
     (agent,) = three(definition, names="a")
     space, said = agent.space("b", TODAY), Said()
     pending = PendingWindow(copied={D1: Copied(HASH, 0)})
-    mark = mark_of_digest(Step.FREEZE, space, said.final, agent.state, D1, pending).said
+    mark = mark_of_digest(Step.FREEZE, space, said.final, agent.state, D1, pending).body
     assert fields or mark == D1 + HASH  # older agents compare these bytes
     said.frozen("a", mark)
     agent.must(Reset("b", defined(decimals=1)))

@@ -28,7 +28,7 @@ from agent.limits import (
 )
 from agent.replica.apply import apply, read_set
 from agent.replica.board_changes import Reset
-from agent.replica.exchange import Boot, Chunk, Cursor, Sender, beyond
+from agent.replica.exchange import Boot, Chunk, Cursor, Sender, is_beyond_head
 from agent.replica.membership import agent_key, pack_agent
 from agent.replica.moderation import Dismiss
 from agent.replica.received import Merge
@@ -260,8 +260,8 @@ def test_numbers_that_no_log_and_no_incarnation_reaches_say_nothing() -> None:
     a.must(Merge("z", chunk, claims))
     assert (a.state.vv, a.state.times, a.state.retired_because) == (before.vv, before.times, None)
     me = Sender("a", a.inc, a.state.log, Boot(1, 1))
-    assert not beyond(Cursor(me.log, INT64_MAX), me, 10)
-    assert beyond(Cursor(me.log, 11), me, 10)
+    assert not is_beyond_head(Cursor(me.log, INT64_MAX), me, 10)
+    assert is_beyond_head(Cursor(me.log, 11), me, 10)
     names = {f"n{number}": NOW_MS for number in range(5_000)}
     a.must(Merge("z", Chunk(5, 1, 2, True, (), names | {"b": NOW_MS}), {}))
     assert a.state.times == {"b": NOW_MS}, "nobody can make it grow without end"

@@ -7,7 +7,7 @@ from agent.replica.checkpoints import Checkpoint
 from agent.replica.exchange import Reading
 from agent.replica.features import FEATURES
 from agent.replica.membership import Ring, agent_key, pack_agent
-from agent.replica.state import read_further
+from agent.replica.state import advance_cursor
 
 
 @pytest.mark.parametrize(
@@ -31,6 +31,11 @@ def test_an_ordinary_exchange_drops_only_the_bridge_cursors_of_its_agent():
     us, ap = Reading("us", 1), Reading("ap", 1)
     cursors = {Checkpoint.PARENT_LOG: us, 10**9: us, -(10**12): ap}
     for log in range(10**10, 10**10 + 64):
-        cursors = read_further(cursors, -log, us)
+        cursors = advance_cursor(cursors, -log, us)
     assert len(cursors) == 3 + 64
-    assert [*read_further(cursors, 10**11, us)] == [Checkpoint.PARENT_LOG, 10**9, -(10**12), 10**11]
+    assert [*advance_cursor(cursors, 10**11, us)] == [
+        Checkpoint.PARENT_LOG,
+        10**9,
+        -(10**12),
+        10**11,
+    ]

@@ -11,7 +11,7 @@ from agent.boards.score_encoding import check_budget
 from agent.crdt.space import BOARD_NAME
 from agent.errors import Conflict, Malformed
 from agent.region.shard_client import ShardCall
-from agent.replica.board_changes import Define, Reset, Retire, keys_are_shut
+from agent.replica.board_changes import Define, Reset, Retire, keys_are_closed
 from agent.service.boards.descriptions import BoardAnswer, describe, full
 from agent.service.boards.held_windows import held_warnings
 from agent.service.boards.patch import DefinitionPatch, patched
@@ -111,7 +111,7 @@ async def reset_board(context: Context, request: ResetBoard) -> BoardAnswer:
 @SHARD_KEYS_SHUT
 async def _keys_shut_here(services: Services, name: str) -> bool:
     """Whether a clock that was ahead has closed a board's keys in this shard."""
-    return keys_are_shut(services.queue.state, name, services.board_now_ms())
+    return keys_are_closed(services.queue.state, name, services.board_now_ms())
 
 
 async def _apply(services: Services, change: Define | Reset, *, is_preview: bool) -> BoardAnswer:
