@@ -168,4 +168,5 @@ async def test_a_member_with_only_an_unlike_is_not_expected_in_redis(agent: Rig)
     agent.write("likes", [Entry("new", actor="ann"), Entry("old", actor="ann", present=False)])
     async with agent.projecting():
         await agent.serving({"new": 1}, "likes")
-    assert await agent.async_store.read(partial(count_ranked, placed=agent.placed("likes"))) == 1
+    count = partial(count_ranked, board_window=agent.placed("likes"))
+    assert await agent.async_store.read(count) == 1
