@@ -1,1 +1,1 @@
-"""CRDT types: pure values over cells. See README.md beside this file."""
+"""CRDT types: pure values over cells. See README.md in this directory."""

@@ -42,7 +42,7 @@ DISCOUNTS_MARKER = ADJUSTMENT_SLOT + b"discounts"
 MARKED: Value = (1, 0, b"")
 
 _BEFORE_AUTHOR = b"\xff"  # never part of UTF-8
-_BEFORE_BASELINE = b"\xfe"  # nor is this
+_BEFORE_BASELINE = b"\xfe"  # never part of UTF-8
 _NUMBERS = Struct(">QqqqB")
 
 Baseline: TypeAlias = tuple[tuple[int, int, int], ...]

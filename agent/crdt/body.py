@@ -12,7 +12,7 @@ import msgspec
 from agent.errors import Malformed, TooLarge
 from agent.limits import DATA_RAW_BYTES_MAX
 
-NESTING_MAX = 32  # containers in containers: far below Python's own recursion limit
+NESTING_MAX = 32  # levels of nested containers; far below Python's recursion limit
 
 
 class Undecoded(msgspec.Struct, frozen=True, gc=False):
@@ -42,14 +42,14 @@ class Undecoded(msgspec.Struct, frozen=True, gc=False):
 
 
 def undecoded(raw: msgspec.Raw, decode: Callable[[msgspec.Raw], Any]) -> Undecoded | None:
-    """A value of a request, to be decoded later; None where it is a null."""
+    """Wrap a request's value for later decoding; None if it is null."""
     if len(memoryview(raw)) <= len("null") and decode(raw) is None:
         return None
     return Undecoded(raw, decode)
 
 
 def _sorted(value: Any, field: str, depth: int) -> Any:
-    """The value with every object's names in sorted order."""
+    """The value with the keys of every object sorted."""
     if depth > NESTING_MAX:
         raise Malformed(f"nested deeper than {NESTING_MAX}", field=field)
     if isinstance(value, dict):
@@ -58,7 +58,7 @@ def _sorted(value: Any, field: str, depth: int) -> Any:
         return {name: _sorted(value[name], field, depth + 1) for name in sorted(value)}
     if isinstance(value, list | tuple):
         return [_sorted(item, field, depth + 1) for item in value]
-    # A request in msgpack can hold more than JSON can show: binary, times, infinity.
+    # MessagePack has values that JSON lacks: binary data, timestamps and infinity.
     plain = value is None or isinstance(value, str | int | float)
     if not plain or (isinstance(value, float) and not isfinite(value)):
         raise Malformed("contains a value that JSON cannot represent", field=field)
@@ -86,10 +86,10 @@ def pack(value: Any, field: str, bytes_max: int) -> bytes:
 
 
 def unpack(body: bytes) -> Any:
-    """The value behind a body; None for an empty or an undecodable one.
+    """Decode a body; None if it is empty or cannot be decoded.
 
-    A body comes from any agent of the ring, perhaps a newer one: what can't be read is shown as
-    absent, and the cell is stored and forwarded all the same.
+    A newer agent may have written it. An unreadable body is therefore reported as absent, and its
+    cell is still stored and forwarded.
     """
     if not body:
         return None

@@ -2,8 +2,8 @@
 
 The whole replicated state is one set of cells `(space, member, slot) -> (major, minor, body)`.
 Two values of a cell join to the lexicographic maximum. That order is total over every byte, so
-the join is associative, commutative and idempotent, and it always equals one of its inputs: one
-stamp can name the write that made the value (rules T and H of docs/internals/protocol.md).
+the join is associative, commutative and idempotent, and it always equals one of its inputs. A
+single stamp therefore identifies the write that produced any value.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ SlotGroup: TypeAlias = tuple[bytes, bytes, bytes]
 
 
 class Row(NamedTuple):
-    """A cell with the stamp of its write, as log and wire carry it.
+    """A cell with the stamp of its write, as it appears in the log and in peer messages.
 
-    `inc` and `seq` name the commit (incarnation, its sequence number) that produced the value.
+    `inc` and `seq` identify the commit (incarnation, sequence number) that produced the value.
     """
 
     space: bytes
@@ -54,7 +54,7 @@ class Row(NamedTuple):
 RowParts: TypeAlias = tuple[bytes, bytes, bytes, int, int, bytes, int, int]
 
 row_of: Callable[[RowParts], Row] = partial(tuple.__new__, Row)
-"""A row from its parts in order, without the cost of a call in Python: for the hot paths."""
+"""Build a row from a tuple of its fields. Avoids a Python-level call on hot paths."""
 
 
 def join(mine: Value | None, theirs: Value) -> Value:

@@ -13,7 +13,7 @@ duplicates once the body is full, and values of older versions: 0.1 writes no bo
 newest bucket. Both read these values correctly.
 
 Discounts need each duplicate's position, so whatever a full body drops moves to an archive cell.
-It subtracts nothing, and its slot has the key and a number that is no incarnation:
+It subtracts nothing, and its slot has the key and a number that cannot be an incarnation:
 
     V key 2**63+hash    (0, 0, whether it names the original: 4 bytes | [inc, duplicate])
 """

@@ -5,7 +5,7 @@ specifications 6 and 7. A G-Counter is a PN-Counter that is never decremented. A
 incarnation of an agent, and only it writes its slots, so the greater value of a slot is the newer.
 
 A slot's value is (total, greatest time at which it rose, b""). The counter reached its value at the
-greatest time in the `+` slots that hold something, which is when it last rose. If it never rose,
+greatest time in the nonzero `+` slots, which is when it last rose. If it never rose,
 that is the greatest time in any slot.
 
 An agent stores each slot as its own cell. It therefore updates and merges one slot at a time, and
@@ -37,24 +37,27 @@ def update(vector: Vector, replica: int, amount: int, at_ms: int) -> Vector:
 
 def merge(mine: Vector, theirs: Vector) -> Vector:
     """The counter with the updates of both: the maximum of each slot."""
-    return {**mine, **{slot: join(mine.get(slot), held) for slot, held in theirs.items()}}
+    return {
+        **mine,
+        **{slot: join(mine.get(slot), slot_value) for slot, slot_value in theirs.items()},
+    }
 
 
 def value(slots: Iterable[tuple[bytes, Value]]) -> int:
     """The increments of all replicas minus their decrements, from the items of a vector."""
-    return sum(held[0] if slot[0] == _UP else -held[0] for slot, held in slots)
+    return sum(cell[0] if slot[0] == _UP else -cell[0] for slot, cell in slots)
 
 
 def last_rise_ms(slots: Iterable[tuple[bytes, Value]]) -> int | None:
     """The time of the last increment; None if there was none."""
-    return max((held[1] for slot, held in slots if slot[0] == _UP and held[0] > 0), default=None)
+    return max((cell[1] for slot, cell in slots if slot[0] == _UP and cell[0] > 0), default=None)
 
 
 def add(slot_value: Value | None, amount: int, at_ms: int) -> Value:
     """The slot's value after adding `amount` >= 0 at `at_ms`.
 
-    Adding 0 to a slot that exists changes nothing; to a new slot, it makes the member known. The
-    time of a slot that held 0 gives way to the time of its first rise.
+    Adding 0 leaves an existing slot unchanged, but creates a missing one so that the member
+    appears. The first increase of a slot at 0 replaces its time, even with an earlier one.
 
     Raises:
         ValueError: `amount` is negative.
@@ -68,5 +71,5 @@ def add(slot_value: Value | None, amount: int, at_ms: int) -> Value:
         return (amount, at_ms, b"")
     if amount == 0:
         return slot_value
-    held, rose_ms, _ = slot_value
-    return (held + amount, rose_ms if held and rose_ms > at_ms else at_ms, b"")
+    total, rose_ms, _ = slot_value
+    return (total + amount, rose_ms if total and rose_ms > at_ms else at_ms, b"")

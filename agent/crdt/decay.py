@@ -2,14 +2,14 @@
 
 Forward decay (Cormode, Shkapenyuk, Srivastava, Xu: Forward decay: a practical time decay model for
 streaming systems, ICDE 2009): an amount counts more the later it comes, relative to a landmark in
-the past, so that nothing stored has to change while time goes by. Landmark n is the time
+the past, so that stored counts need not change as time passes. Landmark n is the time
 n x half-life: a pure function of an entry's time. A count at landmark n is the integer
 
     amount x 2**((at - landmark) / half-life)   in units of 2**-FRACTION_BITS, rounded up
 
-and moves to landmark n + k by a shift of k bits. So each half-life halves what is stored, and it
-never outgrows its integer however long the stream is. Powers of two come from a table of integers
-and not from the machine's mathematics: regions that hold the same cells show the same numbers.
+and moves to landmark n + k by a shift of k bits. Each half-life thus halves the stored count, so it
+never overflows, however long the stream is. Powers of two come from integer tables rather than
+platform floating point, so regions with the same cells report the same numbers.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from math import isqrt
 from agent.limits import CLOCK_OFF_MS
 
 FRACTION_BITS = 16
-_GUARD_BITS = 32  # kept below a unit while counts are added up and brought to one time
-_TIME_BITS = 24  # of one half-life: a time is rounded to a 16-millionth of it
+_GUARD_BITS = 32  # extra precision while counts are converted to a common time and summed
+_TIME_BITS = 24  # times are rounded to 2**-24 of a half-life
 _ONE_BITS = 64
 _ONE = 1 << _ONE_BITS
 
@@ -55,9 +55,9 @@ def _power_of_two(exponent: int) -> tuple[int, int]:
 
 @dataclass(frozen=True, slots=True)
 class Decay:
-    """How counts age. `half_life_ms` >= 1; None: they don't, and every landmark is 0.
+    """A decay rate. `half_life_ms` is at least 1, or None for no decay (every landmark is 0).
 
-    Over the life of a count, moves between landmarks take less than 2 units (2**-15) from it.
+    Over its lifetime, a count loses less than 2 units (2**-15) to shifts between landmarks.
     """
 
     half_life_ms: int | None = None
@@ -67,11 +67,10 @@ class Decay:
         return 0 if self.half_life_ms is None else at_ms // self.half_life_ms
 
     def weigh(self, amount: int, at_ms: int, landmark: int) -> int:
-        """The weight of `amount` > 0 at a time, relative to a landmark.
+        """The weight of `amount` > 0 at `at_ms`, relative to a landmark.
 
-        The landmark is not before that time's own.
-
-        At least one unit, so that whatever is counted makes a count grow.
+        The landmark must be at least `self.landmark(at_ms)`. The result is at least one unit, so
+        every entry increases the count.
         """
         if self.half_life_ms is None:
             return amount
@@ -81,7 +80,7 @@ class Decay:
         return -(-amount * mantissa >> _ONE_BITS - FRACTION_BITS - whole)
 
     def fine(self, count: int, landmark: int, now_ms: int) -> int:
-        """A count in fine units at the time of `shown`: these add up."""
+        """Convert a count to the landmark of `now_ms`, with guard bits, to sum it for `shown`."""
         if self.half_life_ms is None:
             return count
         halvings = self.landmark(now_ms) - landmark + self.too_far_ahead(landmark, now_ms)
@@ -99,9 +98,9 @@ class Decay:
         return landmark - self.landmark(now_ms)
 
     def shown(self, total: int, now_ms: int, fraction_bits: int = 0) -> int:
-        """The whole number for a sum of `fine` counts, halves rounded up.
+        """Decay a sum of `fine` counts to `now_ms`, and round it half up to an integer.
 
-        It is followed by `fraction_bits` of what the rounding dropped, which order equal numbers.
+        The result has `fraction_bits` extra low bits from the remainder, which break ties.
         """
         if self.half_life_ms is None:
             return total << fraction_bits

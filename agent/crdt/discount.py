@@ -124,10 +124,10 @@ def _duplicates_by_key(cells: Iterable[Cell]) -> Iterator[dict[Counted, Counted 
             packed[key_in(slot)] = compensation.unpack(value)
         elif archive := compensation.unpack_archived(value):
             archived[key_in(slot)[0], archive[0]].append(archive[1])
-    for (key, inc), its in packed.items():
-        _, (added, subtracted), listed = compensation.restored(its, archived[key, inc])
+    for (key, inc), decoded in packed.items():
+        _, (added, subtracted), listed = compensation.restored(decoded, archived[key, inc])
         for amount in filter(None, (added, -subtracted)):
-            by_key[key][Counted(inc, amount, 1)] = None  # merged by an older version: the oldest
+            by_key[key][Counted(inc, amount, 1)] = None  # unlisted, so assumed to be the oldest
         for each in listed:
             by_key[key][Counted(inc, each.amount, each.after)] = each.original
     return iter(by_key.values())

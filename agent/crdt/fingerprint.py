@@ -1,11 +1,13 @@
 """Fingerprints: 64-bit hashes of cells, and their XOR over many cells.
 
-A cell's fingerprint is BLAKE2b (RFC 7693), 8 bytes, over its key and value, each part with its
-length. The stamp and the lsn are no part of it: equal values may carry different stamps. Cells are
-dealt into BUCKETS by their key; a bucket's fingerprint is the XOR of its cells', the root that of
-all. They are sums that need only the old and the new value of what changed, so they are kept in
-the flush that writes a cell, and show what no version vector can: rows that were dropped, edited or
-decayed. Against accidents, not against an adversary.
+A cell's fingerprint is an 8-byte BLAKE2b (RFC 7693) of its key and value, including the lengths of
+the key's parts. It excludes the stamp and the lsn, because equal values may have different stamps.
+Cells are partitioned into BUCKETS by key. A bucket's fingerprint is the XOR of its cells'
+fingerprints, and the root is the XOR over all cells.
+
+Updating an XOR needs only a cell's old and new value, so each flush maintains the stored ones. They
+detect what a version vector cannot: lost, edited or corrupt rows. They protect against accidents,
+not against an adversary.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ def fingerprint_of(
 
 
 def fits(row: Row, mark: int) -> bool:
-    """Whether a row fits its fingerprint; a damaged one may hold any type."""
+    """Whether a row matches the fingerprint `mark`. A corrupt row may hold any type."""
     try:
         return fingerprint(row) == mark
     except (TypeError, ValueError, error):
@@ -67,16 +69,16 @@ def fits(row: Row, mark: int) -> bool:
 
 
 def is_intact(cell: Stored) -> bool:
-    """Whether a stored cell fits its fingerprint, and its other parts are numbers."""
+    """Whether a stored cell matches its fingerprint, and its lsn and stamp are integers."""
     row = cell.row
     return fits(row, cell.mark) and type(cell.lsn) is type(row.inc) is type(row.seq) is int
 
 
 def is_row(row: Row) -> bool:
-    """Whether a row's parts are of their types: SQLite stores whatever it is given."""
+    """Whether a row's value and stamp have the right types, which SQLite does not enforce."""
     return is_value(row.value) and type(row.inc) is type(row.seq) is int
 
 
 def is_value(value: Value) -> bool:
-    """Whether a value's parts are of their types."""
+    """Whether a value's fields have the right types."""
     return type(value[0]) is type(value[1]) is int and type(value[2]) is bytes

@@ -1,10 +1,9 @@
 """Causal-length flags: any agent can turn one on and off again.
 
 Yu, Rostad: A low-cost set CRDT based on causal lengths (PaPoC 2020). The value is (length, minor,
-body); odd means present, and the greater length wins. Taking something away adds 1 to an odd length
-and changes nothing else: it takes away what it has seen. Saying that something is so raises the
-length to the next odd one *above* what it has seen, also where it was odd: what is said here
-outlives what was taken away elsewhere without having seen it (ADR 14).
+body). An odd length means on, and the greater length wins. Turning a flag off adds 1 to an odd
+length, so it cancels only the writes that the agent has seen. Turning it on raises the length to
+the next odd number, even if it was already odd, so it wins over a concurrent turn-off (ADR 14).
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from agent.crdt.cell import Value
 
 
 def is_on(value: Value | None) -> bool:
-    """Whether it is so."""
+    """Whether the flag is on."""
     return value is not None and value[0] % 2 == 1
 
 
@@ -24,7 +23,7 @@ def on(value: Value | None, minor: int = 0, body: bytes = b"") -> Value:
 
 
 def off(value: Value | None, body: bytes = b"") -> Value | None:
-    """The flag after it was turned off; None where it was off already."""
+    """The flag after it was turned off; None if it was already off."""
     if not is_on(value):
         return None
     assert value is not None

@@ -1,6 +1,6 @@
 """Groups: which group of a grouping a member belongs to in one window.
 
-The cells are stored beside the member's score, so closing, expiry, erasure and shard splits treat
+The cells are stored with the member's score, so closing, expiry, erasure and shard splits treat
 them like the score.
 
     member    slot                               value
@@ -46,7 +46,7 @@ def named(current: Value | None, group: bytes, at_ms: int | None, now_ms: int) -
     """The value after an entry named a group; None if `current` wins.
 
     A repeated group is written too: its time must beat a concurrent or delayed entry that names
-    another one. An entry without a time of its own follows the value that it has seen.
+    another one. An entry without an explicit time supersedes the value that it has seen.
     """
     if current is not None and current[0] == hybrid_clock.LATEST:  # it was locked
         minor = CLOCK_MS_MAX + (now_ms if at_ms is None else max(0, at_ms))

@@ -1,25 +1,24 @@
-"""Heavy hitters: name the members that are counted most often, in fixed memory.
+"""Heavy hitters: track the most frequently counted members in fixed memory.
 
-A sketch (sketch.py) answers how often a member was counted, not which members there are. So every
-incarnation keeps SETS x WAYS numbered candidates, as a set-associative cache does: a member belongs
-to one set, by its hash, and enters it when a way is free or its weight beats the least one there.
-The candidates of all incarnations together, each estimated from all sketches, are the heaviest
-members: one that is heavy in the sum is at least as heavy in some incarnation's share of the
-stream, and is a candidate there.
+A sketch (sketch.py) estimates a member's count but cannot list the members. Each incarnation
+therefore keeps SETS x WAYS numbered candidates, like a set-associative cache. A member hashes to
+one set, and enters it if a way is free or it outweighs the lightest candidate there. Readers
+combine the candidates of all incarnations and estimate each from all sketches. This finds the
+heaviest members, because a member's share of the whole stream is at most its share of some
+incarnation's stream, where it is a candidate.
 
-A set holds WAYS members, so where about as many members are as heavy as there are candidates, some
-fall out, always the lightest of their set. By the Poisson distribution of members over sets one
-incarnation misses, of its 500 heaviest, 1 in 8,000; of its 1,000 heaviest under 1 %.
+A set holds only WAYS members and evicts its lightest, so some heavy members are missed as their
+number approaches the number of candidates. With a Poisson distribution of members over sets, an
+incarnation misses 1 in 8,000 of its 500 heaviest members, and under 1% of its 1,000 heaviest.
 
-    slot   T | incarnation | number of the candidate: 2 bytes
+    slot   T | incarnation | candidate number: 2 bytes
     value  (version, weight, member)
 
-The weight is the logarithm (base 2, in units of 2**-16) of the incarnation's own estimate; with
-decay, of what it would be worth at time 0. So two weights that were written at different times
-still compare rightly: all estimates age alike. It is written anew once it has grown by REFRESH,
-not by each entry: a heavy member rewrites its way 16 times until it has doubled. Only its
-incarnation writes a candidate, and the version rises with each overwrite: a chain. A way whose
-member is empty is free.
+The weight is the base-2 logarithm of the incarnation's own estimate, in units of 2**-16. With
+decay, the estimate is first scaled to time 0. All estimates decay at the same rate, so weights
+written at different times remain comparable. A weight is rewritten only after growing by REFRESH,
+which is 16 times per doubling. Only the owning incarnation writes a candidate, and each write
+increments the version, so the greatest value is the newest. A way with an empty member is free.
 """
 
 from __future__ import annotations
@@ -34,9 +33,9 @@ from agent.crdt.slot import Kind, prefix_of_replica
 SETS = 256
 WAYS = 8
 REFRESH = 2**12
-"""A sixteenth of a doubling, 4.4 %: how far a candidate's stored weight may be behind."""
+"""How far a candidate's stored weight may lag: a sixteenth of a doubling, or 4.4%."""
 
-_UNIT = 2**16  # of a weight: one doubling
+_UNIT = 2**16  # the weight difference of one doubling
 _PARTS = tuple(number.to_bytes(2) for number in range(SETS * WAYS))
 
 
@@ -47,7 +46,7 @@ def slots_of(inc: int, number: int) -> tuple[bytes, ...]:
 
 
 def weight_of(count: int, landmark: int, decay: Decay) -> int:
-    """The weight of a member by its own estimate, `count` > 0 at a landmark."""
+    """A member's weight, given the incarnation's own estimate `count` > 0 at a landmark."""
     weight = round(log2(count) * _UNIT)
     if decay.half_life_ms is None:
         return weight
@@ -55,21 +54,21 @@ def weight_of(count: int, landmark: int, decay: Decay) -> int:
 
 
 def offer(ways: Sequence[Value | None], member: bytes, weight: int) -> tuple[int, Value] | None:
-    """(the way, its new value) after a member was counted; None if nothing changes."""
+    """Return (way, new value) after a member was counted; None if nothing changes."""
     for way, value in enumerate(ways):
         if value is not None and value[2] == member:
             return (way, (value[0] + 1, weight, member)) if weight >= value[1] + REFRESH else None
     way = min(range(len(ways)), key=lambda number: _rank(ways[number]))
-    least = ways[way]
-    if least is None:
+    lightest = ways[way]
+    if lightest is None:
         return way, (1, weight, member)
-    if least[2] and least[1] >= weight:
+    if lightest[2] and lightest[1] >= weight:
         return None
-    return way, (least[0] + 1, weight, member)
+    return way, (lightest[0] + 1, weight, member)
 
 
 def _rank(value: Value | None) -> tuple[bool, int]:
-    """Which way gives place first: a free one, then the lightest."""
+    """The eviction order: free ways first, then the lightest."""
     return (False, 0) if value is None or not value[2] else (True, value[1])
 
 

@@ -4,8 +4,8 @@ Kulkarni, Demirbas, Madappa, Avva, Leone: Logical physical clocks (OPODIS 2014).
 integer ms x 2**16 + counter. It only grows, it stays within CLOCK_OFF_MS of the fastest physical
 clock among the agents, and it is stored in the transaction that uses it.
 
-Counter 0 is kept for events with a time of their own, which never move a clock: not the one that
-takes them, and not those that receive them.
+Counter 0 is reserved for events with an explicit timestamp. They never advance a clock, either on
+the agent that accepts them or on its peers.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from agent.limits import CLOCK_MS_MAX, CLOCK_OFF_MS
 COUNTER_BITS = 16
 COUNTER_MASK = 2**COUNTER_BITS - 1
 LATEST = (CLOCK_MS_MAX + 1) << COUNTER_BITS
-"""The last hybrid time that an agent gives to anything."""
+"""The greatest hybrid time that an agent assigns."""
 
 
 def of_ms(ms: int) -> int:
-    """The hybrid time of an event with a time of its own: counter 0."""
+    """The hybrid time of an event with an explicit timestamp, which has counter 0."""
     return ms << COUNTER_BITS
 
 
@@ -29,7 +29,7 @@ def ms_of(hybrid_time: int) -> int:
 
 
 def tick(clock: int, now_ms: int) -> int:
-    """The time of a local event: above all that were given or received."""
+    """The time of a local event: later than both `clock` and the physical time."""
     physical = now_ms << COUNTER_BITS
     time = (clock if clock > physical else physical) + 1
     return time if time & COUNTER_MASK else time + 1

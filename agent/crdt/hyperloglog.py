@@ -1,24 +1,24 @@
-"""HyperLogLog: estimates how many different actors a member has, in 16,384 registers.
+"""HyperLogLog: estimates how many distinct actors a member has, in 16,384 registers.
 
 Flajolet, Fusy, Gandouet, Meunier: HyperLogLog: the analysis of a near-optimal cardinality
-estimation algorithm (AofA 2007). A hash of 64 bits sends an actor to one register and gives it a
-rank, rho: 1 plus the number of zeros that the rest of the hash begins with. A register keeps the
-greatest rho that it has seen, so an actor counts once however often and wherever it is seen, and
-the registers of regions merge to their element-wise maximum.
+estimation algorithm (AofA 2007). A 64-bit hash maps an actor to one register and gives it a rank,
+rho: 1 plus the number of leading zeros in the rest of the hash. A register keeps the greatest rho
+that it has seen, so an actor counts once however often and wherever it is seen, and the registers
+of regions merge to their element-wise maximum.
 
-The registers are not one value: an element-wise maximum is not always one of its inputs, so one
-stamp could not name the write that made it. Each incarnation keeps its own, in 256 segments of 64
-registers, and readers merge. A segment's cell is (version, 0, body), version the sum of its
-registers. It rises with every change and only one incarnation writes it, so the greater is the
-newer. A body has one of two forms, by its length:
+The registers cannot share one cell: an element-wise maximum may differ from both inputs, so no
+single stamp would identify its write. Each incarnation keeps its own, in 256 segments of 64
+registers, and readers merge them. A segment's cell is (version, 0, body), where version is the sum
+of its registers. It increases with every change and has one writer, so the greater value is the
+newer. A body's length determines its form:
 
     sparse    index, rho; index, rho; ...    fewer than 64 bytes: the set registers, by index
     dense     rho, rho, ...                  64 bytes: all registers
 
-Sparse is written while it is the shorter one, up to 31 set registers. The rest of the score is
-arithmetic: the sum of 2**-rho over all registers is kept as an exact integer in units of 2**-48,
-beside the number of registers that are 0. Both follow each change without the other segments being
-read, and are all that the estimate needs. Frozen: tests/unit/test_hyperloglog.py.
+The sparse form is used while it is shorter, up to 31 nonzero registers. The estimate needs only two
+numbers: the sum of 2**-rho over all registers, kept as an exact integer in units of 2**-48, and the
+count of zero registers. Both are updated without reading other segments. The encoding is frozen:
+tests/unit/test_hyperloglog.py.
 """
 
 from __future__ import annotations
@@ -40,19 +40,21 @@ EMPTY = bytes(SEGMENT_REGISTERS)
 
 _UNIT = 2**48
 EMPTY_HARMONIC = REGISTERS * _UNIT
-"""The harmonic sum of a sketch with no actor, and so the greatest: 2**62, a signed 64-bit
-integer. It goes with REGISTERS zeros."""
+"""The harmonic sum of an empty sketch, which has REGISTERS zeros.
+
+This is the maximum, 2**62, and fits a signed 64-bit integer.
+"""
 
 _RANK_BITS = RHO_MAX - 1
 _RANK_MASK = 2**_RANK_BITS - 1
 _INDEX_BITS = (SEGMENT_REGISTERS - 1).bit_length()
 _CLAMPED = bytes(min(rho, RHO_MAX) for rho in range(256))
-# A rho above 48 is worth less than the unit: it is expected from 2**62 actors.
+# A rho above 48 weighs less than one unit, but is expected only with 2**62 actors or more.
 _WEIGHTS = tuple(_UNIT >> rho for rho in range(256))
 
 _ALPHA = 0.7213 / (1 + 1.079 / REGISTERS)
 _BETA_OF_ZEROS = -0.370393911
-# Of the powers 1 to 7 of ln(zeros + 1).
+# The coefficients of the powers 1 to 7 of ln(zeros + 1).
 _BETA = (
     0.070471823,
     0.17393686,
@@ -65,10 +67,11 @@ _BETA = (
 
 
 def place(actor: bytes) -> tuple[int, int, int]:
-    """The register of an actor: (segment 0..255, index in it 0..63, rho 1..51).
+    """The register of an actor: (segment 0..255, index in the segment 0..63, rho 1..51).
 
-    The same in every region, member and board, for ever: 8 bits of the big-endian BLAKE2b hash of
-    8 bytes name the segment, the next 6 the index, and the last 50 give rho.
+    The mapping is the same for every region, member and board, and must never change. In the 8-byte
+    big-endian BLAKE2b hash, the first 8 bits select the segment, the next 6 the index, and the last
+    50 determine rho.
     """
     bits = int.from_bytes(blake2b(actor, digest_size=8).digest())
     register = bits >> _RANK_BITS
@@ -77,10 +80,10 @@ def place(actor: bytes) -> tuple[int, int, int]:
 
 
 def offer(value: Value | None, index: int, rho: int) -> Value | None:
-    """The segment's new value after an actor was seen; None: nothing changes.
+    """The segment's new value after an actor was seen; None if it is unchanged.
 
-    `value` is the cell of the writing incarnation itself, `index` and `rho` come from `place`.
-    The new value is greater than the old one even if that was damaged.
+    `value` is the writing incarnation's own cell. `index` and `rho` come from `place`. The new
+    value is greater than the old one even if the old one was corrupt.
     """
     assert 0 <= index < SEGMENT_REGISTERS, index
     assert 1 <= rho <= RHO_MAX, rho
@@ -95,11 +98,11 @@ def offer(value: Value | None, index: int, rho: int) -> Value | None:
 
 
 def registers(value: Value | None) -> bytes:
-    """The 64 registers in a segment's cell, each 0..51; 0 without a cell.
+    """The 64 registers in a segment's cell, each 0..51; all 0 without a cell.
 
-    Of a body in neither form what can be read is taken: bytes after the 64th, half a pair and
-    indexes that do not exist are passed over, the greatest rho of an index counts, and a rho
-    above 51 is 51. Never raises, so one damaged cell can't make a board unreadable.
+    Never raises, so one corrupt cell cannot make a board unreadable. In a malformed body, bytes
+    after the 64th, an incomplete pair and out-of-range indexes are ignored. A repeated index keeps
+    its greatest rho, and rho is clamped to 51.
     """
     if value is None:
         return EMPTY
@@ -122,32 +125,33 @@ def merged(values: Iterable[Value]) -> bytes:
 
 
 def change(before: bytes, after: bytes) -> tuple[int, int]:
-    """The change of a sketch's two numbers as the registers go from `before` to `after`.
+    """The change in (harmonic sum, zeros) when registers go from `before` to `after`.
 
-    They are the sum of 2**(48 - rho) over all registers, and how many registers are 0. Of an empty
-    sketch they are EMPTY_HARMONIC and REGISTERS. Neither rises where registers only rise. The sum
-    is exact, so it does not depend on the order of changes; a rho above 48 adds nothing.
+    The harmonic sum adds 2**(48 - rho) over all registers, and zeros counts the registers that are
+    0. They start at EMPTY_HARMONIC and REGISTERS, and never increase as registers grow. The sum is
+    exact, so it does not depend on the order of changes; a rho above 48 adds nothing.
     """
-    more = filled = 0
+    sum_change = zeros_change = 0
     for old, new in zip(before, after, strict=True):
         if old != new:
-            more += _WEIGHTS[new] - _WEIGHTS[old]
-            filled += (new == 0) - (old == 0)
-    return more, filled
+            sum_change += _WEIGHTS[new] - _WEIGHTS[old]
+            zeros_change += (new == 0) - (old == 0)
+    return sum_change, zeros_change
 
 
 def estimate(harmonic_sum: int, zeros: int) -> int:
-    """An estimate of the actors that a sketch has seen, from two numbers.
+    """Estimate the number of distinct actors from a sketch's harmonic sum and zero count.
 
-    Qin, Kim, Tung: LogLog-Beta and more: a new algorithm for cardinality estimation based on
-    LogLog counting (2016). A polynomial in the number of empty registers, theirs for 2**14, takes
-    the place of the change-over from linear counting, so there is no range with a bias of its own.
-    Measured with 3,000 sketches each of 100 to 10**11 actors: the bias is below 0.03 % everywhere
-    and the standard error at most 0.82 %: 0.53 % at 100, 0.59 % at 10,000, 0.68 % at 50,000,
-    0.75 % at 100,000. A few actors are counted exactly, but for two that meet in one register:
-    among 100 that happens to 0.3 on the average, which rounding to a whole number doesn't repair.
+    Qin, Kim, Tung: LogLog-Beta and more: a new algorithm for cardinality estimation based on LogLog
+    counting (2016). Their correction for 2**14 registers, a function of the number of empty ones,
+    replaces the switch from linear counting and so avoids a biased transition range.
 
-    Numbers that no sketch has (of damaged or foreign cells) give a number from 0 to SCORE_MAX too.
+    Measured with 3,000 sketches per size from 100 to 10**11 actors, the bias is below 0.03% and the
+    standard error at most 0.82%: 0.53% at 100, 0.59% at 10,000, 0.68% at 50,000 and 0.75% at
+    100,000. Small counts are exact unless two actors collide in one register. 100 actors have 0.3
+    collisions on average, which rounding does not correct.
+
+    Impossible arguments, from corrupt or foreign cells, also give a result from 0 to SCORE_MAX.
     """
     if zeros >= REGISTERS:
         return 0
@@ -165,7 +169,7 @@ def estimate(harmonic_sum: int, zeros: int) -> int:
 
 
 def _body_of(ranks: bytearray) -> bytes:
-    """The canonical body of 64 registers: the shorter form, the dense one if both are as long."""
+    """The canonical body of 64 registers: the shorter form, or the dense one on a tie."""
     if 2 * (SEGMENT_REGISTERS - ranks.count(0)) >= SEGMENT_REGISTERS:
         return bytes(ranks)
     return bytes(part for pair in enumerate(ranks) if pair[1] for part in pair)

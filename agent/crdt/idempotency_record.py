@@ -1,11 +1,11 @@
 """Idempotency records and compensations: an entry with a key counts once in all regions.
 
-A *record* says that one incarnation counted one key: when, and what it did to which slots, with the
-value that each slot had afterwards. It stands in the log before its slots, and an agent that
-joins it joins these values as well: it has an increment exactly if it has the record. An agent that
-holds two records of one key takes the later effect out again, space by space, with a
-*compensation*: a constant, the same from every agent. Any subset of the cells that survives
-counts each surviving key once (docs/internals/protocol.md, rules V, O and W).
+A *record* states that one incarnation counted one key: when, which slots it changed, and their
+resulting values. It precedes its slots in the log, and merging it also merges those values, so an
+agent has an increment if and only if it has the record. Any agent that holds two records of one key
+cancels the later effect in each space with a *compensation*, for which every agent computes the
+same amount. Any surviving subset of the cells counts each surviving key once (see "Idempotency" in
+docs/internals/protocol.md).
 
     F key inc    (hybrid time, at_ms, [content, generation, [[shape, window, amount, after, ms]]])
     V key inc    (amount added, amount subtracted, the duplicates included: see compensation.py)
@@ -33,7 +33,7 @@ CONTENT_BYTES = 8
 class Effect(NamedTuple):
     """The change that an entry made in one window.
 
-    amount: what it added; below zero it went into the `-` slot.
+    amount: the score change; a negative one is counted in the `-` slot.
     after, after_ms: the slot's value afterwards.
     """
 
@@ -45,12 +45,12 @@ class Effect(NamedTuple):
 
 
 class IdempotencyRecord(NamedTuple):
-    """One incarnation counted a key.
+    """Records that one incarnation counted a key.
 
-    hlc: the hybrid time at which it did; the least (hlc, inc) of a space's records counts there.
+    hlc: the hybrid time of counting. In each space, the record with the least (hlc, inc) wins.
     at_ms: the time of the event.
-    content: a digest of what the entry said.
-    generation: of the board, at that time.
+    content: a digest of the entry's amount and time.
+    generation: the board's generation when the entry was counted.
     """
 
     hlc: int
@@ -64,7 +64,7 @@ EffectParts: TypeAlias = tuple[bytes, str, int, int, int]
 RecordParts: TypeAlias = tuple[int, int, bytes, int, tuple[Effect, ...]]
 
 record_of: Callable[[RecordParts], IdempotencyRecord] = partial(tuple.__new__, IdempotencyRecord)
-"""From its parts in order, without the cost of a call in Python: for the hot paths."""
+"""Build a record from a tuple of its fields. Avoids a Python-level call on hot paths."""
 
 
 _new_hash = blake2b(digest_size=CONTENT_BYTES).copy
@@ -73,7 +73,7 @@ _decode = msgspec.msgpack.Decoder(tuple[bytes, int, tuple[Effect, ...]]).decode
 
 
 class Excess(NamedTuple):
-    """An effect that another record of its key has in the same space already."""
+    """A duplicate effect: an earlier record of the same key already counts in this space."""
 
     space: bytes
     inc: int
@@ -100,7 +100,7 @@ def unpack(value: Value) -> IdempotencyRecord | None:
         return None
     for _, _, amount, after, after_ms in effects:
         if abs(amount) > SCORE_MAX or not 0 <= after <= COUNTER_SLOT_MAX or after_ms >= 2**63:
-            return None  # no correct agent writes it: it counts nothing
+            return None  # only a faulty agent writes such a record, so it is ignored
     return record_of((value[0], value[1], content, generation, effects))
 
 
@@ -115,10 +115,10 @@ def space_of(board: str, generation: int, effect: Effect) -> bytes | None:
 def excess(
     board: str, one: tuple[int, IdempotencyRecord], others: Iterable[tuple[int, IdempotencyRecord]]
 ) -> list[Excess]:
-    """The effects that count twice between one record and others (by incarnation) of its key.
+    """The duplicate effects between one (incarnation, record) and others of the same key.
 
-    Of two records the later one, by (hybrid time, incarnation), gives way in each space that both
-    have an effect in. Pair by pair, so that it does not matter which of them met first.
+    The later of two records, by (hybrid time, incarnation), loses in every space that both affect.
+    Records are compared pairwise, so the order in which they arrive does not matter.
     """
     own = _by_space(board, one)
     effects = []
@@ -138,7 +138,7 @@ def _by_space(board: str, one: tuple[int, IdempotencyRecord]) -> dict[bytes, int
 
 
 def first(records: Iterable[tuple[int, IdempotencyRecord]]) -> IdempotencyRecord:
-    """The record of a key that stands: the least (hybrid time, incarnation)."""
+    """The winning record of a key: the one with the least (hybrid time, incarnation)."""
     return min(((record.hlc, inc, record) for inc, record in records), key=lambda each: each[:2])[2]
 
 

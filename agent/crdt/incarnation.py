@@ -2,7 +2,7 @@
 
 An incarnation is 42 bits of milliseconds since 2024-01-01 and 22 random bits: unique, ordered by
 the time it began, and positive in a signed 64-bit integer until 2093. A new one begins with a new
-database and whenever a slot might otherwise go backwards; never shared, never reused.
+database and whenever a slot might otherwise go backwards. It is never shared or reused.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ RANDOM_BITS = 22
 
 
 def new_incarnation(now_ms: int, random_bits: int, above: int = 0) -> int:
-    """A new incarnation, greater than `above` also where the clock is behind.
+    """A new incarnation, greater than `above` even if the clock is behind.
 
     `random_bits` are RANDOM_BITS bits from the caller's generator.
     """

@@ -1,4 +1,4 @@
-"""The status of a ring's member, as its document of the ring says it."""
+"""The status of an agent, as recorded in its ring membership cell."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class Status(IntEnum):
-    """A ring member's status, which only moves on within an epoch."""
+    """An agent's membership status. Within an epoch, it only advances."""
 
     ACTIVE = 0
     LEAVING = 1

@@ -54,7 +54,7 @@ def pack(name: str, data: Any) -> bytes:
 
 
 def with_data_of(current: bytes, packed: bytes) -> bytes:
-    """A profile that has no data, with the data of the `current` one; any other as it is."""
+    """Return `packed`, adding the data of the `current` profile if it has none of its own."""
     try:
         new, old = _decode_body(packed), _decode_body(current)
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError):  # deleted or unreadable
@@ -72,7 +72,7 @@ def as_json(packed: bytes) -> bytes | None:
 
 
 def written(current: Value | None, packed: bytes, at_ms: int | None, now_ms: int) -> Value:
-    """The value of a write. Without a time of its own, it follows `current` whatever the clock."""
+    """The value of a write. Without `at_ms`, it supersedes `current` regardless of the clock."""
     if at_ms is not None:
         return (hybrid_clock.of_ms(at_ms), 0, packed)
     time = hybrid_clock.tick(0 if current is None else current[0], now_ms)

@@ -3,9 +3,9 @@
     K key    result        (minus the hybrid time of acceptance, score, [rule, at_ms, data])
     X key    retraction    (1, at_ms, b"")
 
-The maximum of two results of one key is the one that was accepted first: the earliest stands, in
-every region. A retraction is for ever, whichever result of its key stands or comes later. It
-carries the time of the result, so that every agent knows all windows that it belongs to.
+Of two results with one key, the one accepted first is the greater, so it wins in every region. A
+retraction is permanent and applies to every result of its key, including later ones. It carries the
+result's time, so that every agent can find the affected windows.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def result_slot(key: bytes) -> bytes:
 
 
 def retraction_slot(key: bytes) -> bytes:
-    """The slot that takes a kept result back."""
+    """The slot of a kept result's retraction."""
     return bytes([Kind.RETRACTION]) + key
 
 
@@ -66,8 +66,8 @@ def unpack(value: Value) -> Said:
     """Read a result's body; ("s", 0, b"") for one that this version can't read."""
     try:
         rule, at_ms, data = msgpack.unpackb(value[2])
-        timed = type(at_ms) is int and TIME_MS_MIN <= at_ms <= CLOCK_MS_MAX
-        if rule in _BEST_OF and timed and type(data) is bytes:
+        has_valid_time = type(at_ms) is int and TIME_MS_MIN <= at_ms <= CLOCK_MS_MAX
+        if rule in _BEST_OF and has_valid_time and type(data) is bytes:
             return Said(rule, at_ms, data)
     except (ValueError, TypeError, msgpack.UnpackException):
         pass
@@ -75,5 +75,5 @@ def unpack(value: Value) -> Said:
 
 
 def retraction(at_ms: int) -> Value:
-    """The cell that takes a result back."""
+    """The cell value that retracts a result."""
     return (1, at_ms, b"")

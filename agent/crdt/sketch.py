@@ -6,32 +6,33 @@ by a hash. Every incarnation has a sketch of its own; a member's estimate is the
 rows, of the sum of its counters over all incarnations. Counters are raised conservatively (Estan,
 Varghese: New directions in traffic measurement and accounting, SIGCOMM 2002): only as far as the
 estimate needs, which lowers the error and leaves a row unwritten where another member's count is
-already above.
+already higher.
 
 With N the weight of the whole stream, over all regions and incarnations:
 
     estimate >= true count, always
     estimate <= true count + e / WIDTH x N   with probability >= 1 - e**-ROWS for each member
 
-that is, at most 0.133 % of the stream too high for at least 98.1 % of the members. Proof of the
-first: each incarnation's counter is at least what it counted for the member. Of the second: none is
-above that of the plain sketch, whose sum over incarnations is the plain sketch of all streams in
-one. With decay (decay.py) both hold for decayed counts, less at most 2**-15 an incarnation for
-shifts and more at most 2**-16 an entry.
+that is, at most 0.133 % of the stream too high for at least 98.1 % of the members. The lower bound
+holds because each incarnation's counter is at least what it counted for the member. The upper bound
+holds because no counter exceeds that of a plain sketch, and plain sketches add up to the sketch of
+the combined stream. With decay (decay.py), both apply to decayed counts, except that shifts lose at
+most 2**-15 per incarnation and rounding adds at most 2**-16 per entry.
 
 A row is kept in blocks of BLOCK counters, so that an entry rewrites little. A cell is one block of
 one incarnation, under the pseudo-member SKETCH_MEMBER of a window's space:
 
     slot   S | incarnation | row: 1 byte | block: 1 byte
     value  (sum of the counters, 0, body), with decay (landmark, sum of the counters, body)
-    body   | bytes a counter: 1, 2, 4 or 8, the least that will do: 1 byte |
-           | which counters follow, counter 0 as the highest bit: 8 bytes | these, big-endian |
+    body   | bytes per counter: 1, 2, 4 or 8, the smallest that fits: 1 byte |
+           | bitmap of stored counters, counter 0 as the highest bit: 8 bytes | counters, big-endian
+           |
 
-The counters that follow are those that are not 0; where that is DENSE or more, all of them.
+Only nonzero counters are stored, unless there are at least DENSE of them; then all are.
 
-Only its incarnation writes a block, each version has a greater sum or a later landmark than the one
-before, so versions are a chain and the greatest is the newest. The bytes are canonical and frozen:
-tests/golden/. Places (`place_of`) are, too: regions that hashed differently could not add up.
+Only the owning incarnation writes a block, and each write increases its sum or its landmark, so the
+greatest value is the newest. The encoding is canonical and frozen (tests/golden/). So is
+`place_of`, because sketches that hash differently cannot be added.
 """
 
 from __future__ import annotations
@@ -45,12 +46,12 @@ from agent.crdt.decay import Decay
 from agent.crdt.slot import Kind, prefix_of_replica
 
 SKETCH_MEMBER = b"\0"
-"""The member of a `trend` board's sketch and candidates: no name holds a NUL."""
+"""The pseudo-member of a `trend` board's sketch and candidates. No valid name contains NUL."""
 
 ROWS = 4
 WIDTH = 2048
 BLOCK = 64
-DENSE = 48  # a block with so many counters set is written and read several times as fast whole
+DENSE = 48  # with this many nonzero counters, coding the whole block is several times faster
 BLOCK_SUM_MAX = 2**62 - 1
 """The greatest sum of one block's counters: it is stored as a signed 64-bit integer."""
 
@@ -73,7 +74,7 @@ class Place(NamedTuple):
 
 
 class Spot(NamedTuple):
-    """Which block a slot of a sketch names, and by which incarnation."""
+    """The incarnation, row and block that a sketch slot identifies."""
 
     inc: int
     row: int
@@ -81,9 +82,9 @@ class Spot(NamedTuple):
 
 
 def place_of(member: bytes) -> Place:
-    """A member's place, from 64 bits of a BLAKE2b of its name.
+    """A member's place, from a 64-bit BLAKE2b hash of its name.
 
-    11 bits a row from the lowest, then 8 for the set.
+    Starting at the lowest bit, each row takes 11 bits, and then the set takes 8.
     """
     bits = int.from_bytes(blake2b(member, digest_size=8, person=_PERSON).digest())
     mask = WIDTH - 1
@@ -118,14 +119,14 @@ def value_of(counters: list[int], landmark: int, decay: Decay) -> Value:
     """
     count = sum(counters)
     assert 0 < count <= BLOCK_SUM_MAX, count
-    top = max(counters).bit_length()
-    width = 1 if top <= 8 else 2 if top <= 16 else 4 if top <= 32 else 8
+    bits_max = max(counters).bit_length()
+    width = 1 if bits_max <= 8 else 2 if bits_max <= 16 else 4 if bits_max <= 32 else 8
     if counters.count(0) <= BLOCK - DENSE:
-        bits, shown = _ALL, counters
+        bits, stored = _ALL, counters
     else:
         bits = int("".join(["1" if counter else "0" for counter in counters]), 2)
-        shown = list(filter(None, counters))
-    body = bytes((width,)) + bits.to_bytes(8) + _PACKERS[width][len(shown)].pack(*shown)
+        stored = list(filter(None, counters))
+    body = bytes((width,)) + bits.to_bytes(8) + _PACKERS[width][len(stored)].pack(*stored)
     return (count, 0, body) if decay.half_life_ms is None else (landmark, count, body)
 
 
@@ -135,7 +136,7 @@ def landmark_of(value: Value, decay: Decay) -> int:
 
 
 def counters_of(value: Value | None) -> list[int]:
-    """The counters of a block as a new list; 0 where they can't be read."""
+    """The counters of a block as a new list; all 0 if it is missing or malformed."""
     head = None if value is None else _head(value[2])
     if value is None or head is None:
         return [0] * BLOCK
@@ -143,12 +144,12 @@ def counters_of(value: Value | None) -> list[int]:
     counters = _PACKERS[width][bits.bit_count()].unpack_from(value[2], _HEAD_BYTES)
     if bits == _ALL:
         return list(counters)
-    left = iter(counters)
-    return [next(left) if bit == "1" else 0 for bit in format(bits, "064b")]
+    remaining = iter(counters)
+    return [next(remaining) if bit == "1" else 0 for bit in format(bits, "064b")]
 
 
 def _head(body: bytes) -> tuple[int, int] | None:
-    """(bytes of a counter, bits of those that follow); None if the body has another form."""
+    """Return (bytes per counter, bitmap of stored counters); None if the body is malformed."""
     if len(body) < _HEAD_BYTES or body[0] not in _PACKERS:
         return None
     bits = int.from_bytes(body[1:_HEAD_BYTES])

@@ -1,4 +1,4 @@
-"""Slots: name one cell of a member, by a kind and what the kind needs.
+"""Slots: identify one cell of a member, by a kind and kind-specific fields.
 
 A slot has one of four forms, by its kind:
 
@@ -7,8 +7,7 @@ A slot has one of four forms, by its kind:
     name       kind | name: the rest                  one per agent, actor or key
     key        kind | length: 2 bytes | key | incarnation: 8 bytes       records and compensations
 
-All kinds that the design names have their byte from the first day, also those whose types come
-later: a byte is never given twice. Integers are big-endian. Frozen: tests/golden/.
+A kind's byte is never reassigned. Integers are big-endian. The encoding is frozen: tests/golden/.
 """
 
 from __future__ import annotations
@@ -30,14 +29,14 @@ class Kind(IntEnum):
     FLAG = ord("C")  # name: causal-length flag of one actor, or a ban
     UNLIKE = ord("u")  # name: a hashed actor withdrew its flag from older buckets
     HLL = ord("H")  # replica: 64 registers; part = segment, 2 bytes
-    SKETCH = ord("S")  # replica: a block of a count-min row; part = row 1 byte, block 2 bytes
+    SKETCH = ord("S")  # replica: a block of a count-min row; part = row 1 byte, block 1 byte
     TOP = ord("T")  # replica: a numbered top-K candidate; part = number, 2 bytes
     RECORD = ord("F")  # key: a keyed entry was counted
-    COMPENSATION = ord("V")  # key: a duplicate was taken out
+    COMPENSATION = ord("V")  # key: a duplicate was cancelled
     RESULT = ord("K")  # name: a kept result, by its key
-    RETRACTION = ord("X")  # name: a kept result taken back, by its key
+    RETRACTION = ord("X")  # name: the retraction of a kept result, by its key
     ADJUSTMENT = ord("O")  # one: a correction or an import, which adds to the counters
-    OVERLAY = ord("P")  # one: the same beside a best or latest register, without a total
+    OVERLAY = ord("P")  # one: an adjustment of a best or latest register, without a total
     SINCE_CORRECTION = ord("N")  # name: a best or latest entry, by the correction that it follows
     GROUP = ord("Q")  # name: a member's group, by grouping
     SEAT = ord("U")  # name: a member's division, by grouping
@@ -55,9 +54,9 @@ class Kind(IntEnum):
     FROZEN = ord("f")
     COLLECTED = ord("g")
     ACK = ord("a")
-    OVERRIDE = ord("o")  # name: an operator's word on a window's final, by version and agent
-    CERTIFICATE = ord("Z")  # name: the final of a window, by version and agent
-    SHARDED_OVERRIDE = ord("w")  # name: both on a sharded ring, for all of its shards
+    OVERRIDE = ord("o")  # name: an operator's override of certification, by version and agent
+    CERTIFICATE = ord("Z")  # name: certifies a window's final standings, by version and agent
+    SHARDED_OVERRIDE = ord("w")  # name: the two kinds above, for all shards of a sharded ring
     SHARDED_CERTIFICATE = ord("W")
     ERASURE = ord("E")  # one: the tombstone of an erased name
 
@@ -90,7 +89,7 @@ KINDS_OF_KEY = frozenset({Kind.RECORD, Kind.COMPENSATION})
 KINDS_OF_NAME = frozenset(Kind) - KINDS_OF_ONE - KINDS_OF_REPLICA - KINDS_OF_KEY
 
 COUNTER_KINDS = frozenset({Kind.UP, Kind.DOWN})
-# Kinds of which a member's total is kept with every change: see total.py.
+# Every change to a cell of these kinds updates the member's total: see total.py.
 TALLIED_KINDS = COUNTER_KINDS | {
     Kind.COMPENSATION,
     Kind.ADJUSTMENT,
@@ -99,8 +98,8 @@ TALLIED_KINDS = COUNTER_KINDS | {
     Kind.RETRACTION,
     Kind.HLL,
 }
-# The counter slots of a member are neighbours in key order: '+' (2B) to '-' (2D). The byte between
-# them, ',' (2C), is never given to a kind: a range over both must hold nothing else.
+# A member's counter slots are adjacent in key order: '+' (2B) to '-' (2D). The byte between them,
+# ',' (2C), must never be assigned to a kind, so that a range scan returns only counters.
 COUNTER_SLOTS_FROM = bytes([Kind.UP])
 COUNTER_SLOTS_BEFORE = bytes([Kind.DOWN + 1])
 
@@ -120,7 +119,7 @@ def slot_of_replica(kind: Kind, inc: int, part: bytes = b"") -> bytes:
 
 @lru_cache(maxsize=512)
 def prefix_of_replica(kind: Kind, inc: int) -> bytes:
-    """What the slots of a kind begin with that only one incarnation writes."""
+    """The common prefix of one incarnation's slots of a kind."""
     return slot_of_replica(kind, inc)
 
 

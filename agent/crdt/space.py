@@ -4,9 +4,9 @@
     | shape: 8 bytes | window: UTF-8, the rest |
 
 The *shape* is a digest of what the stored numbers depend on (agent/boards/definition.py), so
-cells whose numbers mean different things never meet. The spaces of one generation of a board
-share a prefix. Boards whose names begin with `~` are the agents' own. The encoding is frozen:
-tests/golden/.
+cells whose numbers mean different things are never merged. The spaces of one generation of a board
+share a prefix. Boards whose names begin with `~` are internal: the agents' *own* spaces. The
+encoding is frozen: tests/golden/.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from agent.limits import WINDOW_BYTES_MAX
 NO_SHAPE = bytes(8)
 ITEM_SHAPE = b"item"
 """Begins the shapes of item boards, so that their cells are recognized without a definition."""
-SPACES_KEPT = 4096  # of the last ones their forms: a batch of rows has few
+SPACES_KEPT = 4096  # size of the encoding and decoding caches; a batch of rows has few spaces
 BOARD_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 _OWN_NAME = re.compile(r"~[a-z0-9._-]{1,63}")
 
@@ -40,7 +40,7 @@ def encode_space(space: Space) -> bytes:
     """The canonical bytes of a space.
 
     Raises:
-        Malformed: a part is outside its form; the part is named.
+        Malformed: a field is invalid; the message names it.
     """
     if not (BOARD_NAME.fullmatch(space.board) or _OWN_NAME.fullmatch(space.board)):
         raise Malformed(
@@ -60,10 +60,10 @@ def encode_space(space: Space) -> bytes:
 
 @lru_cache(SPACES_KEPT)
 def decode_space(data: bytes) -> Space | None:
-    """Decode a space; None if it is not of this version's form.
+    """Decode a space; None if this version does not know its format.
 
-    None is no error: a newer agent may write spaces that this version can't read; it stores and
-    forwards them (rule D).
+    None is not an error. A newer agent may write such spaces, and their rows must still be stored
+    and forwarded.
     """
     board_end = 1 + data[0] if data else 0
     window_start = board_end + 12
@@ -82,9 +82,9 @@ def decode_space(data: bytes) -> Space | None:
 
 
 def board_prefix(board: str) -> bytes:
-    """The prefix of all spaces of a board; for an empty name, of all boards.
+    """The prefix of all spaces of a board, or of all boards if the name is empty.
 
-    Of a name that no board can have it is what no space begins with.
+    An invalid board name gives a prefix that matches no space.
     """
     name = board.encode()[:255]
     return bytes([len(name)]) + name if name else b""
@@ -101,7 +101,7 @@ def holds_items(space: bytes) -> bool:
 
 
 def own_space(name: str) -> bytes:
-    """The space of one of the agents' own collections, e.g. `~boards`, `~ring`."""
+    """The space of an internal collection, such as `~boards` or `~ring`."""
     return encode_space(Space(name, 0, NO_SHAPE, ""))
 
 
@@ -109,7 +109,7 @@ BOARDS_SPACE = own_space("~boards")
 """Definitions and generations; a member is a board's name."""
 
 RING_SPACE = own_space("~ring")
-"""Ring members and their incarnations; a member is an agent's name."""
+"""Ring membership and incarnations; a member is an agent's name."""
 
 MARKS_SPACE = own_space("~marks")
 """How far windows and keys are closed, acknowledged and collected; a member is a series."""
@@ -127,9 +127,9 @@ TIES_SPACE = own_space("~ties")
 """Positions of erased rows in per-shard final standings; only their conversion reads them."""
 
 POLICY_SPACES = (BOARDS_SPACE, BANS_SPACE, ERASED_SPACE)
-"""The spaces that every shard has whole, apart from its own confirmations."""
+"""The spaces that every shard stores in full. Only erasure confirmations differ by shard."""
 
 
 def is_own(space: bytes) -> bool:
-    """Whether a space is one of the agents' own collections, not a board's."""
+    """Whether a space is an internal collection rather than part of a board."""
     return space[1:2] == b"~"

@@ -8,9 +8,9 @@ and shard splits treat it like a window.
     NUL       p grouping NUL window NUL version list source    (rows applied, attempt, b"")
     NUL       s incarnation grouping                (start of the newest seatable window, 0, b"")
 
-`since` is the end of the window that decided the tier, in ms. `list` begins the hash of that
-version's rows. A member that only a replaced list has, the `source`, gets the tier that it
-played in, and loses to any row of the current list. Every region derives the same values.
+`since` is the end of the window that decided the tier, in ms. `list` is a prefix of the hash of
+that version's rows. A member that appears only in a replaced list, the `source`, gets the tier that
+it played in, and loses to any row of the current list. Every region derives the same values.
 
 An administrator's change has the start of the current window as `since`, and a minor above every
 version. It therefore wins over earlier windows and their revisions, and loses to the current one.
@@ -52,7 +52,7 @@ def certified(end_ms: int, version: int, hash_: bytes, tier: str, *, is_listed: 
 
 
 def assigned(current: Value | None, start_ms: int, now_ms: int, tier: str) -> Value:
-    """The tier that an administrator sets. It follows `current`, whatever the clock."""
+    """The tier that an administrator sets. It supersedes `current` regardless of the clock."""
     order = start_ms, _ASSIGNED + now_ms
     if current is not None and current[:2] >= order:
         order = current[0], max(current[1] + 1, order[1])

@@ -1,15 +1,15 @@
 """Totals: add up the cells of a member whose score is more than one cell.
 
-A total is kept in the transaction that changes a cell, from the cell's old and new value, so that
-nothing is ever added up again to answer or to project. It is not replicated: it follows from the
-cells, and `total_of` is the definition that every way of keeping it has to agree with.
+The transaction that changes a cell updates the total from the cell's old and new value, so reads
+and projection never have to sum the cells. Totals are derived, not replicated. `total_of` is the
+definition with which every incremental update must agree.
 
     cells                  score                               time reached
-    + and - slots, compensations   sum of + minus sum of - minus compensations counter.py
+    counters               `+` less `-` less compensations     counter.py
     an adjustment          adds its offset to the counters     its own, if it is later
     discounts              less their overlap: discount.py     none
     flags                  how many actors are present         none
-    results                of those that stand: result.py      result.py
+    results                those not retracted: result.py      result.py
     registers              harmonic sum: hyperloglog.py        how many registers are empty
 """
 
@@ -27,7 +27,12 @@ from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind
 from agent.limits import INT64_MAX, INT64_MIN
 
 # Plain integers: this module is on the hot path.
-_UP, _DOWN, _VOID, _FLAG = int(Kind.UP), int(Kind.DOWN), int(Kind.COMPENSATION), int(Kind.FLAG)
+_UP, _DOWN, _COMPENSATION, _FLAG = (
+    int(Kind.UP),
+    int(Kind.DOWN),
+    int(Kind.COMPENSATION),
+    int(Kind.FLAG),
+)
 _HLL, _RESULT, _RETRACTION = int(Kind.HLL), int(Kind.RESULT), int(Kind.RETRACTION)
 _ADJUSTMENT = int(Kind.ADJUSTMENT)
 NEVER_MS = -(2**63)
@@ -39,9 +44,10 @@ REMOVED_FLAG = 2**40
 class Total(NamedTuple):
     """The sum of one member's cells.
 
-    `reached_ms` is the time its score was reached; `rose` tells whether any `+` slot holds
-    something, and so which times count. `slots` counts a counter's slot once and every other cell
-    twice: a member whose total is more than its only slot says has 2 or more.
+    reached_ms: when the score was reached.
+    rose: whether the score ever increased. If so, only increases determine `reached_ms`.
+    slots: counts each counter slot once and every other cell twice, so it is 1 only if the total
+        follows from a single counter slot.
     """
 
     score: int
@@ -51,14 +57,14 @@ class Total(NamedTuple):
 
 
 total_with: Callable[[tuple[int, int, bool, int]], Total] = partial(tuple.__new__, Total)
-"""A total from its parts in order, without the cost of a call in Python: for the hot paths."""
+"""Build a total from a tuple of its fields. Avoids a Python-level call on hot paths."""
 
 _NOTHING = Total(0, NEVER_MS, False, 0)
 _NO_ACTORS = Total(hyperloglog.EMPTY_HARMONIC, hyperloglog.REGISTERS, False, 0)
 
 
 def saturated(score: int) -> int:
-    """A score within 64 bits: only faulty agents can bring a sum beyond them."""
+    """Clamp a score to 64 bits. Only faulty agents can cause a sum outside that range."""
     return score if INT64_MIN <= score <= INT64_MAX else min(max(score, INT64_MIN), INT64_MAX)
 
 
@@ -68,7 +74,7 @@ def contribution(kind: int, value: Value) -> Total:
         return total_with((value[0], value[1], value[0] > 0, 1))
     if kind == _DOWN:
         return total_with((-value[0], value[1], False, 1))
-    if kind == _VOID:
+    if kind == _COMPENSATION:
         return total_with((value[1] - value[0], NEVER_MS, False, 2))
     if kind == _FLAG:
         return total_with((value[0] & 1, NEVER_MS, False, 2))
@@ -93,7 +99,7 @@ def combine(one: Total | None, two: Total) -> Total:
 
 
 def grown(total: Total | None, kind: int, old: Value | None, new: Value) -> Total:
-    """The total after one cell grew from `old` to `new`, without the others."""
+    """The total after one cell grew from `old` to `new`, computed without the other cells."""
     if kind == _UP and total is not None and total[2] and new[0] > 0:  # the common case, inlined
         score, reached_ms, _, slots = total
         if new[1] > reached_ms:
@@ -101,11 +107,11 @@ def grown(total: Total | None, kind: int, old: Value | None, new: Value) -> Tota
         if old is None:
             return total_with((score + new[0], reached_ms, True, slots + 1))
         return total_with((score + new[0] - old[0], reached_ms, True, slots))
-    more = contribution(kind, new)
+    change = contribution(kind, new)
     if old is not None:
-        score = more.score - contribution(kind, old).score
-        more = total_with((score, more.reached_ms, more.rose, 0))
-    return combine(total, more)
+        score = change.score - contribution(kind, old).score
+        change = total_with((score, change.reached_ms, change.rose, 0))
+    return combine(total, change)
 
 
 def with_adjustment(
@@ -121,12 +127,14 @@ def with_adjustment(
     added = contribution(Kind.ADJUSTMENT, new)
     if total is None or old is None:
         return combine(total, added)
-    gone, timed = contribution(Kind.ADJUSTMENT, old), total
-    if total.slots == gone.slots:
+    removed, timed = contribution(Kind.ADJUSTMENT, old), total
+    if total.slots == removed.slots:
         return added
-    if added.reached_ms < gone.reached_ms == total.reached_ms:
+    if added.reached_ms < removed.reached_ms == total.reached_ms:
         timed = total_of(counters()) or _NOTHING
-    rest = Total(total.score - gone.score, timed.reached_ms, timed.rose, total.slots - gone.slots)
+    rest = Total(
+        total.score - removed.score, timed.reached_ms, timed.rose, total.slots - removed.slots
+    )
     return combine(rest, added)
 
 
@@ -136,12 +144,12 @@ def with_overlap(total: Total | None, amount: int) -> Total | None:
 
 
 def with_registers(total: Total | None, before: bytes, after: bytes, *, new: bool) -> Total:
-    """The total of a sketch after the merged registers of one segment rose.
+    """The total of a HyperLogLog after the merged registers of one segment increased.
 
-    `new`: whether a cell came with it that was not there.
+    `new` is true if the change created a cell.
     """
     harmonic, zeros = hyperloglog.change(before, after)
-    if total is None or total.reached_ms == NEVER_MS:  # other cells don't count beside registers
+    if total is None or total.reached_ms == NEVER_MS:  # registers take precedence over other cells
         total = _NO_ACTORS
     score, reached_ms, _, slots = total
     return total_with((score + harmonic, reached_ms + zeros, False, slots + (2 if new else 0)))
@@ -166,15 +174,15 @@ class ResultTotal:
 
     def add(self, slot: bytes, value: Value, *, retracted: bool) -> None:
         """Add a new cell. `retracted` is true for a retraction and for its result."""
-        said = None if retracted else result.unpack(value)
-        if said is not None and not said.best_of:
-            self._others = _with_said(self._others, value[1], said, 2)
+        body = None if retracted else result.unpack(value)
+        if body is not None and not body.best_of:
+            self._others = _with_result_body(self._others, value[1], body, 2)
             return
         self._others = more_cells(self._others, 1)
-        if said is not None:
-            best, score = self._best.setdefault(said.best_of, []), value[1]
-            insort(best, (-score if said.best_of > 0 else score, said.at_ms, slot, score))
-            del best[abs(said.best_of) :]
+        if body is not None:
+            best, score = self._best.setdefault(body.best_of, []), value[1]
+            insort(best, (-score if body.best_of > 0 else score, body.at_ms, slot, score))
+            del best[abs(body.best_of) :]
 
     def gain(self, score: int, best_of: int) -> int:
         """The change of the total if a result with this score were added."""
@@ -207,12 +215,12 @@ def with_result(total: Total | None, value: Value, *, new: bool) -> Total:
 
     Results of a `best_of` board need `ResultTotal` instead.
     """
-    return _with_said(total, value[1], result.unpack(value), 2 if new else 0)
+    return _with_result_body(total, value[1], result.unpack(value), 2 if new else 0)
 
 
-def _with_said(total: Total | None, score: int, said: result.Said, more_slots: int) -> Total:
+def _with_result_body(total: Total | None, score: int, body: result.Said, more_slots: int) -> Total:
     total = total or _NOTHING
-    rule, at_ms, slots = said.rule, said.at_ms, total.slots + more_slots
+    rule, at_ms, slots = body.rule, body.at_ms, total.slots + more_slots
     if rule == "s":
         whole = combine(total, total_with((score, at_ms, score > 0, 0)))
         return total_with((whole.score, whole.reached_ms, whole.rose, slots))
@@ -224,7 +232,7 @@ def _with_said(total: Total | None, score: int, said: result.Said, more_slots: i
 
 
 def more_cells(total: Total | None, count: int) -> Total:
-    """The total after so many cells came that change neither score nor time."""
+    """The total after adding `count` cells that change neither score nor time."""
     total = total or _NOTHING
     return total_with((*total[:3], total.slots + 2 * count))
 
@@ -246,9 +254,9 @@ def total_of(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
             segments.setdefault(slot[9:], []).append(value)
         elif kind in TALLIED_KINDS:
             total = combine(total, contribution(kind, value))
-            if kind in (_VOID, _ADJUSTMENT):
+            if kind in (_COMPENSATION, _ADJUSTMENT):
                 cancelling.append((slot, value))
-    # A board's shape keeps the rules apart: a member has cells of one of the three.
+    # Each rule has its own shape, so a member never mixes results, segments and counters.
     if results:
         return of_results(results)
     if segments:
