@@ -1,1 +1,1 @@
-"""The SQLite file of an agent: one writer, and readers on snapshots."""
+"""An agent's durable storage: a journal and SQLite, with one writer and snapshot readers."""

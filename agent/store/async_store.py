@@ -1,4 +1,4 @@
-"""The store as coroutines use it: reads over snapshots, flushes and vacuums, all on threads."""
+"""Async interface to the store: runs snapshot reads, flushes and vacuums on threads."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from agent.store.snapshot import BeyondTail, SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 
 Result = TypeVar("Result")
-THREADS = 2  # gossip, projection and the API can each read at once; more only contend
-LOOKUP_CACHE_KIB = 32 * 1024  # of `read_briefly`: the inner pages of `cells`, or a small board
+THREADS = 2  # shared by gossip, projection and the API; more threads only add contention
+LOOKUP_CACHE_KIB = 32 * 1024  # for `read_briefly`: the inner pages of `cells`, or a small board
 FLUSH_QUIET_S = 1.0
-# Seconds between flushes under continuous writes. Much of a flush's cost is fixed, and the time to
-# recover is bounded by the memtable's size instead.
+# Checks (one per FLUSH_QUIET_S) between flushes under continuous writes. Much of a flush's cost is
+# fixed, and recovery time is bounded by the memtable's size instead.
 LOOKS_MAX = 240
-READS_MAX = 2 * THREADS  # begun at once: else results pile up where the event loop is busy
+READS_MAX = 2 * THREADS  # reads in flight; limits the results queued for a busy event loop
 
 
 class AsyncStore:
     """A bounded pool of threads, each with a read-only connection to the agent's file.
 
-    All are opened at once: later another file may stand there.
+    All connections are opened up front, because the file at that path may be replaced later.
     """
 
     def __init__(self, store: SqliteStore) -> None:
@@ -47,7 +47,7 @@ class AsyncStore:
         self._threads = ThreadPoolExecutor(THREADS, "tallyring-reader", take_connection)
         self._brief = BriefReader()  # uses the last connection
         self._connections[-1].execute(f"PRAGMA cache_size = -{LOOKUP_CACHE_KIB}")
-        self._newest: SqliteSnapshot | None = None  # of `_look_up`
+        self._newest: SqliteSnapshot | None = None  # cached by `_look_up`
         self._reads = asyncio.Semaphore(READS_MAX)
         self._damage = ""
         self._damaged = asyncio.Event()
@@ -58,7 +58,7 @@ class AsyncStore:
         The snapshot is taken after this call began, and ends before it returns.
 
         Raises:
-            StoreError: the file can't be read, now or (see `watch`) at all.
+            StoreError: the file can't be read. If it is corrupt, `watch` raises too.
             Exception: what `function` raises.
         """
         try:
@@ -93,7 +93,7 @@ class AsyncStore:
             raise self._error_of(error) from error
 
     def _error_of(self, error: sqlite3.Error) -> StoreError:
-        """What an error means; `watch` raises it where the file itself is damaged."""
+        """Convert a SQLite error. If the file is corrupt, also make `watch` raise."""
         reason = f"{self.store.path}: {damage(error)}"
         if is_damage(error):
             self._damage = reason
@@ -101,10 +101,10 @@ class AsyncStore:
         return StoreError(reason)
 
     async def flush(self) -> None:
-        """Bring everything that was committed so far into the tables.
+        """Write all commits so far to the tables.
 
         Raises:
-            StoreError: it is in the journal, and will be flushed later.
+            StoreError: the commits remain in the journal for a later flush.
         """
         await self._on_tables(self.store.flush)
 
@@ -115,19 +115,19 @@ class AsyncStore:
             StoreError: some rows may remain.
         """
         await self.flush()
-        left = await self._on_tables(self.store.sweep)
-        while left:
-            left &= await self._on_tables(self.store.sweep)
+        remaining_runs = await self._on_tables(self.store.sweep)
+        while remaining_runs:
+            remaining_runs &= await self._on_tables(self.store.sweep)
 
     async def tables_written(self) -> None:
-        """Return when whatever writes the tables now, such as a flush, has ended."""
+        """Wait for the jobs now queued for the tables, such as a flush."""
         await asyncio.wrap_future(self.store.tables_written())
 
     async def vacuum(self) -> bool:
         """Overwrite whatever was deleted; returns whether the write-ahead log is empty, too.
 
         Raises:
-            StoreError: the disk failed, or writes could not wait.
+            StoreError: the disk failed, or writes interrupted the vacuum.
         """
         return await self._on_tables(self.store.vacuum)
 
@@ -144,20 +144,20 @@ class AsyncStore:
             raise StoreError(f"{self.store.path}: {error}") from error
 
     async def flush_when_quiet(self, every_s: float = FLUSH_QUIET_S) -> None:
-        """Flush when nothing was committed since the last look, or at the latest after LOOKS_MAX.
+        """Flush if nothing was committed since the last check, or after LOOKS_MAX checks.
 
-        So the tables are new for an operator who reads the file, and the next start is short.
+        This keeps the tables current for operators who query the file, and the next startup short.
         """
-        looks, number = LOOKS_MAX, -1
+        checks, number = LOOKS_MAX, -1
 
         async def flush_if_due() -> float:
-            nonlocal looks, number
+            nonlocal checks, number
             self._newest = None  # it would keep flushed memtables in memory
-            looks, before, number = looks + 1, number, self.store.view.number
+            checks, before, number = checks + 1, number, self.store.view.number
             if await self._on_tables(self.store.flush_sealed):
-                looks, number = 0, -1  # a writer that waited for that flush is not idle
-            elif (number == before or looks >= LOOKS_MAX) and not self.store.tables_are_reserved:
-                looks = 0
+                checks, number = 0, -1  # a writer that waited for that flush is not idle
+            elif (number == before or checks >= LOOKS_MAX) and not self.store.tables_are_reserved:
+                checks = 0
                 await self._on_tables(partial(self.store.flush, is_routine=True))
                 await self._on_tables(self.store.sweep)
             return every_s
@@ -165,10 +165,10 @@ class AsyncStore:
         await BackgroundLoop("flush", flush_if_due, retry_s=every_s).run(every_s)
 
     async def watch(self) -> None:
-        """Wait until the file is found damaged.
+        """Wait until corruption is detected in the file.
 
         Raises:
-            StoreError: it is; says what to do.
+            StoreError: describes the corruption and its remedy.
         """
         await self._damaged.wait()
         raise StoreError(self._damage)
@@ -200,7 +200,7 @@ class AsyncStore:
 
 
 def _opened(path: Path) -> sqlite3.Connection:
-    """A connection that has read: only then is the write-ahead log open, too."""
+    """Open a connection and read from it, which also opens the write-ahead log."""
     db = open_reader(path)
     db.execute("SELECT count(*) FROM sqlite_master").fetchone()
     return db

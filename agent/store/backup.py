@@ -1,12 +1,11 @@
-"""Backups, and copies for new agents: one consistent snapshot of a file, without its identity.
+"""Backups and bootstrap snapshots: a consistent copy of a database, without its identity.
 
-Rows, version vector, cursors, lsns and fingerprints are of one read transaction, so that what the
-vector and the cursors claim is there (docs/internals/protocol.md, I2 and I3). Who wrote it is
-information only: a file that is made from a backup gets a new incarnation and a new log, and counts
-as incomplete until the other agents' logs were read. The same format carries an empty region's
-first state from a seed.
+Rows, version vector, cursors, lsns and fingerprints come from one consistent state, so the copy has
+every write that its vector and cursors claim. The source's identity is only informational: a
+restored database gets a new incarnation and a new log, and counts as incomplete until it has read
+its peers' logs. A seed uses the same format to send an empty region its initial state.
 
-The format is agent/store/backup_format.py's. A file appears under its name whole or not at all.
+backup_format.py defines the format. Files are created atomically.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep
 from agent.store.schema import (
     APPLICATION_ID,
-    ELSEWHERE,
+    CORRUPTION_REMEDY,
     checkpoint,
     damage,
     open_reader,
@@ -54,15 +53,15 @@ from agent.store.scratch import scratch_folder
 from agent.store.tables import Tables
 from agent.store.writeback import write_out
 
-SCHEDULED_FOLDER = "scheduled-backup"  # in the data directory, while one is being made
+SCHEDULED_FOLDER = "scheduled-backup"  # in the data directory, while a scheduled backup runs
 RESTORE_NOTE = "restore.note"  # in the data directory, from a restore until the next start
 UNREADABLE = "its data cannot be imported"
 REPLAY_CACHE_KIB = 32 * 1024
-COPY_PAGES = 512  # 2 MiB a step: how often progress is reported, and a copy can be cancelled
+COPY_PAGES = 512  # 2 MiB per step; between steps, a copy reports progress and can be cancelled
 
 
 class Adopted(NamedTuple):
-    """A database from a backup: its new identity, where the former one is, and its vector."""
+    """A restored database: its new identity, the previous database's path, and its vector."""
 
     backup: Backup
     identity: Identity
@@ -82,27 +81,28 @@ def write_backup(  # noqa: PLR0913 -- independent keyword options
     as_of: AsOf | None = None,
     on_vector: Callable[[Mapping[int, int]], object] = lambda _vv: None,
 ) -> Backup:
-    """Back up an agent's file, also while the agent writes to it.
+    """Back up an agent's file, even while the agent writes to it.
 
-    Also the snapshot with which a new agent joins (agent/gossip/snapshots.py), which omits the
-    lists of final standings. They are read last, because a list exists before its certificate.
+    This also creates the snapshot from which a new agent starts (agent/gossip/snapshots.py), which
+    omits the lists of final standings. They are read last, because a list exists before its
+    certificate.
 
     Args:
         gradually: use the disk in short steps, so that a running agent's writes do not wait.
-        as_of: of the agent before this call, for the header.
+        as_of: the agent's freshness before this call, for the header.
         on_vector: called with the version vector of the copy.
 
     Raises:
-        StoreError: `database` can't be read or is damaged, or `target` exists or can't be written.
-            There is no new file then.
+        StoreError: `database` can't be read or is corrupt, or `target` exists or can't be written.
+            No file is created.
     """
     if target.exists() and not overwrite:
         raise StoreError(f"{target}: already exists; choose another file or use --force")
-    copy, batch = _beside(target, ".copy"), _beside(target, ".part")
+    copy, temporary = _append_suffix(target, ".copy"), _append_suffix(target, ".part")
 
     def step(stage: str, done: int, total: int) -> None:
         if gradually:
-            sync_step(copy, batch)
+            sync_step(copy, temporary)
         progress(stage, done, total)
 
     try:
@@ -113,10 +113,12 @@ def write_backup(  # noqa: PLR0913 -- independent keyword options
         if gradually:
             with copy.open("rb") as file:
                 write_out(file.fileno())  # the pages that the journal's commits changed
-        pack(backup, copy, batch, step, list_files(lists_folder(database)) if with_lists else ())
-        batch.replace(target)
+        pack(
+            backup, copy, temporary, step, list_files(lists_folder(database)) if with_lists else ()
+        )
+        temporary.replace(target)
         sync_folder(target.parent)
-    except sqlite3.Error as error:  # the disk filled up beside the copy
+    except sqlite3.Error as error:  # for example, the copy's disk is full
         raise StoreError(f"{target}: cannot be written: {damage(error)}") from error
     except OSError as error:
         raise StoreError(f"{target}: cannot be written: {error.strerror or error}") from error
@@ -124,7 +126,7 @@ def write_backup(  # noqa: PLR0913 -- independent keyword options
         if gradually:
             remove_gradually(copy)
         _remove(copy)
-        _remove(batch)
+        _remove(temporary)
     return backup
 
 
@@ -142,21 +144,20 @@ def adopt(
     Args:
         path: the backup, of this agent or of another one of its ring.
         database: the agent's `tallyring.db`.
-        identity_above: the newest incarnation that the backup knows of this agent -> who the new
-            file belongs to, with an incarnation above that one.
-        former_ring: of the backup, where that is another ring than the identity's.
+        identity_above: given this agent's newest known incarnation, returns a later identity.
+        former_ring: the backup's ring, if it differs from the new identity's.
 
     Raises:
         StoreError: the backup can't be used, or the folder can't be written. The database is then
-            as before.
+            unchanged.
     """
     backup, _ = verify(path, progress)
-    fresh, lists = _beside(database, ".new"), RestoredLists(lists_folder(database))
+    fresh, lists = _append_suffix(database, ".new"), RestoredLists(lists_folder(database))
     try:
         _remove(fresh)
         unpack(path, backup, fresh, progress, lists.path_for)
         with closing(open_writer(fresh)) as connection:
-            identity = _take_over(connection, path, backup, identity_above, former_ring)
+            identity = _assign_identity(connection, path, backup, identity_above, former_ring)
             vv = Tables(connection).vv
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         with fresh.open("rb+") as file:
@@ -178,7 +179,7 @@ def adopt(
 
 @contextmanager
 def opened(path: Path, progress: Progress = in_silence) -> Iterator[tuple[Backup, Tables]]:
-    """The state in a backup or a `tallyring.db`, read from a private copy.
+    """Open the state in a backup or a `tallyring.db`, through a private copy.
 
     Raises:
         StoreError: the file can't be used.
@@ -204,26 +205,26 @@ def opened(path: Path, progress: Progress = in_silence) -> Iterator[tuple[Backup
 
 
 def where_aside(database: Path) -> Path:
-    """The name that a database would be moved to: the first one that is free."""
+    """The first unused `.before-restore-N` path for a database."""
     number = 1
-    while (aside := _beside(database, f".before-restore-{number}")).exists():
+    while (candidate := _append_suffix(database, f".before-restore-{number}")).exists():
         number += 1
-    return aside
+    return candidate
 
 
 @contextmanager
 def _copied(
-    database: Path, copy: Path, progress: Progress, remedy: str = ELSEWHERE
+    database: Path, copy: Path, progress: Progress, remedy: str = CORRUPTION_REMEDY
 ) -> Iterator[Sequence[Segment]]:
-    """Copy a database that may be in use, as of one read transaction; its journal, open.
+    """Copy a database that may be in use, in one read transaction, and yield its open journal.
 
     Args:
-        remedy: what to do where it is damaged.
+        remedy: advice for the error message if the database is corrupt.
     """
     if not database.is_file():
         raise StoreError(f"{database}: no such file")
     _remove(copy)
-    journal = segments(database)  # first: what is flushed from now on is in the tables
+    journal = segments(database)  # opened first, so that a concurrent flush hides no commit
     try:
         _copy_tables(database, copy, progress, remedy)
         yield journal
@@ -238,8 +239,8 @@ def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) ->
 
     try:
         with closing(open_reader(database)) as source, closing(sqlite3.connect(copy)) as target:
-            # An open transaction of its own keeps the copy to this snapshot: without one it would
-            # begin anew with each commit in between.
+            # An explicit transaction pins the snapshot. Without it, every concurrent commit would
+            # restart the copy.
             source.execute("BEGIN")
             tables = source.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
             owner = source.execute("PRAGMA application_id").fetchone()[0]
@@ -248,16 +249,16 @@ def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) ->
             target.execute("PRAGMA synchronous = OFF")  # the final file is synced later
             source.backup(target, pages=COPY_PAGES, progress=report, sleep=0)
             source.execute("COMMIT")  # the agent cannot checkpoint while this is open
-            whole = target.execute("PRAGMA quick_check(1)").fetchone()[0] == "ok"
+            is_intact = target.execute("PRAGMA quick_check(1)").fetchone()[0] == "ok"
     except sqlite3.Error as error:
         raise StoreError(f"{database}: {damage(error, remedy)}") from error
-    if not whole:
-        # What the check says is several lines about pages, of no use to an operator.
+    if not is_intact:
+        # The check's output lists pages, which does not help an operator.
         raise StoreError(f"{database}: is corrupt (integrity check failed): {remedy}")
 
 
 def _complete(copy: sqlite3.Connection, journal: Sequence[Segment]) -> str:
-    """Bring the commits of a journal into a copy of its database.
+    """Replay a journal into a copy of its database.
 
     Returns why acknowledged writes may be missing from the copy; empty if none are.
     """
@@ -272,10 +273,10 @@ def _without_identity(
     """Remove the identity from a copy; returns the backup's header and its version vector."""
     with closing(open_writer(copy)) as connection:
         connection.execute("PRAGMA synchronous = OFF")  # or its checkpoint is one large sync
-        damage_found = _complete(connection, journal)
-        if damage_found:
+        problem = _complete(connection, journal)
+        if problem:
             raise StoreError(
-                f"the backup would lack acknowledged writes: {damage_found}; restart the agent,"
+                f"the backup would lack acknowledged writes: {problem}; restart the agent,"
                 " then back up again"
             )
         with connection:
@@ -302,17 +303,17 @@ def _describe(connection: sqlite3.Connection, path: Path, taken_ms: int) -> Back
     ).fetchone()
     if row is None:
         raise StoreError(f"{path}: contains no data")
-    return Backup(*row, taken_ms, path.stat().st_size)  # type: ignore[call-arg]  # 8 of 10 are its
+    return Backup(*row, taken_ms, path.stat().st_size)  # type: ignore[call-arg]  # 8 columns
 
 
-def _take_over(
+def _assign_identity(
     connection: sqlite3.Connection,
     path: Path,
     backup: Backup,
     identity_above: Callable[[int], Identity],
     former_ring: str,
 ) -> Identity:
-    """Give a database that came from a backup its new owner, in one transaction."""
+    """Give a restored database its new identity, in one transaction."""
     ring = Ring().with_rows(Tables(connection).rows_in(RING_SPACE))
     identity = identity_above(0)
     newest = ring.newest_inc(identity.agent)
@@ -331,7 +332,8 @@ def _take_over(
         (identity.ring, identity.agent, identity.region, identity.inc, identity.log),
     )
     if backup.agent != identity.agent:
-        # All of that log's rows are here. No process writes to the agent's own former log any more.
+        # The backup has the peer's log up to this lsn. This agent's own former log needs no cursor,
+        # because nothing writes to it any more.
         connection.execute(
             "REPLACE INTO cursors VALUES (?, ?, ?)", (backup.log, backup.agent, backup.lsn)
         )
@@ -340,29 +342,29 @@ def _take_over(
 
 
 def _move_aside(database: Path) -> Path | None:
-    """Give a database another name, once all of its commits are in it, where that can be done."""
+    """Keep a database under another name, after replaying its journal if possible."""
     if not database.exists():
         return None
-    aside = where_aside(database)
+    moved_to = where_aside(database)
     with suppress(sqlite3.Error, StoreError), closing(open_writer(database)) as connection:
-        trouble, journal = recover(connection, database)
-        end_journal(journal, is_needed=bool(trouble))
+        problem, journal = recover(connection, database)
+        end_journal(journal, is_needed=bool(problem))
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     for suffix in ("-wal", "-shm"):
         with suppress(FileNotFoundError):
-            _beside(database, suffix).rename(_beside(aside, suffix))
+            _append_suffix(database, suffix).rename(_append_suffix(moved_to, suffix))
     try:
-        aside.hardlink_to(database)  # it stays there until the new one replaces it
-    except OSError:  # this file system has no links
-        database.rename(aside)
-    return aside
+        moved_to.hardlink_to(database)  # the original path stays valid until it is replaced
+    except OSError:  # this file system has no hard links
+        database.rename(moved_to)
+    return moved_to
 
 
-def _beside(path: Path, suffix: str) -> Path:
+def _append_suffix(path: Path, suffix: str) -> Path:
     return path.with_name(path.name + suffix)
 
 
 def _remove(path: Path) -> None:
-    """Remove a temporary file and what SQLite may have left beside it."""
+    """Remove a temporary file and its SQLite auxiliary files."""
     for suffix in ("", "-wal", "-shm", "-journal"):
-        _beside(path, suffix).unlink(missing_ok=True)
+        _append_suffix(path, suffix).unlink(missing_ok=True)

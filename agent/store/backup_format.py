@@ -39,7 +39,7 @@ BLOCK_BYTES = 2**20
 ZSTD_LEVEL = 3
 
 Progress: TypeAlias = Callable[[str, int, int], None]
-"""(what is being done, how much of it is done, of how much); may raise to give up."""
+"""Called with (stage, units done, total units). It may raise to cancel the work."""
 
 AsOf: TypeAlias = dict[str, int | None]
 """By region, the time up to which a backup has its writes; None if that is unknown."""
@@ -54,11 +54,12 @@ class Backup:
     """The header of a backup.
 
     ring, agent, region: where it was taken.
-    inc, seq, log, lsn: as whom that agent wrote, and how far it was. Nothing goes on from these.
+    inc, seq, log, lsn: that agent's identity and position. A restored agent never resumes this
+        incarnation or log.
     cells: how many cells it holds.
-    taken_ms: when, in ms since 1970, by that agent's clock.
-    database_bytes: how large the SQLite file is.
-    as_of: None if the agent was stopped, or older.
+    taken_ms: when it was taken, in ms since 1970, by that agent's clock.
+    database_bytes: the size of the SQLite file.
+    as_of: see `AsOf`; None if the agent was stopped or ran an older version.
     """
 
     ring: str
@@ -85,10 +86,10 @@ def begins_with(path: Path, magic: bytes) -> bool:
 
 
 def verify(path: Path, progress: Progress = in_silence) -> tuple[Backup, bytes]:
-    """(the header of a backup, its SHA-256), after every byte of it was checked.
+    """Verify a whole backup, and return its header and SHA-256.
 
     Raises:
-        StoreError: it is no backup, truncated, damaged, or of a newer version.
+        StoreError: the file is not a backup, is truncated or corrupt, or has a newer format.
     """
     with _opened(path) as file:
         preamble = file.read(_PREAMBLE.size)
@@ -116,20 +117,20 @@ def verify(path: Path, progress: Progress = in_silence) -> tuple[Backup, bytes]:
 
 
 def pack(
-    backup: Backup, copy: Path, batch: Path, progress: Progress, lists: Sequence[Path] = ()
+    backup: Backup, copy: Path, target: Path, progress: Progress, lists: Sequence[Path] = ()
 ) -> None:
-    """Write a backup of a SQLite file and some lists to `batch`, durably.
+    """Write a backup of a SQLite file and some lists to `target`, durably.
 
     Raises:
         OSError: it can't be written.
     """
     header = msgspec.json.encode(
-        {name: it for name, it in asdict(backup).items() if it is not None}
+        {name: value for name, value in asdict(backup).items() if value is not None}
     )
     digest = hashlib.sha256()
     size = -1 if lists else backup.database_bytes
     compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compressobj(size=size)
-    with batch.open("wb") as file:
+    with target.open("wb") as file:
 
         def write(part: bytes) -> None:
             digest.update(part)

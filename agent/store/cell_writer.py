@@ -71,14 +71,14 @@ class CellWriter:
                 records += [cell for cell in cells if cell.slot[0] == RECORD]
                 cells = [cell for cell in cells if cell.slot[0] != RECORD]
             self._write_cells(space, run, cells)
-            kept, gone = [], []
+            kept, deleted = [], []
             for total in totals:
                 if isinstance(total.columns, tuple) and total.columns[3] > 1:
                     kept.append((run, BLOB + total.member, *total.columns, lsn))
                 elif has_deletions:  # a single counter slot is its own total
-                    gone.append((run, total.member))
+                    deleted.append((run, total.member))
             self._db.executemany(PUT_TOTAL, kept)
-            self._db.executemany("DELETE FROM totals WHERE space = ? AND member = ?", gone)
+            self._db.executemany("DELETE FROM totals WHERE space = ? AND member = ?", deleted)
         if records:
             self._write_records(space, records)
 
@@ -86,9 +86,9 @@ class CellWriter:
         """Update existing records in their runs, and append the new ones."""
         db = self._db
         hashes = [key_hash(record.member, key_prefix(record.slot)) for record in records]
-        wanted, candidates = set(hashes), defaultdict[int, list[int]](list)
+        unique_hashes, candidates = set(hashes), defaultdict[int, list[int]](list)
         for run in self._runs[space]:
-            for hashed in common_hashes(read_hashes(db, run), wanted):
+            for hashed in common_hashes(read_hashes(db, run), unique_hashes):
                 candidates[hashed].append(run)
         probes = [
             (run, record.member, record.slot)
@@ -96,11 +96,13 @@ class CellWriter:
             if hashed in candidates
             for run in candidates[hashed]
         ]
-        homes = {probes[at][1:]: probes[at][0] for at, _ in look_up(db, MARKS, probes)}
+        stored_runs = {probes[at][1:]: probes[at][0] for at, _ in look_up(db, MARKS, probes)}
         by_run, new, new_hashes = defaultdict[int, list[Version]](list), [], []
         for record, hashed in zip(records, hashes, strict=True):
-            if hashed in candidates and (home := homes.get((record.member, record.slot))):
-                by_run[home].append(record)
+            if hashed in candidates and (
+                stored_run := stored_runs.get((record.member, record.slot))
+            ):
+                by_run[stored_run].append(record)
             elif record.lsn > 0:
                 new.append(record)
                 new_hashes.append(hashed)
@@ -116,7 +118,7 @@ class CellWriter:
 
     def _write_cells(self, space: bytes, run: int, cells: Sequence[Version]) -> None:
         """Write or delete cells of one run: either only records, or none."""
-        db, old_marks, logged = self._db, self._replaced, self._logged
+        db, old_fingerprints, logged = self._db, self._replaced, self._logged
         for start in range(0, len(cells), BLOCK):
             written, deleted, flips = [], [], 0
             for cell in cells[start : start + BLOCK]:
@@ -125,19 +127,19 @@ class CellWriter:
                     deleted.append((run, member, slot))
                     continue
                 major, minor = cell.major, cell.minor
-                mark = fingerprint_of(space, member, slot, major, minor, body)
-                flips ^= mark
+                fingerprint = fingerprint_of(space, member, slot, major, minor, body)
+                flips ^= fingerprint
                 written.append((
                     run, BLOB + member, BLOB + slot, major, minor, BLOB + body if body else BLOB,
-                    cell.inc, cell.seq, cell.lsn, mark,
+                    cell.inc, cell.seq, cell.lsn, fingerprint,
                 ))  # fmt: skip
                 logged.append((cell.lsn, run, member, slot))
-            old_marks.clear()
-            for _, (_, mark, lsn) in look_up(db, MARKS, deleted):
-                old_marks.append(mark if type(mark) is int else 0)
+            old_fingerprints.clear()
+            for _, (_, fingerprint, lsn) in look_up(db, MARKS, deleted):
+                old_fingerprints.append(fingerprint if type(fingerprint) is int else 0)
                 self._stale_lsns.append(lsn if type(lsn) is int else 0)
             db.executemany("DELETE FROM cells WHERE space = ? AND member = ? AND slot = ?", deleted)
             db.executemany(_UPSERT, written)
-            added = len(written) - len(old_marks)
+            added = len(written) - len(old_fingerprints)
             records = added if cells[0].slot[0] == RECORD else 0
-            add_sums(db, run, Sums(reduce(xor, old_marks, flips), added, records))
+            add_sums(db, run, Sums(reduce(xor, old_fingerprints, flips), added, records))

@@ -1,8 +1,8 @@
-"""Commit queue: feeds all changes of the state to the writer thread, in batches.
+"""Commit queue: feeds all state changes to the writer thread, in batches.
 
-`CommitQueue` is the thread of a `Committer`: callers on the event loop submit operations to bounded
-lanes, the thread takes what waits in one of them as one batch (group commit), and only after the
-commit does it answer and notify the listeners. See ADR 26 for why there are lanes.
+`CommitQueue` runs a `Committer` on a thread. Callers on the event loop submit operations to bounded
+lanes, and the thread commits one lane's queued operations as a batch (group commit). Callers and
+listeners are notified only after the commit. ADR 26 explains the lanes.
 """
 
 from __future__ import annotations
@@ -30,45 +30,45 @@ from agent.store.committer import Commit, Committer
 
 log = structlog.get_logger("tallyring.commit")
 
-# What one transaction takes at the most, but for a larger request, which has one of its own: bounds
-# how long a write waits for the one before.
+# The cost limit of a batch, which bounds how long a write waits for the previous one. A larger
+# request gets a batch of its own.
 BATCH_COST_MAX = 2_000
-# What may wait in each lane. Full means 503 `busy`, and nothing was stored.
+# The capacity of each lane. A full lane rejects operations with 503 `busy` and stores nothing.
 LANE_COST_MAX = 100_000
-# Requests of clients up to this cost do not wait behind larger ones.
+# Client requests up to this cost do not queue behind larger ones.
 SMALL_COST_MAX = 100
-# Larger ones than this are counted beside the writer thread, which only takes over the result.
+# Writes above this cost are applied on a reader thread; the writer only commits the result.
 COUNTED_BESIDE_COST_MIN = 1_000
 # A commit has a fixed cost, and takes the interpreter lock from reads. Under many reads, commits of
 # fewer entries than this are therefore kept apart by a gap that grows with the reads per second.
 GATHERED_COST_MAX = 16
 GAP_PER_READ_S, GAP_S_MIN, GAP_S_MAX = 30e-6, 0.001, 0.02
-COST_PER_S = 20_000  # about how much is done in a second: for Retry-After
+COST_PER_S = 20_000  # approximate throughput, used to compute Retry-After
 
 
 class Receipt(msgspec.Struct, frozen=True):
-    """The answer to an operation, and the durable state that includes it."""
+    """The result of an operation, and the durable state that includes it."""
 
     answer: Answer
     state: State
 
     @property
     def changed(self) -> int:
-        """How many cells were changed; of boards, members and the ring: whether anything was."""
+        """How many cells changed. For board, member and ring operations, whether any did."""
         assert isinstance(self.answer, bool | Merged)
         return self.answer.changed if isinstance(self.answer, Merged) else self.answer
 
 
 @dataclass(slots=True, eq=False)
 class _Lane:
-    """A queue of operations; `cost` is that of the waiting ones and of those in the batch."""
+    """A queue of operations. `cost` includes both queued and running ones."""
 
     waiting: deque[_Waiting] = field(default_factory=deque)
     cost: int = 0
 
 
 class _Waiting(msgspec.Struct, frozen=True):
-    """A submitted operation that is not answered yet."""
+    """A submitted operation that has not completed yet."""
 
     operation: Operation
     answer: asyncio.Future[Receipt]
@@ -79,16 +79,16 @@ class _Waiting(msgspec.Struct, frozen=True):
 class CommitQueue:
     """The writer thread, and the bounded queue in front of it.
 
-    One batch is with the thread at a time. What is submitted meanwhile waits on the event loop: the
-    busier the agent, the larger its commits. An idle thread gets what one turn of the event loop
-    brought in. Small requests of clients, large ones, and what peers and this agent itself bring
-    wait in lanes of their own, which take turns; the small ones have every other turn.
+    The thread runs one batch at a time. Operations submitted meanwhile queue on the event loop, so
+    batches grow with the load. An idle thread gets the operations from one iteration of the loop.
+    Small client requests, large ones, and operations from peers or this agent have separate lanes.
+    The lanes take turns, and small requests get every other turn.
 
     Args:
-        committer: used by the thread alone from `start` on.
+        committer: used only by the writer thread after `start`.
         now_ms: the agent's clock.
-        on_commit: called on the event loop after each batch, before its answers are given.
-        async_store: of its own, to count large requests on; without, the writer thread counts them.
+        on_commit: called on the event loop after each batch, before callers get their results.
+        async_store: dedicated readers that apply large writes; without it, the writer thread does.
         record: called on the writer thread with each durable batch, before it is published.
     """
 
@@ -109,7 +109,7 @@ class CommitQueue:
         self._async_store = async_store
         self._counting = asyncio.Lock()
         self._handover: queue.SimpleQueue[list[_Waiting]] = queue.SimpleQueue()
-        self._thread_is_busy = False  # a batch is with the thread, or about to be
+        self._thread_is_busy = False  # a batch is running or scheduled
         self._handed_s = 0.0  # when the thread got its last batch
         self._gathering: asyncio.TimerHandle | None = None
         self._closed = False
@@ -119,38 +119,39 @@ class CommitQueue:
         self._ended: asyncio.Future[None] | None = None
         self.state = committer.state
         self.cells = committer.cells
-        # What builds the refusal of every operation (a full disk, say), and of those of clients
-        # (this agent leaves, say), by cause; empty: none is refused.
+        # Error factories, by cause. `refusing` rejects all operations, as on a full disk.
+        # `refusing_clients` rejects only those of clients, as when this agent is leaving.
         self.refusing: dict[str, Callable[[], Refused]] = {}
         self.refusing_clients: dict[str, Callable[[], Refused]] = {}
 
     async def submit(self, operation: Operation) -> Receipt:
-        """Have an operation applied and made durable.
+        """Apply an operation and wait until it is durable.
 
         Raises:
-            Refused: nothing was stored; `busy` where the queue is full or the agent is stopping.
-            Indefinite: the store failed while committing, and this agent ends.
+            Refused: nothing was stored; `busy` if the queue is full or the agent is stopping.
+            Indefinite: the store failed while committing, and the agent exits.
         """
         if self.refusing or self.refusing_clients:
             self.check_refusing(from_client=operation.from_client)
         if isinstance(operation, StoreOperation) and self._async_store:
-            # It writes the tables on the writer thread, which would wait for a flush.
-            with suppress(StoreError):  # the writer meets it, too, and says so
-                if isinstance(operation, RepairCorrupt):  # it comes behind all that was committed
+            # This operation writes the tables. Wait here, so that a flush does not block the
+            # writer.
+            with suppress(StoreError):  # the writer thread will hit and report the same error
+                if isinstance(operation, RepairCorrupt):  # needs all earlier commits flushed
                     await self._async_store.flush()
                 else:
                     await self._async_store.tables_written()
         cost = operation.cost
         lane = self._lane_of(operation, cost)
-        why = self.why_busy(lane, cost)
-        if why:
+        reason = self.why_busy(lane, cost)
+        if reason:
             wait_s = 1 + lane.cost // COST_PER_S
             hint = f"try again in {wait_s} s"
-            raise Unavailable("busy", why, hint=hint, retry_after_s=wait_s)
+            raise Unavailable("busy", reason, hint=hint, retry_after_s=wait_s)
         if cost > COUNTED_BESIDE_COST_MIN and isinstance(operation, Write) and self._async_store:
             lane.cost += cost
             try:
-                async with self._counting:  # the next one is to see what this one changes
+                async with self._counting:  # the next large write must see this one's changes
                     return await self._wait(
                         await self._counted(operation, self._async_store), 0, lane
                     )
@@ -159,16 +160,16 @@ class CommitQueue:
         return await self._wait(operation, cost, lane)
 
     def check_refusing(self, *, from_client: bool) -> None:
-        """Raise what is refused now (see `refusing`): to everybody, or also to clients."""
+        """Raise the first error in `refusing` or, for a client, in `refusing_clients`."""
         clients = self.refusing_clients if from_client else {}
         for refusal in (*self.refusing.values(), *clients.values()):
             raise refusal()
 
     async def _counted(self, write: Write, async_store: AsyncStore) -> Operation:
-        """A large write, counted beside the writer thread."""
+        """Apply a large write to a snapshot on a reader thread."""
         count, now_ms = self._committer.count, self._now_ms()
         operation: Operation = write
-        with suppress(StoreError, DamagedCell):  # the writer thread meets it, too, and says so
+        with suppress(StoreError, DamagedCell):  # the writer thread will report the same error
             operation = await async_store.read(lambda snapshot: count(write, snapshot, now_ms))
         if self._closed:
             raise Unavailable("busy", "this agent is stopping")
@@ -192,7 +193,7 @@ class CommitQueue:
         return await answer
 
     def _is_small(self) -> bool:
-        """Whether only a few entries of clients wait."""
+        """Whether only a few client entries are queued."""
         if self._large.waiting or self._internal.waiting or not self._small.waiting:
             return False
         return self._small.cost < GATHERED_COST_MAX
@@ -227,7 +228,7 @@ class CommitQueue:
             self._handover.put(batch)
 
     def _write(self) -> None:
-        """The writer thread: an empty batch ends it."""
+        """Run the writer thread until it receives an empty batch."""
         assert self._loop is not None
         failure: BaseException | None = None
         batch: list[_Waiting] = []
@@ -238,13 +239,13 @@ class CommitQueue:
                     self._record([item.operation for item in batch], commit.answers)
                 self._loop.call_soon_threadsafe(self._publish, batch, commit)
                 del commit
-                batch = []  # nothing of it is kept until the next one comes
-        except BaseException as error:  # noqa: BLE001 -- handed to `watch`, which ends the agent
+                batch = []  # release its memory while waiting for the next batch
+        except BaseException as error:  # noqa: BLE001 -- passed to `watch`, which stops the agent
             failure = error
         self._loop.call_soon_threadsafe(self._end, batch, failure)
 
     def _publish(self, batch: list[_Waiting], commit: Commit) -> None:
-        """Make a commit visible, notify the listeners, answer: in this order, on the event loop."""
+        """On the event loop, make a commit visible, then notify listeners, then callers."""
         for item in batch:
             item.lane.cost -= item.cost
             self._revisions -= item.operation.is_revision
@@ -252,14 +253,16 @@ class CommitQueue:
         self.state = commit.state
         self.cells = commit.cells
         if commit.replaced:
-            inc, why = f"{commit.state.inc:x}", commit.replaced
-            log.warning("incarnation_replaced", inc=inc, cause=why.cause, detail=why.detail)
+            inc, retirement = f"{commit.state.inc:x}", commit.replaced
+            log.warning(
+                "incarnation_replaced", inc=inc, cause=retirement.cause, detail=retirement.detail
+            )
         for reason in commit.failures:
             log.error("transaction_failed", error=reason)
         failure: Exception | None = None
         try:
             self._on_commit(commit)
-        except Exception as error:  # noqa: BLE001 -- ends the agent, after the answers are given
+        except Exception as error:  # noqa: BLE001 -- stops the agent, after callers get results
             failure = error
         for item, answer in zip(batch, commit.answers, strict=True):
             if item.answer.done():
@@ -274,7 +277,7 @@ class CommitQueue:
     # --- the lanes ----------------------------------------------------------------------------
 
     def why_busy(self, lane: _Lane | None = None, cost: int = 1) -> str:
-        """Why a lane takes no more now; empty if it does."""
+        """Why a lane cannot accept an operation of this cost; empty if it can."""
         if self._closed:
             return "this agent is stopping"
         lane = lane or self._small
@@ -287,7 +290,7 @@ class CommitQueue:
 
     @property
     def clients_wait(self) -> bool:
-        """Whether an operation of a client was taken and is not committed yet."""
+        """Whether a client operation was accepted and is not committed yet."""
         return bool(self._small.cost or self._large.cost)
 
     @property
@@ -304,7 +307,7 @@ class CommitQueue:
             return self._internal
         return self._small if cost <= SMALL_COST_MAX else self._large
 
-    # --- start and end ------------------------------------------------------------------------
+    # --- startup and shutdown -----------------------------------------------------------------
 
     def start(self) -> None:
         """Start the writer thread. Call on the event loop."""
@@ -313,10 +316,10 @@ class CommitQueue:
         self._thread.start()
 
     async def stop(self) -> None:
-        """Refuse new operations, commit those that wait, and end the thread.
+        """Reject new operations, commit the queued ones, and stop the thread.
 
         Raises:
-            Exception: what ended the thread, if it was not this call.
+            Exception: the error that stopped the thread, if it failed.
         """
         if not self._closed:
             self._closed = True
@@ -325,7 +328,7 @@ class CommitQueue:
         await self.watch()
 
     async def watch(self) -> None:
-        """Return when the thread has ended; raise what ended it."""
+        """Wait for the thread to exit, and raise its error if it failed."""
         assert self._ended is not None
         await asyncio.shield(self._ended)
 

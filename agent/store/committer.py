@@ -135,8 +135,8 @@ class Committer:
             hit = [self._reads(each, error.key, now_ms) for each in operations]
             if not any(hit):  # the cell is in no operation's read set
                 return [copy_of(failure) for _ in operations]
-            left = [each for each, is_hit in zip(operations, hit, strict=True) if not is_hit]
-            others = iter(self._run_or_fail(commit, left, now_ms) if left else ())
+            unaffected = [each for each, is_hit in zip(operations, hit, strict=True) if not is_hit]
+            others = iter(self._run_or_fail(commit, unaffected, now_ms) if unaffected else ())
             return [copy_of(failure) if is_hit else next(others) for is_hit in hit]
         except (sqlite3.Error, OSError, OverflowError) as error:
             # OverflowError: no value from a peer may crash an agent (boards/possible.py).
@@ -161,12 +161,12 @@ class Committer:
     ) -> Sequence[Answer]:
         """Run one transaction and record its effects in `commit`; returns its results."""
         match operations[0]:
-            case RepairCorrupt() as mend:
-                if self.state.inc in mend.lost:  # first, because the repair removes the evidence
+            case RepairCorrupt() as repair:
+                if self.state.inc in repair.lost:  # first, because the repair removes the evidence
                     detail = "one of its cells was lost to corruption"
                     retirement = RetireIncarnation(self.state.inc, Cause.BEHIND, detail)
                     self._run_transaction(commit, [retirement], now_ms)
-                return [self._repair(commit, mend)]
+                return [self._repair(commit, repair)]
             case MarkUnchanged() as mark:
                 return [not mark.is_outdated(self.state) and self._store.mark_unchanged(mark)]
             case DropSpaces(spaces):

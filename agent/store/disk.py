@@ -1,7 +1,7 @@
 """Disk check: detects removed files, a full disk and a read-only file system.
 
-SQLite goes on writing to a file that has no name any more. What it stores then ends with the
-process; so writes are refused, and the database is written back when the agent ends.
+SQLite keeps writing to an unlinked file, whose data is lost when the process exits. In that case
+the agent rejects writes, and saves the database to a new file on shutdown.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from agent.store.backup import where_aside
 from agent.store.lock import device_and_inode, sync_folder
 
 TEMPORARY_SUFFIX = ".written-back"
-END_IT = (
+FILES_MOVED_HINT = (
     "move the files back, or stop this agent with SIGTERM (never kill -9) and restart it: on"
     " shutdown it saves its open database and logs the path"
 )
 
 
 class Fault(NamedTuple):
-    """A fault of the disk, and what an operator does about it."""
+    """A disk fault and its remedy."""
 
     detail: str
     hint: str
@@ -32,23 +32,23 @@ class Disk:
     """The disk of an open database.
 
     Args:
-        free_min_bytes: the room below which the disk counts as full.
+        free_min_bytes: the free space below which the disk counts as full.
     """
 
     def __init__(self, database: Path, free_min_bytes: int) -> None:
         self._database = database
         self._free_min_bytes = free_min_bytes
-        self._ids = {path: device_and_inode(path) for path in (database, *_beside(database))}
+        self._ids = {path: device_and_inode(path) for path in (database, *_wal_files(database))}
 
     def fault(self) -> Fault | None:
-        """The disk's fault now; None if it keeps what is written."""
+        """The current fault; None if the disk can store writes."""
         if moved := self._moved():
-            return Fault(moved, END_IT)
+            return Fault(moved, FILES_MOVED_HINT)
         folder = self._database.parent
         try:
             disk = os.statvfs(folder)
         except OSError as error:
-            return Fault(f"{folder} is not accessible: {error.strerror}", END_IT)
+            return Fault(f"{folder} is not accessible: {error.strerror}", FILES_MOVED_HINT)
         if disk.f_flag & os.ST_RDONLY:
             return Fault(f"the disk of {folder} is read-only", "remount the file system read-write")
         free = disk.f_bavail * disk.f_frsize
@@ -60,14 +60,14 @@ class Disk:
     def write_back(self, copy_to: Callable[[Path], None]) -> Path | None:
         """Write the database to disk again after its files were removed or replaced.
 
-        Where another database stands there by now, it goes beside that one, under the name that
-        `tallyring restore` gives to a former one. Nothing may be written after this.
+        If another database now has its path, it is saved under the name that `tallyring restore`
+        gives to a replaced database. Nothing may be written after this.
 
         Args:
-            copy_to: writes all that is stored into a new file, durably.
+            copy_to: copies the whole database into a new file, durably.
 
         Returns:
-            Where it was written; None where that was not needed.
+            The path written; None if the files were still in place.
 
         Raises:
             OSError, sqlite3.Error: it could not be written.
@@ -81,8 +81,8 @@ class Disk:
         temporary = target.with_name(target.name + TEMPORARY_SUFFIX)
         temporary.unlink(missing_ok=True)
         copy_to(temporary)
-        for path in _beside(self._database):
-            # SQLite would read a write-ahead log into whatever database stands beside it.
+        for path in _wal_files(self._database):
+            # SQLite would apply a leftover write-ahead log to any database at that path.
             if target == self._database or device_and_inode(path) == self._ids[path]:
                 path.unlink(missing_ok=True)
         temporary.replace(target)
@@ -90,13 +90,13 @@ class Disk:
         return target
 
     def _moved(self) -> str:
-        """A sentence on the first file that was removed or replaced; empty if none was."""
-        for path, own in self._ids.items():
-            now = device_and_inode(path)
-            if now != own:
-                return f"{path} was {'replaced' if now else 'removed'} while it was in use"
+        """Describe the first file that was removed or replaced; empty if none was."""
+        for path, original_id in self._ids.items():
+            current_id = device_and_inode(path)
+            if current_id != original_id:
+                return f"{path} was {'replaced' if current_id else 'removed'} while it was in use"
         return ""
 
 
-def _beside(database: Path) -> list[Path]:
+def _wal_files(database: Path) -> list[Path]:
     return [database.with_name(database.name + suffix) for suffix in ("-wal", "-shm")]

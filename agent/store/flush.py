@@ -1,11 +1,12 @@
-"""Flush: brings commits from the journal into the tables, in key order, as one transaction.
+"""Flush: writes commits from the journal to the tables, in key order, as one transaction.
 
-The tables are always one whole earlier state: cells, vector, cursors and numbers of one commit.
-Nothing but the newest value of a cell is written, however often it changed. A flush that was cut
-short changed nothing, and one that is repeated passes over what is there already; so recovery after
-a crash is a flush, too.
+The tables always hold a consistent earlier state: the cells, vector, cursors and counters as of one
+commit. Only the newest value of each cell is written. An interrupted flush changes nothing, and a
+repeated one skips the commits already stored, so crash recovery is also a flush.
 
-    python -m agent.store.flush FILE     beside an agent, which writes it a line for each flush
+An agent runs this module as a child process, and sends it one line per flush:
+
+    python -m agent.store.flush FILE IDS
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class Merged:
         self.numbers: Numbers | None = None
 
     def add(self, changes: Changes) -> None:
-        """Take over the next commit."""
+        """Merge the next commit."""
         memtable = self.memtables[-1]
         totals = {(space, member): total for space, member, total in changes.totals}
         memtable.drop(changes.dropped)
@@ -71,7 +72,7 @@ class Merged:
         for log in changes.forgotten:
             self.cursors[log] = None
         for log, reading in changes.cursors.items():
-            self.cursors.pop(log, None)  # they stand in the order in which they moved
+            self.cursors.pop(log, None)  # keep cursors ordered by their last update
             self.cursors[log] = reading
         self.number, self.numbers = changes.number, changes.numbers
 
@@ -82,22 +83,22 @@ def flush(
     boot: Boot | None = None,
     bytes_max: int = sys.maxsize,
 ) -> None:
-    """Write commits into the tables; those that are there already are passed over.
+    """Write commits to the tables, skipping those that are already there.
 
     Args:
-        boot: of the agent's process that made them, where this may be another one: then nothing is
-            written once the next agent has begun, whose commits have numbers of their own.
+        boot: the agent process that made the commits, if the caller is another process. Nothing is
+            written once a newer agent process has started, because it numbers its own commits.
         bytes_max: how much is merged in memory before it is written, in the same transaction.
 
     Raises:
-        StoreError: a commit is missing: those before it were written. Or another process has begun.
+        StoreError: a commit is missing (earlier ones were written), or another agent has started.
         sqlite3.Error: nothing was changed.
     """
     merged, missing = Merged(), ""
     with db:
         db.execute("BEGIN IMMEDIATE")
-        number, *begun = db.execute("SELECT commits, boot, nonce FROM state").fetchone()
-        if boot is not None and boot != Boot(*begun):
+        number, *stored_boot = db.execute("SELECT commits, boot, nonce FROM state").fetchone()
+        if boot is not None and boot != Boot(*stored_boot):
             raise StoreError("another process has opened this database")
         for changes in commits:
             if changes.number <= number:
@@ -118,7 +119,7 @@ def flush(
 
 
 def write(db: sqlite3.Connection, merged: Merged, numbers: Numbers) -> None:
-    """Write the newest of everything into the tables, within a transaction."""
+    """Write merged commits to the tables, within the caller's transaction."""
     for memtable in merged.memtables:
         for space in memtable.dropped:
             drop(db, space)
@@ -134,7 +135,7 @@ def write(db: sqlite3.Connection, merged: Merged, numbers: Numbers) -> None:
             db.execute("DELETE FROM cursors WHERE log = ?", (log,))
         else:
             db.execute("REPLACE INTO cursors VALUES (?, ?, ?)", (log, *reading))
-    # The copies of those finals whose live standings have changed, or show members again.
+    # Mark the final standings whose windows have changed, or whose members were unbanned.
     late = [(space,) for memtable in merged.memtables for space in memtable.late]
     db.executemany("UPDATE finals SET late = 1 WHERE space = ?", late)
     _note_lifted(db, merged.lifted)
@@ -146,10 +147,10 @@ def write(db: sqlite3.Connection, merged: Merged, numbers: Numbers) -> None:
 
 
 def _note_lifted(db: sqlite3.Connection, lifted: Iterable[tuple[bytes, str]]) -> None:
-    """Mark the copies of those finals whose live standings show members again.
+    """Mark final standings as late if their window has a member whose ban was lifted.
 
     Args:
-        lifted: (member, scope). Every window of the scope's board is marked.
+        lifted: (member, scope) pairs. Every window of the scope's board is checked.
     """
     for member, scope in lifted:
         prefix = board_prefix(board_in(scope))
@@ -161,11 +162,11 @@ def _note_lifted(db: sqlite3.Connection, lifted: Iterable[tuple[bytes, str]]) ->
         )
 
 
-def replay(db: sqlite3.Connection, found: Sequence[Segment]) -> str:
-    """Bring the commits of a journal into the tables of its database.
+def replay(db: sqlite3.Connection, journal: Sequence[Segment]) -> str:
+    """Replay a journal into the tables of its database.
 
-    Segments of another process than the last one in the database are passed over. Returns what is
-    wrong: why commits that were answered may be missing; empty if none are.
+    Only segments of the last process that the database records are used. Returns why acknowledged
+    commits may be missing; empty if none are.
 
     Raises:
         sqlite3.Error: nothing was changed.
@@ -173,48 +174,48 @@ def replay(db: sqlite3.Connection, found: Sequence[Segment]) -> str:
     boot, nonce, clean, commits = db.execute(
         "SELECT boot, nonce, clean, commits FROM state"
     ).fetchone()
-    mine = [segment for segment in found if segment.boot == (boot, nonce)]
-    troubles = []
-    if not mine and not clean and boot and commits:
-        troubles.append("the journal of the last process is missing")
-    troubles += [
+    own_segments = [segment for segment in journal if segment.boot == (boot, nonce)]
+    problems = []
+    if not own_segments and not clean and boot and commits:
+        problems.append("the journal of the last process is missing")
+    problems += [
         f"{segment.path}: its header is corrupt"
-        for segment in found
+        for segment in journal
         if segment.boot == NO_BOOT and not segment.is_empty
     ]
 
-    def whole() -> Iterator[Changes]:
-        """The commits up to a damaged one."""
+    def intact_commits() -> Iterator[Changes]:
+        """Yield the commits before the first corrupt one."""
         try:
-            yield from chain.from_iterable(segment.changes() for segment in mine)
+            yield from chain.from_iterable(segment.changes() for segment in own_segments)
         except (StoreError, OSError) as error:
-            troubles.append(str(error))
+            problems.append(str(error))
 
     try:
-        flush(db, whole(), bytes_max=REPLAY_BYTES_MAX)
+        flush(db, intact_commits(), bytes_max=REPLAY_BYTES_MAX)
     except StoreError as error:
-        troubles.append(str(error))
+        problems.append(str(error))
     (commits,) = db.execute("SELECT commits FROM state").fetchone()
-    if not troubles and any(segment.first > commits + 1 for segment in mine):
-        troubles.append(f"the commits after {commits} are missing")
-    return "; ".join(troubles)
+    if not problems and any(segment.first > commits + 1 for segment in own_segments):
+        problems.append(f"the commits after {commits} are missing")
+    return "; ".join(problems)
 
 
 def recover(db: sqlite3.Connection, database: Path) -> tuple[str, list[Segment]]:
-    """Bring what the last process left in its journal into the tables.
+    """Replay the previous process's journal into the tables.
 
-    Returns what is wrong, as `replay` does, and that journal: it is to be kept until the next
-    process has one of its own.
+    Returns the result of `replay`, and that journal. The caller must keep the journal until the new
+    process has created its own.
 
     Raises:
         StoreError: the journal can't be read.
         sqlite3.Error: nothing was changed.
     """
-    found = segments(database)
+    journal = segments(database)
     boot = db.execute("SELECT boot, nonce FROM state").fetchone()
-    trouble = replay(db, found)
-    end_journal([segment for segment in found if segment.boot != boot], is_needed=True)
-    return trouble, [segment for segment in found if segment.boot == boot]
+    problem = replay(db, journal)
+    end_journal([segment for segment in journal if segment.boot != boot], is_needed=True)
+    return problem, [segment for segment in journal if segment.boot == boot]
 
 
 def end_journal(journal: Iterable[Segment], *, is_needed: bool) -> None:
@@ -227,15 +228,15 @@ def end_journal(journal: Iterable[Segment], *, is_needed: bool) -> None:
 
 
 def main(database: Path, ids: str) -> int:
-    """Flush the segments named on standard input, a line a flush.
+    """Flush the segments named on standard input, one line per flush.
 
     The response to each is DURABLE, SYNC_FAILED, or an empty line after any other failure.
 
     Args:
-        ids: of the files that the agent has open; see file_ids.
+        ids: identifies the files that the agent has open; see file_ids.
     """
-    gc.disable()  # rows have no cycles, and are very many
-    if file_ids(database) != ids:  # they were removed or replaced: these are not the agent's
+    gc.disable()  # rows are numerous and have no reference cycles
+    if file_ids(database) != ids:  # the agent's files were removed or replaced
         return 1
     files = [os.open(name, os.O_RDONLY) for name in (database, f"{database}-wal")]  # until exit
     with closing(open_flusher(database)) as db, closing(open_reader(database)) as reader:
@@ -244,12 +245,12 @@ def main(database: Path, ids: str) -> int:
         if file_ids(database) != ids:
             return 1
         for line in sys.stdin:
-            told = [opened(Path(name)) for name in json.loads(line)]
-            commits = (changes for segment in told for changes in segment.changes())
+            journal = [opened(Path(name)) for name in json.loads(line)]
+            commits = (changes for segment in journal for changes in segment.changes())
             response = b"\n"
             try:
                 with synced_gradually(db, reader, *files):
-                    flush(db, commits, told[0].boot)
+                    flush(db, commits, journal[0].boot)
                 response = DURABLE
                 db.execute("PRAGMA shrink_memory")
             except (sqlite3.Error, StoreError):
@@ -258,7 +259,7 @@ def main(database: Path, ids: str) -> int:
                 with suppress(OSError):
                     os.write(sys.stdout.fileno(), SYNC_FAILED)
                 os._exit(1)
-            for segment in told:
+            for segment in journal:
                 os.close(segment.file)
             with suppress(BrokenPipeError):  # the agent was killed
                 os.write(sys.stdout.fileno(), response)

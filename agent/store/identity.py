@@ -32,8 +32,8 @@ class Life:
 
     boot: the number of that process; 0 for a new file.
     nonce: its random number.
-    clean: whether it ended by its own will, with everything answered and stored.
-    retired_because: why `inc` may not go on, if that is known already.
+    clean: whether it shut down cleanly, with every operation completed and stored.
+    retired_because: why `inc` must not be resumed, if that is already known.
     seq: the last commit of `inc`.
     lsn: the last change in `log`.
     """
@@ -49,7 +49,7 @@ class Life:
 
 
 def identity_of(config: Config, now_ms: int, above: int = 0) -> Identity:
-    """A new identity for an agent, with an incarnation above another one."""
+    """A new identity for an agent, with an incarnation greater than `above`."""
     inc, log = new_identity(now_ms, above)
     return Identity(config.ring.name, config.name, config.agent.region, inc, log)
 

@@ -3,10 +3,10 @@
     segment = "TALLYJNL" | version: 1 byte | boot, nonce, first commit: 8 bytes each | records
     record  = length: 4 bytes | CRC-32 of the length | CRC-32 of the commit | commit
 
-Each commit is one record, durable before it is answered (rule Y). A segment belongs to one process,
-by its boot number and nonce, which the database names as well: beside another database, or beside
-an older copy of it, it is not replayed. Commits are numbered, so one that is in the tables already
-is passed over, and a gap is noticed. flush.py brings the commits into the tables.
+Each commit is one record, synced before the commit is acknowledged. A segment identifies its
+process by boot number and nonce. The database records these too, so a segment is not replayed into
+another database or a copy from an earlier process. Commits are numbered, so a replay skips those
+already in the tables and detects gaps. flush.py writes the commits to the tables.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ SUFFIX = "-commits-"  # SQLite's own files end with -journal, -wal and -shm
 
 
 class Numbers(msgspec.Struct, array_like=True, gc=False):
-    """The numbers of a state that change with its cells: see agent.replica.state.State.
+    """The scalar fields of agent.replica.state.State that a commit can change.
 
-    They are in the order in which flush.py writes them.
+    The field order must match the UPDATE statement in flush.py.
     """
 
     inc: int
@@ -57,18 +57,20 @@ class Numbers(msgspec.Struct, array_like=True, gc=False):
 
 
 class Changes(msgspec.Struct, array_like=True):
-    """What one commit changes.
+    """The changes of one commit.
 
-    number: of the commit; each has one above the one before.
-    lsn: of the row before the first.
+    number: the commit number. Commits are numbered consecutively.
+    lsn: the lsn before that of the first row.
     rows: new values of cells.
-    totals: (space, member, its total); None for a member without one. Those that follow from one
-        cell are left out, unless others were deleted. Sums beyond 64 bits, which only faulty agents
-        bring about, are digits.
-    deleted: cells that cease to exist.
-    late: spaces of closed windows that changed. lifted: (member, board) of bans that ended.
-    vv, seen, fences, cursors: what is new in them; forgotten: cursors that are not kept.
-    dropped: spaces that cease to exist, with all their cells and totals.
+    totals: (space, member, total or None). Totals that follow from a single counter slot are
+        omitted, unless the commit deletes cells. Scores beyond 64 bits, which only faulty agents
+        cause, are stored as decimal digits.
+    deleted: the keys of deleted cells.
+    late: the spaces of closed windows that changed.
+    lifted: (member, scope) of each ban that ended.
+    vv, seen, fences, cursors: their new or changed entries.
+    forgotten: the log ids of deleted cursors.
+    dropped: spaces that are deleted with all their cells and totals.
     counters: further changes, which follow the rows in the log.
     """
 
@@ -95,9 +97,11 @@ decode = msgspec.msgpack.Decoder(Changes).decode
 
 @dataclass(slots=True)
 class Segment:
-    """One file of the journal, which stays open even if it is removed.
+    """One file of the journal. It stays readable if another process unlinks it.
 
-    boot: whose it is. first: the number of its first commit. size: up to where it was written.
+    boot: the process that wrote it.
+    first: the number of its first commit.
+    size: the bytes written so far.
     """
 
     path: Path
@@ -112,27 +116,27 @@ class Segment:
         return self.size <= _HEADER.size
 
     def changes(self) -> Iterator[Changes]:
-        """Its commits, in order. A running agent may truncate a failed write meanwhile.
+        """Yield the commits in order. A running agent may truncate a failed write meanwhile.
 
         Raises:
-            StoreError: a record is damaged that was written whole.
+            StoreError: a completely written record is corrupt.
         """
         at, size = _HEADER.size, os.fstat(self.file).st_size
         while at + _RECORD.size <= size:
             if len(header := os.pread(self.file, _RECORD.size, at)) < _RECORD.size:
                 return
-            length, of_length, checksum = _RECORD.unpack(header)
-            if of_length != _of_length(length):
+            length, length_checksum, checksum = _RECORD.unpack(header)
+            if length_checksum != _length_checksum(length):
                 if any(os.pread(self.file, size - at, at)):
                     raise StoreError(f"{self.path}: the record at byte {at} is corrupt")
-                return  # a machine that stopped may leave zeros where it was to write
+                return  # a machine crash can leave zeros in place of an unfinished write
             at += _RECORD.size
             data = os.pread(self.file, length, at)
             at += length
             if len(data) < length or crc32(data) != checksum:
                 if len(data) == length and at < size:  # a later record shows it was durable
                     raise StoreError(f"{self.path}: the record before byte {at} is corrupt")
-                return  # cut off by a crash: nobody has an answer to it
+                return  # torn by a crash, so it was never acknowledged
             yield decode(data)
 
     def remove(self) -> None:
@@ -148,18 +152,18 @@ class Segment:
 
 @dataclass(slots=True)
 class Journal:
-    """The journal that a process writes beside its database."""
+    """The journal that a process writes in its database's directory."""
 
     database: Path
     boot: Boot
     segment: Segment = field(init=False)
-    is_uncertain: bool = False  # whether the last commit may be stored or not
+    is_uncertain: bool = False  # true if it is unknown whether the last commit was stored
 
     def begin(self, number: int) -> None:
         """Begin the segment whose first commit will have this number.
 
         Raises:
-            OSError: it can't be written; the one before goes on.
+            OSError: it can't be written; the previous segment stays in use.
         """
         name = f"{self.database.name}{SUFFIX}{self.boot.number:016x}-{number:016x}"
         path = self.database.with_name(name)
@@ -180,10 +184,10 @@ class Journal:
         Raises:
             OverflowError: it holds a number beyond 64 bits.
             OSError: it was not stored.
-            StoreError: it is unknown whether it was stored: this process must end.
+            StoreError: it is unknown whether it was stored: this process must exit.
         """
         data, segment = encode(changes), self.segment
-        record = _RECORD.pack(len(data), _of_length(len(data)), crc32(data)) + data
+        record = _RECORD.pack(len(data), _length_checksum(len(data)), crc32(data)) + data
         try:
             written = 0
             while written < len(record):
@@ -201,37 +205,38 @@ class Journal:
         segment.size += len(record)
 
 
-def _of_length(length: int) -> int:
+def _length_checksum(length: int) -> int:
     return crc32(length.to_bytes(4))
 
 
 def segments(database: Path) -> list[Segment]:
-    """The segments beside a database, in order, opened to be read.
+    """Open a database's segments for reading, in order.
 
     Raises:
         StoreError: one can't be read, or is of a newer version.
     """
     while True:
-        found: list[Segment] = []
+        journal: list[Segment] = []
         with ExitStack() as on_failure:
             try:
                 for path in sorted(database.parent.glob(f"{glob.escape(database.name)}{SUFFIX}*")):
-                    found.append(opened(path))
-                    on_failure.callback(os.close, found[-1].file)
-            except FileNotFoundError:  # it was flushed in this moment, and the next one is new
+                    journal.append(opened(path))
+                    on_failure.callback(os.close, journal[-1].file)
+            # A flush just removed it; list again to include its successor.
+            except FileNotFoundError:
                 continue
             on_failure.pop_all()
-            return found
+            return journal
 
 
 def remove_unused(database: Path) -> None:
-    """Remove the segments that were set aside: they may have names that were erased since."""
+    """Delete quarantined segments, which may contain names that have since been erased."""
     for path in database.parent.glob(f"{glob.escape(database.name)}{UNUSED}*"):
         path.unlink(missing_ok=True)
 
 
 def opened(path: Path) -> Segment:
-    """A segment, opened to be read.
+    """Open a segment for reading.
 
     Raises:
         FileNotFoundError
@@ -245,7 +250,7 @@ def opened(path: Path) -> Segment:
         raise StoreError(f"{path}: cannot be read: {error.strerror}") from error
     try:
         header = os.pread(file, _HEADER.size, 0)
-    except OSError:  # treated as a damaged header: it names no process
+    except OSError:  # treated as a corrupt header, which identifies no process
         header = b""
     if len(header) < _HEADER.size or not header.startswith(MAGIC):
         header = _HEADER.pack(MAGIC, VERSION, *NO_BOOT, 0)

@@ -84,12 +84,12 @@ def _stored_hashes(
     return _little_endian(array("I", row[0]))
 
 
-def common_hashes(stored: Sequence[int], wanted: set[int]) -> set[int]:
-    """Those of the wanted hashes that are among a run's."""
-    if 16 * len(wanted) >= len(stored):
-        return wanted.intersection(stored)
+def common_hashes(stored: Sequence[int], hashes: set[int]) -> set[int]:
+    """The intersection of `hashes` with a run's sorted hashes."""
+    if 16 * len(hashes) >= len(stored):
+        return hashes.intersection(stored)
     last = len(stored) - 1
-    return {value for value in wanted if stored[bisect_left(stored, value, 0, last)] == value}
+    return {value for value in hashes if stored[bisect_left(stored, value, 0, last)] == value}
 
 
 def _little_endian(values: array[int]) -> array[int]:
@@ -201,9 +201,9 @@ def runs_with_keys(
     by_hash: dict[int, list[SlotGroup]] = {}
     for group in groups:
         by_hash.setdefault(key_hash(group[1], group[2]), []).append(group)
-    wanted = set(by_hash)
+    hashes = set(by_hash)
     for run in runs:
         stored = _stored_hashes(db, run, SEARCH_COST_BYTES * len(groups))
-        for hashed in wanted if stored is None else common_hashes(stored, wanted):
+        for hashed in hashes if stored is None else common_hashes(stored, hashes):
             for group in by_hash[hashed]:
                 yield group, run

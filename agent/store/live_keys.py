@@ -93,7 +93,7 @@ class LiveKeys:
             self._classify(opened, outcome.state)
 
     def _open(self, space: bytes, state: State) -> _Bucket | None:
-        """Start tracking a space, unless it is closed or no bucket."""
+        """Start tracking a space, unless it is closed or is not a key bucket."""
         place, decoded = series_window_of(space), decode_space(space)
         if place is None or decoded is None or _is_closed(space, place, state):
             return None

@@ -1,4 +1,4 @@
-"""Data folder: names the database, gives files their owner, locks it for one process."""
+"""Data directory: file names, ownership, syncing, and the lock that admits one process."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ def locked(
     held: str = "another agent is running on it",
     on_wait: Callable[[], object] = lambda: None,
 ) -> Iterator[int]:
-    """Hold the data folder: two processes on one file would write one incarnation's slots.
+    """Lock the data directory, so that two processes never write as the same incarnation.
 
-    Gives the descriptor that holds it: a forked process has to close its own.
+    Yields the lock's descriptor. A forked process must close its copy.
 
     Args:
-        held: what to say where another process holds it.
+        held: the error message if another process holds the lock.
         on_wait: called before waiting for the flush process of an agent that was killed.
 
     Raises:
-        StoreError: another process holds it, it can't be made, or that flush does not end.
+        StoreError: the lock is held or can't be created, or the wait for that flush timed out.
     """
     lock = folder / LOCK
     try:
@@ -98,10 +98,10 @@ def _is_flushing(folder: Path) -> bool:
 
 
 def give(new: Path, like: Path) -> None:
-    """Give a new file or folder the owner of another one: root also writes for agents.
+    """When running as root, give a new file or folder the same owner as `like`.
 
     Raises:
-        OSError: that can't be done, and the agent could not read it.
+        OSError: the owner can't be changed, so the agent could not read the file.
     """
     if os.geteuid() == 0:
         status = like.stat()
@@ -109,7 +109,7 @@ def give(new: Path, like: Path) -> None:
 
 
 def make_folder(folder: Path) -> None:
-    """Make a folder that is not there, and those above it, each for the owner of the one above."""
+    """Create a folder and any missing parents, each with the owner of its parent."""
     if not folder.is_dir():
         make_folder(folder.parent)
         folder.mkdir(exist_ok=True)
@@ -133,10 +133,10 @@ def sync_file(handle: int, *, data_only: bool = False) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Make the names in a folder durable.
+    """Make a folder's directory entries durable.
 
     Raises:
-        OSError: they may not be.
+        OSError: they may not be durable.
     """
     handle = os.open(folder, os.O_RDONLY)
     try:
@@ -146,10 +146,10 @@ def sync_folder(folder: Path) -> None:
 
 
 def device_and_inode(file: Path) -> str:
-    """A file's id while it is open; empty where there is none."""
+    """An id that is unique while the file is open; empty if the file does not exist."""
     try:
         status = file.stat()
-    except OSError:  # also where the folder is gone
+    except OSError:  # includes a missing folder
         return ""
     return f"{status.st_dev:x}:{status.st_ino:x}"
 

@@ -46,7 +46,7 @@ _CELL_ENTRIES = (
 
 
 def blocks_after(db: sqlite3.Connection, lsn: int) -> Iterator[list[Entry]]:
-    """Yield the entries above an lsn that are not marked stale, block by block. None is empty."""
+    """Yield the entries above an lsn that are not marked stale, in non-empty blocks."""
     number = (lsn + 1) // BLOCK_LSNS
     query = (
         f"SELECT number, CAST(entries AS BLOB), {_BITMAP} {_BLOCKS}"

@@ -1,8 +1,8 @@
-"""Look-ups: read many cells, totals and groups by their keys, in a few statements.
+"""Lookups: read many cells, totals and groups by key, in a few statements.
 
-A statement answers with one row, a JSON array of all that it found. For each row, Python's sqlite3
-gives up the interpreter lock, and a thread that has to wait for it again each time is held up by a
-busy event loop: measured, 3 ms for what takes 30 µs alone, and 60 µs in this way.
+Each statement returns a single row with a JSON array of its results. Python's sqlite3 releases the
+interpreter lock for every row, and reacquiring it is slow while the event loop is busy. A lookup
+that takes 30 µs uncontended was measured under load at 3 ms row by row, and 60 µs this way.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ from agent.store.runs import Runs
 TotalColumns: TypeAlias = tuple[int | bytes, int, bool, int]
 """A total as stored: see `columns_of`."""
 
-# How many keys one statement looks up: few statements, all cached. What is left over at the end
-# goes in one, too, filled up with keys that do not exist: a statement costs a thread its turn.
+# The key counts for which statements exist, few enough that all stay cached. A remainder is padded
+# with nonexistent keys rather than split, because each statement releases the interpreter lock.
 _BLOCKS = (1, 4, 5, 8, 16, 32, 64, 128, 256)  # 5: a member with two neighbors on each side
 # `BLOB + data` is a bytearray, which sqlite3 binds at once. For bytes it first searches for an
 # adapter, which costs about a microsecond per value.
 BLOB = bytearray()
-_NOBODYS = (-1, 0, 0, 0)
+_PADDING_KEY = (-1, 0, 0, 0)
 _BLOBS = frozenset({"space", "member", "slot", "body"})  # `space` as in the table `spaces`
 _rows_in = msgspec.json.Decoder(list[list[Any]]).decode
 
 
 def _lookup(columns: str, table: str, on: str, *names: str, join: str = "CROSS") -> dict[int, str]:
-    """Statements that look up 1, 4, ... keys, whose parts have these names; i is a key's place.
+    """Build one lookup statement for each size in `_BLOCKS`.
 
-    Columns of bytes are to be in hexadecimal digits.
+    `names` are the parts of a key, and `i` is its index. Blob columns must be selected as hex.
     """
-    marks = ", ?" * len(names)
-    values = {n: ", ".join(f"({i}{marks})" for i in range(n)) for n in _BLOCKS}
+    placeholders = ", ?" * len(names)
+    values = {n: ", ".join(f"({i}{placeholders})" for i in range(n)) for n in _BLOCKS}
     return {
         n: f"WITH wanted(i, {', '.join(names)}) AS (VALUES {values[n]})"  # noqa: S608 -- constants
         f" SELECT json_group_array(json_array(i, {columns}))"
@@ -55,7 +55,7 @@ def _lookup(columns: str, table: str, on: str, *names: str, join: str = "CROSS")
 
 
 def _numbers(table: str, *names: str) -> str:
-    """Columns of numbers; null where a damaged file has bytes there, which JSON can't hold."""
+    """SQL for numeric columns. A blob in a corrupt file becomes NULL, because JSON has no blobs."""
     return ", ".join(f"iif({table}.{n} < x'', {table}.{n}, NULL)" for n in names)  # blobs sort last
 
 
@@ -79,11 +79,11 @@ _WITH_TOTAL = (
     f" AND t.slot < x'{COUNTER_SLOTS_BEFORE.hex()}'"
     " LEFT JOIN totals AS o ON o.space = s AND o.member = m"
 )
-_ITS_TOTAL = f"iif(o.space IS NULL, NULL, json_array({_total('o')}))"
-COUNTERS = _lookup(f"{_CELL}, {_ITS_TOTAL}", "cells", _WITH_TOTAL, "s", "m")
+_MEMBER_TOTAL = f"iif(o.space IS NULL, NULL, json_array({_total('o')}))"
+COUNTERS = _lookup(f"{_CELL}, {_MEMBER_TOTAL}", "cells", _WITH_TOTAL, "s", "m")
 """The counter slots of members, each with the member's row in `totals`, if it has one."""
 SCORES = _lookup(
-    f"unicode(t.slot), {_numbers('t', 'major', 'minor')}, {_ITS_TOTAL}",
+    f"unicode(t.slot), {_numbers('t', 'major', 'minor')}, {_MEMBER_TOTAL}",
     "cells",
     _WITH_TOTAL,
     "s",
@@ -91,7 +91,7 @@ SCORES = _lookup(
 )
 """The same with only what a total needs: the slot's kind, major and minor."""
 OWN_COUNTERS = _lookup(
-    f"{_VALUE}, {_numbers('t', 'print')}, {_ITS_TOTAL}",
+    f"{_VALUE}, {_numbers('t', 'print')}, {_MEMBER_TOTAL}",
     "cells",
     f"{_WITH_TOTAL} WHERE t.space IS NOT NULL OR o.space IS NOT NULL",
     "s",
@@ -100,7 +100,7 @@ OWN_COUNTERS = _lookup(
 )
 """The same without stamps. A member that has only a total gets a row with an empty slot."""
 OWN_COUNTERS_AND_CELL = _lookup(
-    f"{_VALUE}, {_numbers('t', 'print')}, {_ITS_TOTAL},"
+    f"{_VALUE}, {_numbers('t', 'print')}, {_MEMBER_TOTAL},"
     f" {_numbers('c', 'major', 'minor')}, hex(c.body), {_numbers('c', 'inc', 'seq', 'print')}",
     "cells",
     f"{_WITH_TOTAL} LEFT JOIN cells AS c ON c.space = s AND c.member = m AND c.slot = l"
@@ -112,7 +112,7 @@ OWN_COUNTERS_AND_CELL = _lookup(
 )
 """The same, followed by the value, stamp and fingerprint of the member's cell in one more slot."""
 GROUPS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot >= l AND t.slot < b", "s", "m", "l", "b")
-"""Few cells of a member each, from one slot up to before another: see `above`."""
+"""A member's cells in a short, half-open range of slots: see `above`."""
 _LOGGED = (
     f"{_numbers('t', 'major', 'minor')}, iif(t.body >= x'', hex(t.body), NULL),"
     f" {_numbers('t', 'inc', 'seq')}"
@@ -123,7 +123,7 @@ _IS_CURRENT = f"{_OF_MEMBER} AND t.slot = l AND NOT {_IS_NEWER}"
 LOGGED = _lookup(f"{_LOGGED}, {_numbers('t', 'print')}", "cells", _IS_CURRENT, "s", "m", "l", "n")
 """The values, stamps and fingerprints of cells, unless they have changed since an lsn."""
 LOGGED_WITH_TOTAL = _lookup(
-    f"{_LOGGED}, {_ITS_TOTAL}",
+    f"{_LOGGED}, {_MEMBER_TOTAL}",
     "cells",
     f"{_IS_CURRENT} LEFT JOIN totals AS o ON o.space = s AND o.member = m",
     "s",
@@ -137,10 +137,10 @@ PUT_TOTAL = "REPLACE INTO totals VALUES (?, ?, ?, ?, ?, ?, ?)"
 
 
 def columns_of(total: TotalColumns) -> TotalColumns:
-    """A total as journal and tables hold it.
+    """A total as the journal and the tables store it.
 
-    A score beyond 64 bits, which only faulty agents bring about, is stored as its digits: a sum
-    stays exact, whatever is in it, and is right again as soon as that is taken out.
+    A score beyond 64 bits, which only faulty agents cause, is stored as decimal digits. The sum
+    thus stays exact, and is correct again once the faulty value is removed.
     """
     score = total[0]
     if isinstance(score, bytes) or INT64_MIN <= score <= INT64_MAX:
@@ -157,7 +157,7 @@ _ABOVE_ALL = b"\xff" * (SLOT_BYTES_MAX + 1)
 
 
 def above(prefix: bytes) -> bytes:
-    """Bytes above all spaces, members and slots that begin with a prefix."""
+    """An upper bound for all spaces, members and slots that begin with a prefix."""
     return prefix + _ABOVE_ALL
 
 
@@ -171,7 +171,7 @@ def look_up(
     for start in range(0, len(keys), _BLOCKS[-1]):
         part = keys[start : start + _BLOCKS[-1]]
         block = _BLOCKS[bisect_left(_BLOCKS, len(part))]
-        values = [*chain.from_iterable(part), *_NOBODYS[: len(part[0])] * (block - len(part))]
+        values = [*chain.from_iterable(part), *_PADDING_KEY[: len(part[0])] * (block - len(part))]
         (rows,) = db.execute(statements[block], values).fetchone()
         for row in _rows_in(rows):
             yield start + row[0], row
@@ -212,34 +212,34 @@ def cell_in(space: bytes, member: bytes, columns: Sequence[Any]) -> Row:
     """The cell in a row of CELLS or GROUPS, checked.
 
     Raises:
-        DamagedCell: it does not hold what was written to it.
+        DamagedCell: the cell does not match its fingerprint.
     """
-    _, digits, major, minor, text, inc, seq, mark = columns
+    _, digits, major, minor, text, inc, seq, fingerprint = columns
     slot, body = unhexlify(digits), unhexlify(text)
     if not (
         type(major) is type(minor) is int
-        and fingerprint_of(space, member, slot, major, minor, body) == mark
+        and fingerprint_of(space, member, slot, major, minor, body) == fingerprint
     ):
         raise DamagedCell((space, member, slot))
     return row_of((space, member, slot, major, minor, body, inc, seq))
 
 
 def checked(row: Row, mark: int) -> Row:
-    """The row, if it fits the fingerprint that is stored beside it.
+    """Return the row after verifying it against its stored fingerprint, `mark`.
 
     Raises:
-        DamagedCell: it does not.
+        DamagedCell: they do not match.
     """
     if not fits(row, mark):
         raise DamagedCell(row.key)
     return row
 
 
-def newest_of(vv: Mapping[int, int], own: int) -> Mapping[int, int]:
-    """A version vector for a message, with its greatest entries if too long.
+def truncated_vector(vv: Mapping[int, int], own: int) -> Mapping[int, int]:
+    """Limit a version vector to INCARNATIONS_MAX entries: `own` and those with the highest seq.
 
-    To claim less than is here is always right: some rows are sent once more.
+    Omitting entries is safe: it only causes some rows to be sent again.
     """
     if len(vv) <= INCARNATIONS_MAX:
         return vv
-    return dict(nlargest(INCARNATIONS_MAX, vv.items(), key=lambda its: (its[0] == own, its[1])))
+    return dict(nlargest(INCARNATIONS_MAX, vv.items(), key=lambda item: (item[0] == own, item[1])))

@@ -1,6 +1,6 @@
-"""Manual clock: the time of entries in tests, moved only by POST /v1/clock.
+"""Manual clock: the time of entries in tests, advanced only by POST /v1/clock.
 
-A file beside the database keeps what it shows, so that it does not go back with a restart.
+The time is saved in the data directory, so that a restart does not move it back.
 """
 
 from __future__ import annotations
@@ -19,39 +19,39 @@ log = structlog.get_logger()
 
 
 class ManualClock:
-    """A clock that stands still until it is set; for any thread.
+    """A clock that advances only when it is set. Any thread may use it.
 
     Args:
-        file: where `keep` writes what it shows; nowhere without it.
+        file: where `keep` saves the time; None disables saving.
     """
 
     def __init__(self, start_ms: int, file: Path | None = None) -> None:
         self._ms = start_ms
         self._file = file
-        self._keeping = threading.Lock()
+        self._save_lock = threading.Lock()
 
     @classmethod
     def open(cls, folder: Path, least_ms: int) -> ManualClock:
         """Open the clock of a data folder, at its last time, but not before `least_ms`."""
         file = folder / FILE
         try:
-            kept_ms = int(file.read_text())
+            saved_ms = int(file.read_text())
         except FileNotFoundError:
-            kept_ms = least_ms
+            saved_ms = least_ms
         except (OSError, ValueError) as error:
             log.warning("manual_clock_unreadable", path=str(file), error=str(error))
-            kept_ms = least_ms
-        return cls(max(least_ms, min(kept_ms, CLOCK_MS_MAX)), file)
+            saved_ms = least_ms
+        return cls(max(least_ms, min(saved_ms, CLOCK_MS_MAX)), file)
 
     def now_ms(self) -> int:
-        """The time it shows, in ms since 1970."""
+        """The clock's time, in ms since 1970."""
         return self._ms
 
     def set_ms(self, ms: int) -> None:
         """Move the clock forward to `ms`.
 
         Raises:
-            OutOfRange: `ms` is before the time it shows, or after the last one of any agent.
+            OutOfRange: `ms` is before the clock's time, or after CLOCK_MS_MAX.
         """
         if ms > CLOCK_MS_MAX:
             raise OutOfRange(
@@ -68,14 +68,14 @@ class ManualClock:
     def keep(self) -> None:
         """Store the time for the next start. Blocks; may be called from any thread.
 
-        Where that fails, the log says so, and the clock goes on.
+        A failure is logged and does not affect the clock.
         """
         if self._file is None:
             return
-        batch = self._file.with_name(f"{FILE}.new")
+        temporary = self._file.with_name(f"{FILE}.new")
         try:
-            with self._keeping:
-                batch.write_text(str(self._ms))
-                batch.replace(self._file)
+            with self._save_lock:
+                temporary.write_text(str(self._ms))
+                temporary.replace(self._file)
         except OSError as error:
             log.warning("manual_clock_not_stored", path=str(self._file), error=str(error))

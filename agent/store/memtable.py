@@ -47,7 +47,7 @@ _TOTAL = b""  # in place of a slot: the newest version that carries the member's
 class Version(msgspec.Struct, array_like=True, gc=False):
     """One change of a cell, of its member's total, or of both.
 
-    number: of the commit.
+    number: the commit number.
     lsn: negative for changes that are not in the log: a deletion, or a total alone.
     older, older_total: the lsn of the previous version of each in this memtable; 0 for none.
     space: an index into the memtable's spaces.
@@ -117,20 +117,20 @@ class SpaceChanges:
 
     def slots(self, member: bytes) -> set[bytes]:
         """A member's changed slots."""
-        held = self.members.get(member, ())
-        return ({_unpack(held).slot} if isinstance(held, bytes) else set(held)) - {_TOTAL}
+        entry = self.members.get(member, ())
+        return ({_unpack(entry).slot} if isinstance(entry, bytes) else set(entry)) - {_TOTAL}
 
     def hits(self, keys: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
         """Those of the keys, as (member, prefix), that may have records here."""
         for key in keys:
-            if (held := self.members.get(key[0])) is None:
+            if (entry := self.members.get(key[0])) is None:
                 continue
-            if isinstance(held, bytes):
-                if held.find(key[1]) >= 0:
+            if isinstance(entry, bytes):
+                if entry.find(key[1]) >= 0:
                     yield key
                 continue
             for suffix in self.record_suffixes:
-                if key[1] + suffix in held:
+                if key[1] + suffix in entry:
                     yield key
 
     def sorted_parts(self) -> Iterator[list[bytes]]:
@@ -147,16 +147,16 @@ class SpaceChanges:
         cells: list[Version] = []
         totals: list[Version] = []
         for member in members:
-            held = self.members[member]
-            if isinstance(held, bytes):
-                version = _unpack(held)
+            entry = self.members[member]
+            if isinstance(entry, bytes):
+                version = _unpack(entry)
                 if version.slot:
                     cells.append(version)
                 if version.columns is not False:
                     totals.append(version)
             else:
-                for slot in sorted(held):
-                    (cells if slot else totals).append(_unpack(held[slot]))
+                for slot in sorted(entry):
+                    (cells if slot else totals).append(_unpack(entry[slot]))
         return cells, totals
 
 
@@ -245,8 +245,8 @@ class Memtable:
     def _enter(self, changes: SpaceChanges, version: Version, log: list[bytes]) -> None:
         """Pack a version, and make it the newest of its cell."""
         member = version.member
-        held = changes.members.get(member)
-        slots = None if held is None else self._link(version, held)
+        entry = changes.members.get(member)
+        slots = None if entry is None else self._link(version, entry)
         _pack_into(version, self._buffer)
         packed = b"" + self._buffer  # `encode` would keep its spare capacity
         log.append(packed)
@@ -256,7 +256,7 @@ class Memtable:
             if version.columns is not False:
                 slots[_TOTAL] = packed
         changes.members[member] = slots or packed
-        if held is None:
+        if entry is None:
             changes.names.append(member)
             size += NAME_BYTES + len(member)
         self.size += size
@@ -267,23 +267,23 @@ class Memtable:
         self.size += 4 * SLOTS_BYTES
         return changes
 
-    def _link(self, new: Version, held: bytes | dict[bytes, bytes]) -> dict[bytes, bytes] | None:
+    def _link(self, new: Version, entry: bytes | dict[bytes, bytes]) -> dict[bytes, bytes] | None:
         """Link a version to those it replaces. Returns the member's slots, unless one suffices."""
-        if isinstance(held, bytes):
-            old = _unpack(held)
+        if isinstance(entry, bytes):
+            old = _unpack(entry)
             had_total = old.columns is not False
             if old.slot == new.slot and (new.columns is not False or not had_total):
                 new.older, new.older_total = old.lsn, old.lsn if had_total else 0
                 return None
-            held = {old.slot: held, _TOTAL: held} if had_total else {old.slot: held}
+            entry = {old.slot: entry, _TOTAL: entry} if had_total else {old.slot: entry}
             self.size += SLOTS_BYTES + len(old.slot)
-        if new.slot in held:
-            new.older = _unpack(held[new.slot]).lsn
+        if new.slot in entry:
+            new.older = _unpack(entry[new.slot]).lsn
         else:
             self.size += NAME_BYTES + len(new.slot)
-        if _TOTAL in held:
-            new.older_total = _unpack(held[_TOTAL]).lsn
-        return held
+        if _TOTAL in entry:
+            new.older_total = _unpack(entry[_TOTAL]).lsn
+        return entry
 
     def drop(self, spaces: Iterable[bytes]) -> None:
         """Discard everything in these spaces so far, here and in the tables."""
@@ -294,12 +294,12 @@ class Memtable:
     def find(self, space: bytes, member: bytes, slot: bytes, number: int) -> Version | None:
         """The version of a cell as of a commit; of the member's total for an empty slot."""
         changes = self.spaces.get(space)
-        held = None if changes is None else changes.members.get(member)
-        if isinstance(held, dict):
-            held = held.get(slot)
-        if held is None or held.find(slot) < 0:  # a substring test is cheaper than unpacking
+        entry = None if changes is None else changes.members.get(member)
+        if isinstance(entry, dict):
+            entry = entry.get(slot)
+        if entry is None or entry.find(slot) < 0:  # a substring test is cheaper than unpacking
             return None
-        version = _unpack(held)
+        version = _unpack(entry)
         if version.slot != slot if slot else version.columns is False:
             return None
         while version.number > number:
@@ -319,7 +319,7 @@ class Memtable:
 class View(NamedTuple):
     """One state, and the memtables that the tables may lack, newest first.
 
-    number: of the newest commit that it includes. cells: how many there are.
+    `number` is the newest commit that it includes, and `cells` is the store's cell count.
     """
 
     state: State
@@ -329,7 +329,7 @@ class View(NamedTuple):
     recent: Recent = Recent()
 
     def cell(self, key: Key) -> Version | None:
-        """The version of a cell; None: the tables have it."""
+        """The version of a cell; None if it must be read from the tables."""
         space, member, slot = key
         for memtable in self.memtables:
             if version := memtable.find(space, member, slot, self.number):
@@ -337,19 +337,19 @@ class View(NamedTuple):
         return None
 
     def total(self, member: MemberKey) -> Version | None:
-        """The version with a member's total; None: the tables have it."""
+        """The version with a member's total; None if it must be read from the tables."""
         return self.cell((*member, _TOTAL))
 
-    def sole_version(self, held: bytes | dict[bytes, bytes]) -> Version | None:
-        """The version of both a member's total and one of its cells, if it is the newest of both.
+    def sole_version(self, entry: bytes | dict[bytes, bytes]) -> Version | None:
+        """The version that holds both a member's newest total and a cell's newest value, if any.
 
-        `held` is the member's entry in the newest memtable that has it.
+        `entry` is the member's entry in the newest memtable that has it.
         """
-        if isinstance(held, bytes):
-            version = _unpack(held)
-        elif packed := held.get(_TOTAL):  # for example, the member's group changed as well
+        if isinstance(entry, bytes):
+            version = _unpack(entry)
+        elif packed := entry.get(_TOTAL):  # for example, the member's group changed as well
             version = _unpack(packed)
-            if held.get(version.slot) is not packed:
+            if entry.get(version.slot) is not packed:
                 return None
         else:
             return None
@@ -368,12 +368,12 @@ class View(NamedTuple):
         space, member, prefix = group
         slots: set[bytes] = set()
         for changes in self.changes_in(space):
-            held = changes.members.get(member)
-            if held is None or (isinstance(held, bytes) and held.find(prefix) < 0):
+            entry = changes.members.get(member)
+            if entry is None or (isinstance(entry, bytes) and entry.find(prefix) < 0):
                 continue
             if is_key_prefix(prefix):  # a member may have very many other keys
                 for suffix in changes.record_suffixes:
-                    if isinstance(held, bytes) or prefix + suffix in held:
+                    if isinstance(entry, bytes) or prefix + suffix in entry:
                         slots.add(prefix + suffix)
             else:
                 slots.update(slot for slot in changes.slots(member) if slot.startswith(prefix))
@@ -393,7 +393,7 @@ class View(NamedTuple):
         return set(chain.from_iterable(memtable.spaces.copy() for memtable in self.memtables))
 
     def has_cell(self, space: bytes) -> bool:
-        """Whether a member that was first to change in a space has a cell: a quick test."""
+        """A quick test for a cell in a space. It checks only each memtable's first member."""
         versions = (
             self.cell((space, member, slot))
             for changes in self.changes_in(space)

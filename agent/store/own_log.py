@@ -29,18 +29,18 @@ def changes_in(
     if after >= stored_lsn:
         return _unflushed(view, spaces, after, upto, limit)
     runs, upto = Runs(db), min(upto, stored_lsn)
-    wanted = {run for space in spaces for run in runs[space]}
+    selected_runs = {run for space in spaces for run in runs[space]}
     entries: list[Entry] = []
     scanned = 0
-    for block in blocks_after(db, after) if wanted else ():
-        entries += [entry for entry in block if entry[1] in wanted and entry[0] <= upto]
+    for block in blocks_after(db, after) if selected_runs else ():
+        entries += [entry for entry in block if entry[1] in selected_runs and entry[0] <= upto]
         scanned += len(block)
         if len(entries) >= limit or scanned >= SCANNED_STORED_MAX or block[-1][0] >= upto:
             upto = entries[limit - 1][0] if len(entries) >= limit else min(upto, block[-1][0])
             break
     rows = []
-    for lsn, row, mark in logged_cells(runs, entries[:limit]):
-        if row is not None and is_row(row) and fits(row, mark):
+    for lsn, row, fingerprint in logged_cells(runs, entries[:limit]):
+        if row is not None and is_row(row) and fits(row, fingerprint):
             newest = view.cell(row.key)
             if newest is None or newest.lsn == lsn:
                 rows.append(row)

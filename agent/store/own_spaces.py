@@ -1,4 +1,4 @@
-"""Loads the agents' own spaces from the tables.
+"""Loads the agents' own (internal) spaces from the tables.
 
 Bans and erasures can have tens of millions of cells, so SQLite filters them and Python sees few.
 """
@@ -44,9 +44,9 @@ def _checked_rows(
     db: sqlite3.Connection, space: bytes, condition: str, *values: object
 ) -> Iterator[Row]:
     query = f"{_CELLS} AND ({condition}) ORDER BY member, slot"
-    for *cell, mark in db.execute(query, (Runs(db).first(space), *values)):
+    for *cell, fingerprint in db.execute(query, (Runs(db).first(space), *values)):
         row = row_of((space, *cell))
-        if is_row(row) and fits(row, mark):
+        if is_row(row) and fits(row, fingerprint):
             yield row
 
 
@@ -80,7 +80,7 @@ def impossible_in(db: sqlite3.Connection, space: bytes) -> list[Key]:
     """The intact cells of an own space that hold impossible values."""
     if space == PROFILES_SPACE:  # large, and written only by versions that check its bounds
         return []
-    # In these two spaces, the bounds alone decide about these kinds.
+    # In these two spaces, a value of these kinds is possible whenever it is within its bounds.
     kinds = (Kind.ACK, Kind.ERASURE, Kind.FLAG) if space in (BANS_SPACE, ERASED_SPACE) else ()
     within = [
         f"slot >= x'{kind:02x}' AND slot < x'{kind + 1:02x}'"

@@ -16,11 +16,11 @@ _log = structlog.get_logger(__name__)
 
 
 def make_private(folder: Path) -> None:
-    """Take other users' rights from a data folder and its files."""
+    """Remove group and other permissions from a data directory and its files."""
     for path in (folder, *folder.iterdir(), *folder.glob("valkey/*")):
         try:
             mode = path.lstat().st_mode
-            # A folder with the sticky bit is made for all users, such as /tmp.
+            # A folder with the sticky bit, such as /tmp, is meant to be shared.
             if not stat.S_ISLNK(mode) and not mode & stat.S_ISVTX and mode & UMASK:
                 path.chmod(stat.S_IMODE(mode) & ~UMASK)
         except FileNotFoundError:  # SQLite's own files come and go
@@ -35,7 +35,7 @@ def exposed(paths: Iterable[Path | None]) -> list[Path]:
 
 
 def _is_exposed(path: Path) -> bool:
-    """Whether other users can read a file, by its mode and those of all folders above it."""
+    """Whether other users can read or write a file, given its mode and those of its parents."""
     try:
         file = path.resolve()
         return bool(file.stat().st_mode & _OTHERS) and all(

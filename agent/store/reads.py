@@ -33,7 +33,7 @@ class Snapshot(LogSnapshot, Protocol):
         """The next space in the order of their bytes."""
 
     def collects(self, space: bytes) -> bool:
-        """Whether a space is collected: the rest of it is being deleted."""
+        """Whether a space is collected, so that its remaining cells are being deleted."""
 
     def cells_after(
         self, space: bytes, member: bytes, slot: bytes, limit: int
@@ -43,7 +43,7 @@ class Snapshot(LogSnapshot, Protocol):
     def stored_after(
         self, space: bytes, after: tuple[bytes, bytes], upto: tuple[bytes, bytes] | None, limit: int
     ) -> list[Stored]:
-        """The cells of a space above one (member, slot), up to another or the end."""
+        """Up to `limit` cells with (member, slot) in (after, upto]; None means no upper bound."""
 
     def cell(self, key: Key) -> tuple[Row, int] | None:
         """One cell and its stored fingerprint; None if it does not exist."""

@@ -94,12 +94,12 @@ def counted_sums(db: sqlite3.Connection, run: int) -> Sums:
     sums = Sums()
     start: Sequence[object] | None = (float("-inf"), 0)  # a corrupt key may be of any type
     while start is not None:
-        marks, count, records = db.execute(
+        fingerprints, count, records = db.execute(
             "SELECT json_group_array(iif(typeof(print) = 'integer', print, 0)), count(*),"  # noqa: S608 -- constants
             f" total(substr(slot, 1, 1) = x'46') FROM (SELECT print, slot {cells} LIMIT ?)",
             (run, *start, _SUMMED_CELLS),
         ).fetchone()
-        sums = sums.plus((reduce(xor, _integers(marks), 0), count, int(records)))
+        sums = sums.plus((reduce(xor, _integers(fingerprints), 0), count, int(records)))
         following = f"SELECT member, slot {cells} LIMIT 1 OFFSET ?"
         start = db.execute(following, (run, *start, _SUMMED_CELLS)).fetchone()
     return sums
@@ -133,10 +133,10 @@ def drop(db: sqlite3.Connection, space: bytes) -> None:
 
 def forget_empty(db: sqlite3.Connection, spaces: Iterable[bytes]) -> None:
     """Remove those of these spaces that have no cells left."""
-    its_runs = "space IN (SELECT id FROM spaces WHERE space = ?)"
+    in_space = "space IN (SELECT id FROM spaces WHERE space = ?)"
     for space in spaces:
-        if not db.execute(f"SELECT 1 FROM cells WHERE {its_runs} LIMIT 1", (space,)).fetchone():  # noqa: S608 -- constants
-            db.execute(f"DELETE FROM totals WHERE {its_runs}", (space,))  # noqa: S608 -- constants
+        if not db.execute(f"SELECT 1 FROM cells WHERE {in_space} LIMIT 1", (space,)).fetchone():  # noqa: S608 -- constants
+            db.execute(f"DELETE FROM totals WHERE {in_space}", (space,))  # noqa: S608 -- constants
             _unlist(db, space)
 
 

@@ -201,7 +201,7 @@ def summarize_runs(connection: sqlite3.Connection, progress: Progress = in_silen
     """Compute and store the sums and key hashes of every run; returns the sums of all."""
     (cells,) = connection.execute("SELECT ifnull(max(cells + 0), 0) FROM state").fetchone()
     connection.execute("DELETE FROM run_keys")
-    whole = Sums()
+    total = Sums()
     for (run,) in connection.execute("SELECT id FROM spaces").fetchall():
         sums = counted_sums(connection, run)
         connection.execute(
@@ -209,9 +209,9 @@ def summarize_runs(connection: sqlite3.Connection, progress: Progress = in_silen
         )
         if sums.records:
             rebuild_hashes(connection, run)
-        whole = whole.plus(sums)
-        progress("runs", whole.cells, max(cells, whole.cells) + 1)
-    return whole
+        total = total.plus(sums)
+        progress("runs", total.cells, max(cells, total.cells) + 1)
+    return total
 
 
 def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connection:
@@ -236,7 +236,7 @@ def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connecti
                     check_room({path: VERSIONS.keys() - versions})
                 _migrate(connection, progress if versions else in_silence)
             if problem := _find_wrong_type(connection):
-                raise StoreError(f"{path}: is corrupt ({problem}): {ELSEWHERE}")
+                raise StoreError(f"{path}: is corrupt ({problem}): {CORRUPTION_REMEDY}")
             connection.executescript(f"BEGIN; {DERIVED}; COMMIT")
             on_failure.pop_all()
             return connection
@@ -320,7 +320,7 @@ def _find_wrong_type(connection: sqlite3.Connection) -> str:
     return ""
 
 
-ELSEWHERE = (
+CORRUPTION_REMEDY = (
     "restore a backup with 'tallyring restore', or move the data folder away and start with an"
     " empty one, which catches up from the other agents"
 )
@@ -338,7 +338,7 @@ def is_damage(error: sqlite3.Error) -> bool:
     return code & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def damage(error: sqlite3.Error, remedy: str = ELSEWHERE) -> str:
+def damage(error: sqlite3.Error, remedy: str = CORRUPTION_REMEDY) -> str:
     """Describe an error and its remedy for operators.
 
     Args:

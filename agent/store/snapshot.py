@@ -1,7 +1,7 @@
-"""Snapshot: reads one consistent state: the tables, and what is newer in memory.
+"""Snapshot: reads one consistent state from the tables and the memtables.
 
-The tables are one whole earlier state. A `View` (memtable.py) has what was committed since, and
-wins. What reads a file alone, such as a backup, needs no more than tables.py.
+The tables hold a consistent earlier state. A `View` (memtable.py) has the commits since then, and
+takes precedence. Code that reads only a file, such as a backup, needs only tables.py.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ from agent.store.lookup import (
     checked,
     look_up,
     look_up_members,
-    newest_of,
     total_in,
+    truncated_vector,
 )
 from agent.store.memtable import Version, View
 from agent.store.own_spaces import intact_rows, load_bans, load_erasures
@@ -58,7 +58,7 @@ from agent.store.tables import Cell, Tables, find_cell
 from agent.store.total_fold import add_up
 from agent.store.working_set import load
 
-_KEPT = "SELECT member, score, reached_ms, rose, slots FROM totals WHERE space = ?"
+_STORED_TOTALS = "SELECT member, score, reached_ms, rose, slots FROM totals WHERE space = ?"
 
 COUNTED_AT_ONCE = 250  # members in one statement
 
@@ -69,10 +69,10 @@ def _is_superseded(newest: Version | None, lsn: int) -> bool:
 
 
 class SqliteSnapshot(Tables):
-    """One consistent state. Valid inside the transaction that it was made in (rule S).
+    """One consistent state. Valid only inside the transaction in which it was created.
 
     Args:
-        view: the state, and what the tables may lack of it; by default that of the tables.
+        view: the state and its unflushed changes; by default, the state in the tables.
     """
 
     def __init__(
@@ -92,11 +92,11 @@ class SqliteSnapshot(Tables):
         self._view = view_of(connection) if view is None else view
         self.state = self._view.state
         self.newest_lsn = self.state.lsn
-        # The fingerprint of all cells; 0, as to peers, where some are newer than the tables.
+        # The XOR of all fingerprints. With unflushed commits it is 0, which peers read as unknown.
         self.root: int = root if commits >= self._view.number else 0
 
     def tables(self) -> SqliteSnapshot:
-        """The tables alone, in the same transaction, with the sums that they have."""
+        """A snapshot of only the tables and their stored sums, in the same transaction."""
         records, cells = self._db.execute("SELECT facts, cells FROM state").fetchone()
         state = replace(self.state, records=records, lsn=self._tables_lsn)
         return SqliteSnapshot(self._db, View(state, 0, cells))
@@ -105,13 +105,13 @@ class SqliteSnapshot(Tables):
 
     @property
     def view(self) -> View:
-        """What was committed since the tables were written."""
+        """The state and its unflushed changes."""
         return self._view
 
     @property
     def vv(self) -> Mapping[int, int]:
-        """The version vector of this state, as far as a message holds it."""
-        return newest_of(self.state.vv, self.state.inc)
+        """The version vector, truncated to fit a peer message."""
+        return truncated_vector(self.state.vv, self.state.inc)
 
     def read_to(self, log: int) -> int | None:
         """How far a peer's log was read; None if not at all."""
@@ -119,7 +119,7 @@ class SqliteSnapshot(Tables):
         return None if reading is None else reading.lsn
 
     def collects(self, space: bytes) -> bool:
-        """Whether a space is collected: the rest of it is being deleted."""
+        """Whether a space is collected, so that its remaining cells are being deleted."""
         return self.state.marks.collects(space)
 
     # --- the log --------------------------------------------------------------------------------
@@ -128,12 +128,12 @@ class SqliteSnapshot(Tables):
         """At most `limit` log entries above `lsn`, in order; None for a superseded one.
 
         Raises:
-            DamagedCell: a cell does not hold what was written to it: it is never sent.
+            DamagedCell: a cell is corrupt, and must not be sent to peers.
         """
         return ((at, row) for at, row, _ in self._log(lsn, limit))
 
     def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
-        """As `log_after`, without cells whose values follow from records that peers get."""
+        """As `log_after`, with None for cells that peers derive from idempotency records."""
         if (news := self._view.recent.news_after(lsn, limit)) is not None:
             yield from news
             return
@@ -142,10 +142,10 @@ class SqliteSnapshot(Tables):
             yield at, None if omits and is_implied else row
 
     def _log(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None, bool]]:
-        """As `log_after`, each with whether its value follows from a record."""
-        found = 0
+        """As `log_after`, adding whether an idempotency record implies each value."""
+        count = 0
         for at, row, mark in logged_cells(self._runs, self._stored_entries(lsn, limit)):
-            found += 1
+            count += 1
             if row is None:
                 yield at, None, False
                 continue
@@ -155,7 +155,7 @@ class SqliteSnapshot(Tables):
             is_implied = version is not None and version.implied
             yield at, None if _is_superseded(version, at) else row, is_implied
         for at, key, version in islice(
-            self._view.log_after(max(lsn, self._tables_lsn)), limit - found
+            self._view.log_after(max(lsn, self._tables_lsn)), limit - count
         ):
             yield (
                 (at, None, False) if version is None else (at, version.row(key[0]), version.implied)
@@ -163,9 +163,9 @@ class SqliteSnapshot(Tables):
 
     def changes_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None, Total | None]]:
         """As `log_after`, with the member's total for cells of tallied kinds."""
-        found, entries = 0, self._stored_entries(lsn, limit)
+        count, entries = 0, self._stored_entries(lsn, limit)
         for at, row, columns in logged_cells(self._runs, entries, with_totals=True):
-            found += 1
+            count += 1
             if row is None:
                 yield at, None, None
                 continue
@@ -185,7 +185,7 @@ class SqliteSnapshot(Tables):
             else:
                 yield at, row, None
         newer_log = self._view.log_after(max(lsn, self._tables_lsn))
-        for at, key, version in islice(newer_log, limit - found):
+        for at, key, version in islice(newer_log, limit - count):
             if version is None:
                 yield at, None, None
             elif key[2][0] in TALLIED_KINDS and not is_own(key[0]):
@@ -205,7 +205,7 @@ class SqliteSnapshot(Tables):
         """The spaces that begin with `prefix`, in the order of their bytes."""
         stored = {*super().spaces_of(prefix)}
         changed = {space for space in self._view.spaces() if space.startswith(prefix)}
-        # All cells of these may be deleted, or be newer than this state.
+        # These spaces may be empty: their cells may all be deleted, or newer than this snapshot.
         unsure = (changed - stored) | (stored & self._view.emptied())
         return sorted(stored - unsure | {space for space in unsure if self._has_cells(space)})
 
@@ -214,9 +214,9 @@ class SqliteSnapshot(Tables):
 
     def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
         """The spaces with a prefix and marks of some kinds, in order of bytes."""
-        wanted = frozenset(kinds)
+        kind_set = frozenset(kinds)
         cells = self._cells(MARKS_SPACE, (prefix, b""), (above(prefix), b""))
-        return list(dict.fromkeys(cell[0] for cell in cells if cell[1][0] in wanted))
+        return list(dict.fromkeys(cell[0] for cell in cells if cell[1][0] in kind_set))
 
     def space_after(self, space: bytes) -> bytes | None:
         """The next space in the order of their bytes."""
@@ -244,7 +244,7 @@ class SqliteSnapshot(Tables):
         before: tuple[bytes, bytes] | None = None,
         page: int = 0,
     ) -> Iterator[Cell]:
-        """The cells of a space from one (member, slot) on, up to before another or to the end."""
+        """The cells with (member, slot) in [first, before); None means no upper bound."""
         stored = super()._cells(space, first, before, page)
         changed = self._changed(space, first, before)
         following = next(changed, None)
@@ -253,7 +253,7 @@ class SqliteSnapshot(Tables):
     def _changed(
         self, space: bytes, first: tuple[bytes, bytes], before: tuple[bytes, bytes] | None
     ) -> Iterator[tuple[tuple[bytes, bytes], Cell | None]]:
-        """What has changed of these cells since the tables; None for a deleted one."""
+        """The unflushed changes in a range of cells; None for a deleted cell."""
         view = self._view
         is_one_member = before is not None and before <= (first[0] + b"\0", b"")
         for member in first[:1] if is_one_member else view.members(space, first[0]):
@@ -278,18 +278,18 @@ class SqliteSnapshot(Tables):
         members: list[tuple[bytes, list[tuple[bytes, Value]]]] = []
         name: bytes | None = None
         slots: list[tuple[bytes, Value]] = []
-        left = cells_max
+        cells_left = cells_max
         for cell in self._cells(
             space, (member + b"\0", b"")
-        ):  # a plain loop: refills run through it
+        ):  # a plain loop, because this is the hot path of Redis rebuilds
             owner = cell[0]
             if owner != name:
-                if left <= 0:
+                if cells_left <= 0:
                     break
                 name, slots = owner, []
                 members.append((owner, slots))
             slots.append((cell[1], cell[2:5]))
-            left -= 1
+            cells_left -= 1
         return members
 
     def unflushed_members(self, space: bytes) -> int:
@@ -298,11 +298,11 @@ class SqliteSnapshot(Tables):
 
     def count_members(self, space: bytes, limit: int) -> int:
         """How many members a space has, counted up to `limit`."""
-        number = self._runs.first(space)
+        run = self._runs.first(space)
         changed = [*self._view.members(space, b"")]
         cursor = self._db.execute(
             "SELECT count(*) FROM (SELECT DISTINCT member FROM cells WHERE space = ? LIMIT ?)",
-            (number, limit + len(changed)),
+            (run, limit + len(changed)),
         )
         count = int(cursor.fetchone()[0])
         for start in range(0, len(changed), COUNTED_AT_ONCE):
@@ -310,7 +310,7 @@ class SqliteSnapshot(Tables):
             cursor = self._db.execute(
                 "SELECT count(DISTINCT member) FROM cells WHERE space = ?"  # noqa: S608 -- constants
                 f" AND member IN ({', '.join('?' * len(part))})",
-                (number, *part),
+                (run, *part),
             )
             count -= int(cursor.fetchone()[0])
             count += sum(self._exists(space, name) for name in part)
@@ -329,7 +329,7 @@ class SqliteSnapshot(Tables):
     def _cells_of(
         self, space: bytes, member: bytes, first: bytes = b"", before: bytes | None = None
     ) -> Iterator[Cell]:
-        """A member's cells from one slot on, up to before another or to the end."""
+        """A member's cells with a slot in [first, before); None means no upper bound."""
         return self._cells(
             space, (member, first), (member + b"\0", b"") if before is None else (member, before)
         )
@@ -359,12 +359,12 @@ class SqliteSnapshot(Tables):
         return [row_of((space, *cell[:7])) for cell in islice(self._cells_of(space, member), limit)]
 
     def retracted(self, space: bytes, member: bytes) -> frozenset[bytes]:
-        """Which results of a member are taken back: their slots without the kind."""
+        """The keys of a member's retracted results: their slots without the kind byte."""
         first = bytes([Kind.RETRACTION])
         return frozenset(cell[1][1:] for cell in self._cells_of(space, member, first, above(first)))
 
     def added_up(self, space: bytes, member: bytes, without: bytes = b"") -> Total | None:
-        """The total of a member from all of its cells, or from all but one."""
+        """Compute a member's total from its cells, excluding the slot `without`."""
         cells = (cell[1:5] for cell in self._cells_of(space, member))
         return add_up(member, cells, lambda name: self.retracted(space, name), without)
 
@@ -377,31 +377,30 @@ class SqliteSnapshot(Tables):
         stored = find_cell(self._runs, key)
         return None if stored is None else stored[1:]
 
-    # --- look-ups of many -----------------------------------------------------------------------
+    # --- batch lookups --------------------------------------------------------------------------
 
     def load(self, reads: ReadSet) -> WorkingSet:
         """Read cells, totals and groups: see `load`."""
         return load(self._view, self._runs, self._index, reads)
 
     def values_of(self, keys: Iterable[Key]) -> dict[Key, Value]:
-        """The values of those cells that exist, in few statements; without damaged ones."""
+        """The values of the cells that exist, in few statements. Omits wrongly typed values."""
         values: dict[Key, Value] = {}
-        wanted = []
+        lookups = []
         for key in keys:
             version = self._view.cell(key)
             if version is None:
-                wanted += [(key, run) for run in self._runs.holding(key[0], key[2])]
+                lookups += [(key, run) for run in self._runs.holding(key[0], key[2])]
             elif version.lsn > 0:
                 values[key] = (version.major, version.minor, version.body)
-        for at, columns in look_up(self._db, CELLS, [(run, *key[1:]) for key, run in wanted]):
-            values[wanted[at][0]] = (columns[2], columns[3], bytes.fromhex(columns[4]))
+        for at, columns in look_up(self._db, CELLS, [(run, *key[1:]) for key, run in lookups]):
+            values[lookups[at][0]] = (columns[2], columns[3], bytes.fromhex(columns[4]))
         return {key: value for key, value in values.items() if is_value(value)}
 
     def totals_of(self, members: Iterable[MemberKey]) -> dict[MemberKey, Total]:
-        """The totals of those members of boards that have cells of tallied kinds.
+        """The totals of those board members that have tallied cells, omitting corrupt totals.
 
-        Without damaged ones. In few statements, however many members: each one costs a thread its
-        turn.
+        Lookups are batched, because each statement releases the interpreter lock.
         """
         totals: dict[MemberKey, Total] = {}
         keys, probes = [], []
@@ -417,25 +416,25 @@ class SqliteSnapshot(Tables):
                     if run is not None:
                         keys.append(key)
                         probes.append((run, BLOB + key[1]))
-        found: dict[MemberKey, Total | None] = {}
-        for at, (_, kind, major, minor, kept) in look_up(self._db, SCORES, probes):
+        stored: dict[MemberKey, Total | None] = {}
+        for at, (_, kind, major, minor, total_columns) in look_up(self._db, SCORES, probes):
             key = keys[at]
-            if kept is None:  # then the slot is all that counts
+            if total_columns is None:  # this slot is the member's only tallied cell
                 is_intact = type(major) is type(minor) is int
-                found[key] = contribution(kind, (major, minor, b"")) if is_intact else None
+                stored[key] = contribution(kind, (major, minor, b"")) if is_intact else None
             else:
-                found[key] = intact_total(kept)
-        if len(found) < len(keys):
-            others = [key for key in keys if key not in found]
+                stored[key] = intact_total(total_columns)
+        if len(stored) < len(keys):
+            others = [key for key in keys if key not in stored]
             for key, columns in look_up_members(self._runs, TOTALS, others):
-                found[key] = intact_total(columns[1:])
-        return totals | {key: total for key, total in found.items() if total is not None}
+                stored[key] = intact_total(columns[1:])
+        return totals | {key: total for key, total in stored.items() if total is not None}
 
     def total_checked(self, member: MemberKey) -> Total | None:
-        """A member's total; a counter slot that is the total itself is checked before.
+        """A member's total. If it comes from a single counter slot, that cell is verified.
 
         Raises:
-            DamagedCell: it does not hold what was written to it.
+            DamagedCell: the cell is corrupt, or the stored total is missing or corrupt.
         """
         total = self.totals_of([member]).get(member)
         if total is None or total.slots == 1:
@@ -452,13 +451,13 @@ class SqliteSnapshot(Tables):
     def totals_kept(
         self, space: bytes, first: bytes, before: bytes | None = None
     ) -> Iterator[tuple[bytes, Total]]:
-        """The totals of a space's members from `first` to `before`, in order; no damaged ones.
+        """The stored totals of the members in [first, before), in order, omitting corrupt ones.
 
-        Of counters not every member has one: see agent.crdt.total.Total.
+        A member with a single counter slot has no stored total: see agent.crdt.total.Total.
         """
         bound = "" if before is None else " AND member < ?"
         stored = self._db.execute(
-            f"{_KEPT} AND member >= ?{bound} ORDER BY member",
+            f"{_STORED_TOTALS} AND member >= ?{bound} ORDER BY member",
             (self._runs.first(space), first, *(() if before is None else (before,))),
         )
         read = ((name, intact_total(columns)) for name, *columns in stored)
@@ -480,20 +479,20 @@ class SqliteSnapshot(Tables):
                 yield (member,), (member, total) if kept and total is not None else None
 
     def totals_after(self, space: bytes, member: bytes, limit: int) -> list[tuple[bytes, Total]]:
-        """The next of these totals of a space, in the order of their members' names."""
+        """Up to `limit` stored totals after `member`, in name order."""
         return list(islice(self.totals_kept(space, member + b"\0"), limit))
 
     def count_totals(self, space: bytes, without_ms: int) -> int:
-        """How many totals of a space there are, without those of one time."""
-        number = self._runs.first(space)
+        """Count a space's stored totals, except those whose `reached_ms` is `without_ms`."""
+        run = self._runs.first(space)
         cursor = self._db.execute(
             "SELECT count(*) FROM totals WHERE space = ? AND reached_ms <> ?",
-            (number, without_ms),
+            (run, without_ms),
         )
         count = int(cursor.fetchone()[0])
         changed = [*self._changed_totals(space, b"", None)]
         count += sum(new is not None and new[1].reached_ms != without_ms for _, new in changed)
-        if number is not None:
+        if run is not None:
             keys = [(space, *name) for name, _ in changed]
             before = look_up_members(self._runs, TOTALS, keys)
             count -= sum(columns[2] != without_ms for _, columns in before)
@@ -520,7 +519,7 @@ class TailSnapshot:
         self._view = view
         self.stamps = stamps
         self.newest_lsn = view.state.lsn
-        self.vv = newest_of(view.state.vv, view.state.inc)
+        self.vv = truncated_vector(view.state.vv, view.state.inc)
 
     def read_to(self, log: int) -> int | None:
         """How far a peer's log was read; None if not at all."""
@@ -537,7 +536,7 @@ class TailSnapshot:
 
 
 def intact_total(columns: Sequence[Any]) -> Total | None:
-    """The total in a row of `totals`; None if the row is damaged, until a recount corrects it."""
+    """The total in a row of `totals`; None if the row is corrupt, until a recount corrects it."""
     try:
         total = total_in(*columns)
     except (TypeError, ValueError):
@@ -550,11 +549,11 @@ def _merged(
     following: tuple[Sequence[bytes], Any] | None,
     changed: Iterator[tuple[Sequence[bytes], Any]],
 ) -> Iterator[Any]:
-    """Stored rows in order, with changes in their places: None deletes one.
+    """Merge sorted changes into sorted stored rows.
 
     Args:
-        following, changed: the first change, and the others; each with the first columns of its
-            row, by which both are in order.
+        following, changed: the first change and the remaining ones. Each is (the row's leading key
+            columns, the new row or None to delete it).
     """
     for row in stored:
         while following is not None and following[0] < row[: len(following[0])]:
@@ -579,7 +578,7 @@ def view_of(
     """The state that the tables hold. `times` start empty: they are learned again.
 
     Args:
-        bans, erased: those of the tables, if they are known; loading millions takes seconds.
+        bans, erased: the stored values, if already loaded; loading millions takes seconds.
     """
     row = db.execute(
         "SELECT agent, inc, log, seq, lsn, hlc, boot, nonce, burnt, complete, facts, cells,"
@@ -594,7 +593,7 @@ def view_of(
         seq=row[3],
         lsn=row[4],
         hlc=row[5],
-        vv=newest_of(dict(db.execute("SELECT inc, seq FROM vv")), row[1]),
+        vv=truncated_vector(dict(db.execute("SELECT inc, seq FROM vv")), row[1]),
         times={},
         cursors={log: Reading(agent, lsn) for log, agent, lsn in cursors},
         catalog=Catalog().with_rows([*intact_rows(db, BOARDS_SPACE)]),
@@ -612,14 +611,14 @@ def view_of(
         marks=RetentionMarks().with_rows([*intact_rows(db, MARKS_SPACE)]),
         bans=load_bans(db) if bans is None else bans,
         erased=load_erasures(db) if erased is None else erased,
-        aside=_aside_of(db),
+        aside=_load_quarantined(db),
         shard=shard_in(row[13]),
     )
     return View(state, row[12], row[11])
 
 
-def _aside_of(db: sqlite3.Connection) -> dict[Key, Aside]:
-    """The impossible values that no operator has seen to yet, at most ASIDE_KEPT_MAX of them."""
+def _load_quarantined(db: sqlite3.Connection) -> dict[Key, Aside]:
+    """Up to ASIDE_KEPT_MAX quarantined values that no operator has dismissed."""
     values: dict[Key, Aside] = {}
     for columns in db.execute(
         "SELECT s.space, c.member, c.slot, c.major, c.minor, c.body, c.inc, c.seq FROM spaces AS s"

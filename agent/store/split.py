@@ -1,8 +1,8 @@
-"""Split: leaves a database with the members of one shard.
+"""Split: reduces a database to the members of one shard.
 
-It is that of a shard with more members, made anew for this one (`adopt`). What all shards have in
-common stays. Each agent does the same with its own file, so all come to the same. Final standings
-stay whole: shard 0 keeps their marks, and their lists do not move (lists/folder.py).
+Each new shard starts as a restored copy of its parent (`adopt`), and keeps the data that all shards
+share. Every agent splits its own file in the same way, so the results agree. Final standings are
+not divided: shard 0 keeps their marks, and their lists do not move (lists/folder.py).
 """
 
 from __future__ import annotations
@@ -39,22 +39,22 @@ from agent.store.schema import checkpoint, damage, open_reader, open_writer, sum
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.tables import Tables
 
-NEW = ".new"  # behind the name of a folder that is being made
+NEW = ".new"  # the suffix of a folder that is being built
 _OF_BOARDS = "space IN (SELECT id FROM spaces WHERE substr(space, 2, 1) <> x'7e')"
 
 
 def check_shards(config: Config) -> None:
-    """Refuse to begin where a database of another number of shards has newer scores.
+    """Fail at startup if a database with another shard count has newer scores.
 
     Raises:
         ConfigError: `ring.shards` was changed without `tallyring ring split`, or changed back.
     """
-    now = config.ring.shards
+    shard_count = config.ring.shards
     for shard in config.served:
         if database := newer_database(config, shard, SHARDS):
             raise ConfigError(
                 "ring.shards",
-                f"shard {shard} of {now} would lack scores that are in {database}",
+                f"shard {shard} of {shard_count} would lack scores that are in {database}",
                 hint="run 'tallyring ring split' with --to after raising `ring.shards`; the"
                 " shard count cannot be reduced; move that file away if it is no longer needed",
             )
@@ -62,11 +62,13 @@ def check_shards(config: Config) -> None:
 
 def newer_database(config: Config, shard: int, counts: Iterable[int]) -> Path | None:
     """Find a database of one of these other shard counts with writes that the shard lacks."""
-    now, mine = config.ring.shards, database_of(config, shard)
-    for shards in (count for count in counts if count != now):
-        for other in range(shard % min(now, shards), shards, min(now, shards)):
+    shard_count, own_database = config.ring.shards, database_of(config, shard)
+    for shards in (count for count in counts if count != shard_count):
+        for other in range(shard % min(shard_count, shards), shards, min(shard_count, shards)):
             database = folder_of(config.agent.data_dir, other, shards) / DATABASE
-            is_newer = database.exists() and (not mine.exists() or lacks_writes(mine, database))
+            is_newer = database.exists() and (
+                not own_database.exists() or lacks_writes(own_database, database)
+            )
             if is_newer and not is_joining(database):
                 return database
     return None
@@ -96,7 +98,10 @@ def missing_lists(database: Path) -> int:
         if old_spaces(db) or not snapshot.state.ring.peers_of(snapshot.state.agent):
             return 0
         current = ((s, final_in(snapshot, s).in_force) for s in certified_spaces(snapshot))
-        return sum(its is not None and its.hash not in lists.of(space) for space, its in current)
+        return sum(
+            version is not None and version.hash not in lists.of(space)
+            for space, version in current
+        )
     return 0
 
 
@@ -111,14 +116,14 @@ def database_of(config: Config, shard: int) -> Path:
 
 
 def lacks_writes(shard: Path, source: Path) -> bool:
-    """Whether the database that was split was written to after this shard was made of it.
+    """Whether `source` has writes that `shard` lacks, such as writes made after the split.
 
-    Of a file that can't be read, the start of its own shard says what is wrong.
+    Returns False if a file is unreadable; its own shard reports that at startup.
     """
-    with suppress(sqlite3.Error), closing(open_reader(shard)) as mine:
-        known = dict(mine.execute("SELECT inc, seq FROM vv"))
-        with closing(open_reader(source)) as other:
-            vv = other.execute("SELECT inc, seq FROM vv")
+    with suppress(sqlite3.Error), closing(open_reader(shard)) as shard_db:
+        known = dict(shard_db.execute("SELECT inc, seq FROM vv"))
+        with closing(open_reader(source)) as source_db:
+            vv = source_db.execute("SELECT inc, seq FROM vv")
             return any(seq > known.get(inc, 0) for inc, seq in vv)
     return False
 
@@ -131,10 +136,10 @@ def make_shard(
     former_ring: str,
     part: tuple[int, int, int],
 ) -> int:
-    """Make a shard's database, in a folder that is there whole or not at all.
+    """Create a shard's database. Its folder appears atomically.
 
     Args:
-        backup: of the shard that is split.
+        backup: a backup of the shard that is split.
         former_folder: that shard's folder.
         former_ring: the name of that shard's ring.
         part: the last arguments of `keep_shard`.
@@ -152,7 +157,7 @@ def make_shard(
         parent = adopt(backup, new / database.name, identity_above, former_ring=former_ring).backup
         with closing(open_writer(new / database.name)) as connection:
             cells = keep_shard(connection, Cursor(parent.log, parent.lsn), *part)
-            connection.execute("VACUUM")  # the names of others are gone from the file as well
+            connection.execute("VACUUM")  # also removes other shards' member names from the file
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         for name in (manual_clock.FILE, RESTORE_NOTE):
             with suppress(FileNotFoundError):

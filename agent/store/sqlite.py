@@ -85,7 +85,7 @@ Done = TypeVar("Done")
 MEMTABLE_BYTES_MAX = 124 * 2**20
 # The next memtable fills during a flush. Commits wait once all together exceed this many full ones.
 MEMTABLES_MAX = 2
-LOAD_CACHE_KIB = 16 * 1024  # of the writer's look-ups: holds the inner pages of `cells`
+LOAD_CACHE_KIB = 16 * 1024  # for the writer's lookups: holds the inner pages of `cells`
 # Up to this size the thread flushes by itself; a larger flush would block the event loop, with
 # which it shares the interpreter lock. The limit is lower while requests arrive.
 SMALL_BYTES_MAX = 2**20
@@ -93,7 +93,7 @@ SERVING_DIVISOR = 16
 # The flush process is killed if a flush takes longer. A full memtable normally takes seconds.
 FLUSH_S = 300.0
 VACUUM_WAIT_S = 2.0  # after that, a reader of the feed is better served by another region
-RESERVED_S = 1.0  # at most, for an operation to get from `tables_written` to the writer thread
+RESERVED_S = 1.0  # time allowed for an operation to get from `tables_written` to the writer
 # After writes have interrupted a VACUUM, they are slowed down to give the next one this many times
 # as long.
 VACUUM_TIME_GROWTH = 4
@@ -131,7 +131,7 @@ class SqliteStore:
         self._index = KeyIndex()
         self._stamps = LogStamps()
         self._vacuum_began = self._vacuum_needs_s = self._reserved_until = 0.0
-        self._deleted_lsn = -1  # of the newest commit that has deleted cells
+        self._deleted_lsn = -1  # the lsn of the newest commit that deleted cells
         self._journal: Journal | None = None
         # `_committing` serializes commits and sealing; `_viewing` briefly guards the view.
         self._committing, self._viewing = threading.RLock(), threading.Lock()
@@ -400,7 +400,9 @@ class SqliteStore:
             self._flush_in_thread(sealed)
             self._checkpoint_if_due()
         for memtable, *_ in sealed:  # the index must know their keys before they are released
-            keyed = {space for space, its in memtable.spaces.items() if its.record_suffixes}
+            keyed = {
+                space for space, in_space in memtable.spaces.items() if in_space.record_suffixes
+            }
             self._index.refresh(self._db, keyed | memtable.dropped)
         with self._viewing:
             self._sealed = self._sealed[len(sealed) :]
@@ -720,11 +722,11 @@ class SqliteStore:
         new_inc: int | None = None,
         incomplete: bool = False,
     ) -> Boot:
-        """Record the start of this process, before it writes anything else (ID5).
+        """Record the start of this process, before it writes anything else.
 
         Args:
             nonce: this process's random number.
-            new_log: a new log id, if the old one must not be reused (ID7).
+            new_log: a new log id, if the old one must not be reused.
             retired_because: why the incarnation is retired; None if it is not.
             above: a boot number that peers know; this process gets a higher one.
             new_inc: a new incarnation, for a file in which no process has started yet.

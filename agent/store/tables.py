@@ -17,13 +17,13 @@ CELL_COLUMNS = "member, slot, major, minor, body, inc, seq, print, lsn"
 MERGED_RUNS_MAX = 64  # in one statement; SQLite allows 500
 
 Cell: TypeAlias = tuple[bytes, bytes, int, int, bytes, int, int, int, int]
-"""(member, slot, major, minor, body, inc, seq, fingerprint, lsn); 0 where it is not made yet."""
+"""(member, slot, major, minor, body, inc, seq, fingerprint or 0 if unflushed, lsn)."""
 
 
 class Tables:
-    """The cells in the tables. Valid inside the transaction that it was made in (rule S).
+    """The cells in the tables. Valid only inside the transaction in which it was created.
 
-    That is all of a backup. What a running agent has in memory as well: see snapshot.py.
+    This suffices to read a backup. snapshot.py adds a running agent's unflushed changes.
     """
 
     def __init__(self, connection: sqlite3.Connection, dropped: Container[int] = ()) -> None:
@@ -58,7 +58,7 @@ class Tables:
         before: tuple[bytes, bytes] | None = None,
         page: int = 0,
     ) -> Iterator[Cell]:
-        """The cells of a space from one (member, slot) on, up to before another or to the end.
+        """The cells with (member, slot) in [first, before); None means no upper bound.
 
         Args:
             page: how many to fetch at once, which is faster under load (lookup.py); 0 streams them.
@@ -95,9 +95,9 @@ class Tables:
     def stored_after(
         self, space: bytes, after: tuple[bytes, bytes], upto: tuple[bytes, bytes] | None, limit: int
     ) -> list[Stored]:
-        """The cells of a space above one (member, slot), up to another or the end.
+        """Up to `limit` cells with (member, slot) in (after, upto]; None means no upper bound.
 
-        At most `limit`, in the order of their keys, as they stand.
+        They are in key order, and are not verified.
         """
         before = None if upto is None else _next(upto)
         cells = self._cells(space, _next(after), before, limit)
@@ -109,7 +109,7 @@ class Tables:
     ) -> list[tuple[Row, int]]:
         """The next cells of a space by (member, slot), with their stored fingerprints.
 
-        The rows are as they stand: whether they fit their fingerprint is for the caller to see.
+        The caller must verify the rows against their fingerprints.
         """
         return [cell[:2] for cell in self.stored_after(space, (member, slot), None, limit)]
 
@@ -130,5 +130,5 @@ def find_cell(runs: Runs, key: Key) -> tuple[int, Row, int] | None:
 
 
 def _next(place: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
-    """The first (member, slot) above one."""
+    """The smallest (member, slot) greater than `place`."""
     return place[0], place[1] + b"\0"

@@ -1,7 +1,7 @@
 """Identity token: records the last process in a small file that no backup contains.
 
-It says which log, in which boot, was written here last, and in which file. A database that was put
-back from a copy, or a data folder that was copied, does not agree with it.
+It holds that process's log id, boot number and database inode. A database restored from a copy, or
+a copied data directory, does not match it.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from agent.store.lock import sync_file, sync_folder
 
 FILE = "identity.token"
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-STARTS_KEPT = 11  # as many as make an alarm when they are within an hour
+STARTS_KEPT = 11  # this many starts within an hour raise an alarm
 
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """The record of the last process; an identity is kept only if the database agrees.
+    """The record of the last process. An identity is resumed only if the database matches it.
 
-    log, boot: the log's id and the number of the process that wrote last.
-    file: the inode of the database file: a copy has another. (Not the device: its number may change
-        when a machine starts again.)
-    system: the running system, and the device: the same only while the machine that the process ran
-        on goes on; empty where that can't be known.
-    starts: when the newest processes began, in ms since 1970.
+    log, boot: the log id and boot number of the last process.
+    file: the database's inode, which differs in a copy. It omits the device, whose number may
+        change on reboot.
+    system: the kernel boot ID and the device, which match only until the machine reboots; empty if
+        unknown.
+    starts: the start times of the most recent processes, in ms since 1970.
     """
 
     log: int
@@ -44,7 +44,7 @@ def file_id(database: Path) -> str:
 
 
 def system_id(database: Path) -> str:
-    """The running system and the device of a file; empty where unknown."""
+    """The kernel boot ID and the file's device; empty if unknown."""
     try:
         return f"{BOOT_ID.read_text().strip()} {database.stat().st_dev:x}"
     except OSError:
@@ -60,17 +60,17 @@ def read_token(folder: Path) -> Token | None:
 
 
 def write_token(folder: Path, token: Token) -> None:
-    """Replace the token, durably, all of it or nothing.
+    """Replace the token atomically and durably.
 
     Raises:
-        OSError: it could not be written; the old one stands.
+        OSError: it could not be written durably; the old token may remain.
     """
-    path, batch = folder / FILE, folder / f"{FILE}.new"
-    handle = os.open(batch, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    path, temporary = folder / FILE, folder / f"{FILE}.new"
+    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
         os.write(handle, msgspec.json.encode(token))
         sync_file(handle)
     finally:
         os.close(handle)
-    batch.replace(path)
+    temporary.replace(path)
     sync_folder(folder)

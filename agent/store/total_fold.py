@@ -1,9 +1,9 @@
 """Total fold: adds up a member's total cell by cell, in bounded memory.
 
-It comes to what agent.crdt.total.total_of makes of all of them at once. What has to be remembered
-from one cell to the next is the sum so far, 64 registers for each segment of a sketch, and which
-results were taken back: their cells come after the results', so they are asked for at the first.
-Only a member with a discount needs more: its compensations, which may overlap the discount.
+The result equals agent.crdt.total.total_of. The fold keeps only the running sum, 64 registers per
+HyperLogLog segment, and the keys of retracted results. Retractions sort after results, so they are
+fetched at the first result. For a member with a discount it also keeps the compensations, which may
+overlap the discount.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ from agent.crdt.total import (
 )
 
 Retracted: TypeAlias = Callable[[bytes], Set[bytes]]
-"""Which results of a member are taken back: their slots without the kind."""
+"""Returns the keys of a member's retracted results: their slots without the kind byte."""
 
 _RESULT, _RETRACTION, _HLL = int(Kind.RESULT), int(Kind.RETRACTION), int(Kind.HLL)
 _COMPENSATION = int(Kind.COMPENSATION)
-_SEGMENT_AT = 9  # where a slot names its segment
+_SEGMENT_AT = 9  # the offset of the segment number in a slot
 
 
 class Adding:
     """The sum of one member's cells so far.
 
     Args:
-        retracted: asked once at the most, where the member has results.
+        retracted: called at most once, and only if the member has results.
     """
 
     __slots__ = (
-        "_ask",
         "_cancelling",
         "_discounted",
         "_member",
+        "_read_retracted",
         "_registers",
         "_results",
         "_retracted",
@@ -54,7 +54,7 @@ class Adding:
 
     def __init__(self, member: bytes, retracted: Retracted) -> None:
         self._member = member
-        self._ask = retracted
+        self._read_retracted = retracted
         self._retracted: Set[bytes] | None = None
         self._sum: Total | None = None
         self._results: ResultTotal | None = None
@@ -88,7 +88,7 @@ class Adding:
 
     def _is_retracted(self, slot: bytes) -> bool:
         if self._retracted is None:
-            self._retracted = self._ask(self._member)
+            self._retracted = self._read_retracted(self._member)
         return slot[1:] in self._retracted
 
     def total(self) -> Total | None:
@@ -104,16 +104,15 @@ def add_up(
     retracted: Retracted,
     without: bytes = b"",
 ) -> Total | None:
-    """The total of a member from all of its cells, or from all but one.
+    """Compute a member's total from its cells, excluding the slot `without`.
+
+    Corrupt cells with wrongly typed values are skipped. Their repair recomputes the total.
 
     Args:
-        cells: (slot, major, minor, body) each, in the order of their slots.
-
-    What SQLite holds in a damaged cell need not be a number: such a cell is passed over, and the
-    total is added up again once it is mended.
+        cells: (slot, major, minor, body) tuples in slot order.
     """
-    adding = Adding(member, retracted)
+    fold = Adding(member, retracted)
     for slot, major, minor, body in cells:
         if slot and slot != without and type(major) is type(minor) is int and type(body) is bytes:
-            adding.add(slot, (major, minor, body))
-    return adding.total()
+            fold.add(slot, (major, minor, body))
+    return fold.total()

@@ -117,7 +117,7 @@ def _load_counters(
 
 
 def _load_stored_counters(
-    sources: _Sources, wanted: list[tuple[Column, int, set[bytes]]], loaded: WorkingSet
+    sources: _Sources, requests: list[tuple[Column, int, set[bytes]]], loaded: WorkingSet
 ) -> None:
     """Read counters from the tables, given each column's run and members.
 
@@ -128,7 +128,7 @@ def _load_stored_counters(
     probes: list[tuple[object, ...]] = []
     cells = loaded.cells
     group_slots = {space: slot for space, _, slot in cells if slot[0] in GROUP_KINDS}
-    for column, run, members in wanted:
+    for column, run, members in requests:
         space, own = column
         group_slot = group_slots.get(space, b"")
         names += members
@@ -143,15 +143,15 @@ def _load_stored_counters(
     for at, columns in look_up(sources.runs.db, statements, probes):
         member, (space, own, own_digits, counters, group_slot) = names[at], targets[at]
         if group_slots:
-            major, minor, body, inc, seq, mark = columns[7:]
-            if mark is not None and (key := (space, member, group_slot)) in cells:
-                body = _check(space, member, group_slot, major, minor, body, mark)
+            major, minor, body, inc, seq, fingerprint = columns[7:]
+            if fingerprint is not None and (key := (space, member, group_slot)) in cells:
+                body = _check(space, member, group_slot, major, minor, body, fingerprint)
                 cells[key] = row_of((space, member, group_slot, major, minor, body, inc, seq))
             del columns[7:]
-        _, digits, major, minor, body, mark, total = columns
+        _, digits, major, minor, body, fingerprint, total = columns
         if digits:
             slot = own if digits == own_digits else unhexlify(digits)
-            _check(space, member, slot, major, minor, body, mark)
+            _check(space, member, slot, major, minor, body, fingerprint)
             if slot is own:
                 counters[member] = (major, minor, major > 0, 1, major, minor, STORED)
             elif total is None:  # then the member has no other cell that is tallied
@@ -165,7 +165,7 @@ def _load_stored_counters(
 def _load_new_keys(
     sources: _Sources, index: KeyIndex | None, reads: ReadSet, loaded: WorkingSet
 ) -> dict[Buckets, set[EntryKey]]:
-    """Enter all keys as new; returns those that may have records after all."""
+    """Record all keys as new, and return those that may have records and need a lookup."""
     rest = {}
     for buckets, keys in reads.keys.items():
         loaded.keys[buckets], hits = dict.fromkeys(keys, ()), set[EntryKey]()
@@ -207,10 +207,10 @@ def _load_totals(sources: _Sources, loaded: WorkingSet) -> list[MemberKey]:
             stored.append(owner)
             probes.append((run, BLOB + member))
     for at, columns in look_up(sources.runs.db, COUNTERS, probes):
-        _, slot, major, minor, body, inc, seq, mark, total = columns
+        _, slot, major, minor, body, inc, seq, fingerprint, total = columns
         space, member = owner = stored[at]
         key = (space, member, slot := unhexlify(slot))
-        body = _check(space, member, slot, major, minor, body, mark)
+        body = _check(space, member, slot, major, minor, body, fingerprint)
         if total is None:  # then the member has no other cell that is tallied
             totals[owner] = contribution(slot[0], (major, minor, body))
         else:
@@ -229,7 +229,7 @@ def _load_cells(
 ) -> None:
     """Read the cells that did not come with a total."""
     view, runs, cells, has_counters = sources.view, sources.runs, loaded.cells, set(complete)
-    wanted, probes = [], []
+    probed_keys, probes = [], []
     records: dict[SlotGroup, list[Key]] = {}
     for key, row in cells.items():
         if row is not None:
@@ -246,13 +246,13 @@ def _load_cells(
             if slot[0] == RECORD:
                 records.setdefault((space, member, key_prefix(slot)), []).append(key)
             elif first_run is not None:
-                wanted.append(key)
+                probed_keys.append(key)
                 probes.append((first_run, BLOB + member, BLOB + slot))
     for group, run in _candidates(runs, index, records):
-        wanted += records[group]
+        probed_keys += records[group]
         probes += [(run, BLOB + member, BLOB + slot) for _, member, slot in records[group]]
     for at, columns in look_up(runs.db, CELLS, probes):
-        key = wanted[at]
+        key = probed_keys[at]
         cells[key] = cell_in(key[0], key[1], columns)
 
 
@@ -269,11 +269,11 @@ def _load_groups(sources: _Sources, index: KeyIndex | None, loaded: WorkingSet) 
             if member in members:
                 changed.append(group)
                 break
-    wanted = sorted(_candidates(runs, index, stored))  # neighbours share pages
-    probes = [(run, member, prefix, above(prefix)) for (_, member, prefix), run in wanted]
+    candidates = sorted(_candidates(runs, index, stored))  # neighbours share pages
+    probes = [(run, member, prefix, above(prefix)) for (_, member, prefix), run in candidates]
     grouped: dict[SlotGroup, dict[Key, Row | None]] = {}
     for at, columns in look_up(runs.db, GROUPS, probes):
-        group = wanted[at][0]
+        group = candidates[at][0]
         row = cell_in(group[0], group[1], columns)
         grouped.setdefault(group, {})[row[:3]] = row
     for group in changed:
@@ -304,14 +304,20 @@ def _candidates(
 
 
 def _check(
-    space: bytes, member: bytes, slot: bytes, major: object, minor: object, body: str, mark: object
+    space: bytes,
+    member: bytes,
+    slot: bytes,
+    major: object,
+    minor: object,
+    body: str,
+    fingerprint: object,
 ) -> bytes:
     """Return a cell's decoded body; raise DamagedCell unless its columns match its fingerprint."""
     data = unhexlify(body) if body else b""
     if not (
         type(major) is int
         and type(minor) is int
-        and fingerprint_of(space, member, slot, major, minor, data) == mark
+        and fingerprint_of(space, member, slot, major, minor, data) == fingerprint
     ):
         raise DamagedCell((space, member, slot))
     return data

@@ -63,7 +63,7 @@ def try_checkpoint(db: sqlite3.Connection) -> None:
     """Checkpoint without waiting for readers. A full disk is left to the next attempt.
 
     Raises:
-        SyncFailed: see there.
+        SyncFailed: the process must exit without closing SQLite.
     """
     with suppress(sqlite3.Error), checked_sync():
         checkpoint(db, "PASSIVE")
@@ -102,7 +102,7 @@ def synced_gradually(
 
     Raises:
         sqlite3.Error: the transactions may be visible without being durable.
-        SyncFailed: see there.
+        SyncFailed: the process must exit without closing SQLite.
     """
     db.execute("PRAGMA wal_autocheckpoint = 0")
     db.execute(f"PRAGMA journal_size_limit = {KEPT_WAL_BYTES}")

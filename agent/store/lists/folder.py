@@ -66,7 +66,7 @@ def _publish(part: Path, path: Path) -> None:
 
 
 class RestoredLists:
-    """The lists of a backup on their way into the folder of a stopped agent."""
+    """Stages a backup's lists in the folder of a stopped agent."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -99,7 +99,7 @@ class ListFolder:
     They raise StoreError if the disk fails, and ValueError if a list is missing or corrupt.
 
     Args:
-        missing_bytes: how much more disk space a file of a given size needs beside the reserve.
+        missing_bytes: how much more disk space a file of a given size needs above the reserve.
     """
 
     def __init__(self, folder: Path, missing_bytes: Callable[[int], int]) -> None:
@@ -189,7 +189,7 @@ class ListFolder:
         """Store a list durably, without the names that have been erased by the time it appears.
 
         Args:
-            erasures: returns the newest ones.
+            erasures: returns the current erasures.
             members: at least the number of rows, to check for disk space.
             expected: the hash that the rows must have.
         """
@@ -221,12 +221,14 @@ class ListFolder:
     ) -> None:
         """Publish a finished file that has none of the names in `erased`."""
         self._cover(part.name, name, pace)
-        # A purge that misses this list has taken the lock first, so its erasures are in `now`.
+        # A purge that misses this list took the lock first, so `current` includes its erasures.
         with self._lock:
-            if len(now := erasures()) != len(erased) and not name.startswith(_ITEMS):
-                names = [each.name or b"" for each in now.unfinished() if not erased.has(each.id)]
-                are_all = len(erased) + len(names) == len(now) and now.keys == erased.keys
-                self._erase(part.name, _members_in(name), now, names if are_all else None, pace)
+            if len(current := erasures()) != len(erased) and not name.startswith(_ITEMS):
+                names = [
+                    each.name or b"" for each in current.unfinished() if not erased.has(each.id)
+                ]
+                are_all = len(erased) + len(names) == len(current) and current.keys == erased.keys
+                self._erase(part.name, _members_in(name), current, names if are_all else None, pace)
             _publish(part, self.folder / name)
             self._register(name)
 

@@ -119,8 +119,8 @@ class IndexBuilder:
                 member = named.fetchone()
             yield entry_of(_bucket_key(bucket), bytes(content))
         grouped = self._db.execute("SELECT * FROM grouped ORDER BY grouping, value, number")
-        for group, its in groupby(grouped, itemgetter(0, 1)):
-            rows = array("I", map(itemgetter(2), its))
+        for group, group_rows in groupby(grouped, itemgetter(0, 1)):
+            rows = array("I", map(itemgetter(2), group_rows))
             for page, start in enumerate(range(0, len(rows), GROUP_PAGE_ROWS)):
                 first_rows = [] if page else rows[::GROUP_PAGE_ROWS].tolist()
                 fields = len(rows), first_rows, rows[start : start + GROUP_PAGE_ROWS].tolist()

@@ -45,7 +45,7 @@ IsErased: TypeAlias = Callable[[bytes], bool]
 
 
 def unpaced() -> None:
-    """A `Paced` that does not rest."""
+    """A `Paced` that never pauses."""
 
 
 class Held(NamedTuple):
@@ -254,7 +254,7 @@ class ListReader:
     ) -> None:
         """Copy the list into an empty database, without the erased names in some chunks.
 
-        What is corrupt is left out, because it may hold a name. A read then has the list repaired.
+        Corrupt parts are omitted, because they may hold a name. A later read triggers a repair.
         """
         _create(target)
         removed: list[tuple[bytes, int]] = []

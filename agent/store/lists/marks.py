@@ -36,7 +36,7 @@ def possibly_late(snapshot: SqliteSnapshot, lists: Iterable[Held]) -> list[Held]
 
 
 def final_in(snapshot: Snapshot, space: bytes) -> Final:
-    """What is said about the final of the window in a space."""
+    """The certification state of a window, read from its marks."""
     return final_of(snapshot.slots_of(MARKS_SPACE, space), snapshot.state.shard)
 
 
@@ -57,9 +57,9 @@ def released_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tuple
 
 
 def shapes_said(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:
-    """The prefixes of a generation's spaces, one for each shape that has marks of finals.
+    """The space prefixes of a generation, one per shape that has certification marks.
 
-    Shapes are few, and their windows may be very many: so one look-up each.
+    Shapes are few but may have many windows, so this does one lookup per shape.
     """
     prefixes: list[bytes] = []
     after, end = prefix, above(prefix)

@@ -74,7 +74,7 @@ class ListedMembers:
                 covered.add(file)
 
     def among(self, names: Collection[bytes]) -> list[bytes]:
-        """Those of some names that may be in a covered list."""
+        """The given names that may be in a covered list."""
         if not self.covered:
             return []
         query = "SELECT 1 FROM names WHERE hash = ?"
