@@ -1,1 +1,1 @@
-"""Projection: keeps the region's Redis equal to the agent's log."""
+"""Projection: keeps the region's Redis in sync with the agent's log."""

@@ -1,4 +1,4 @@
-"""Backfill: writes whole windows to Redis, in slices between which the log is followed."""
+"""Backfill: writes whole windows to Redis, in slices that alternate with reads of the log."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
 
-SCAN_CELLS_MAX = 2_000  # read at a time, while the ones before are written
-SCAN_CHUNKS = 6  # in one slice: about 100 ms between two reads of the log
-COUNT_WINDOWS_MAX = 1_000  # in one slice, within COUNT_S
+SCAN_CELLS_MAX = 2_000  # per chunk; a chunk is read while the previous one is written
+SCAN_CHUNKS = 6  # per slice: about 100 ms between two reads of the log
+COUNT_WINDOWS_MAX = 1_000  # windows whose members are counted per slice, within COUNT_S
 COUNT_S = 0.05
-FILL_WINDOWS_MAX = 32  # filled one after the other in one slice
-SMALL_MEMBERS_MAX, SMALL_WINDOWS_MAX = 100, 256  # windows that share a read and a change
-FILL_MEMBERS_MAX = 1_000  # of one script call: stalls Redis for 2 to 3 ms
+FILL_WINDOWS_MAX = 32  # windows filled sequentially per slice
+SMALL_MEMBERS_MAX, SMALL_WINDOWS_MAX = 100, 256  # small windows share a read and a script call
+FILL_MEMBERS_MAX = 1_000  # per script call, which blocks Redis for 2 to 3 ms
 
 
 class Backfill:
     """Fills the windows of the rebuild queue, and removes leftover keys.
 
-    included: what the file includes now.
+    included: returns which writes the database currently includes.
     """
 
     def __init__(
@@ -78,10 +78,10 @@ class Backfill:
                 if not filling.scanned:
                     await self._scan(filling)
                 elif filling.strings_cursor is not None:
-                    await self._drop_strings(filling, filling.strings_cursor)
+                    await self._drop_stale_counters(filling, filling.strings_cursor)
                 is_complete = await self._swap_complete([filling])
             except OutOfMemoryError:
-                await self._leave_out(filling)
+                await self._postpone(filling)
                 break
             members += filling.members
             if members >= FILL_MEMBERS_MAX or not is_complete:
@@ -101,27 +101,30 @@ class Backfill:
         try:
             written = await self._write([*zip(fillings, chunks, strict=False)])
         except OutOfMemoryError:
-            return 0  # filling them one by one finds those that have no room
+            return 0  # the caller then fills them one by one, and postpones those that do not fit
         await self._swap_complete(written)
         return len(written)
 
     async def _swap_complete(self, fillings: list[Filling]) -> bool:
-        """Returns whether any is complete. A rebuild of everything swaps them later, together."""
+        """Swap in the complete windows; returns whether there are any.
+
+        A full rebuild instead swaps all windows together at its end.
+        """
         complete = [*filter(self._is_complete, fillings)]
         if complete and not self._writer.holding:
             await self._swap(complete)
         return bool(complete)
 
     def _is_complete(self, filling: Filling) -> bool:
-        too_narrow = self._window_of(filling).needs_wide and not filling.wide  # it is restarted
+        too_narrow = self._window_of(filling).needs_wide and not filling.wide  # it will restart
         return filling.ready and not too_narrow
 
-    async def _leave_out(self, filling: Filling) -> None:
-        """Delete a partly filled window for which Redis has no room; it is filled again later.
+    async def _postpone(self, filling: Filling) -> None:
+        """Discard a backfill that was evicted or does not fit in Redis, and queue it again.
 
-        One that follows the log, and has no room beside its old set, is filled in place of that: a
-        set that may be wrong must not stay. The script deletes a key first, so Redis lets it move
-        the watermark although it is full.
+        If the window follows the log and its old set is still served, that set is deleted to free
+        memory, because a set that may be wrong must not remain. The script starts with a deletion,
+        so even a full Redis lets it advance the watermark.
         """
         window, change = self._window_of(filling), Change()
         if filling.served and not filling.refreshes:
@@ -135,8 +138,8 @@ class Backfill:
 
     async def _count(self, fillings: list[Filling]) -> None:
         windows = [filling.board_window for filling in fillings]
-        totals = await self._parts.read(_counts_of, windows=windows)
-        for filling, total in zip(fillings, totals, strict=False):  # the rest: in the next slice
+        totals = await self._parts.read(_count_members, windows=windows)
+        for filling, total in zip(fillings, totals, strict=False):  # the next slice counts the rest
             filling.total = total
 
     def _window_of(self, filling: Filling) -> MaterialisedWindow:
@@ -159,16 +162,16 @@ class Backfill:
             if filling.board_window.slides:
                 buckets = filling.board_window.spaces(filling.at_ms)
                 filling.scan = SlidingScan(filling.board_window, buckets)
-        chunk = await self._writer.keep(partial(self._read, filling, filling.after))
-        for left in range(SCAN_CHUNKS, 0, -1):
+        chunk = await self._writer.with_lease(partial(self._read, filling, filling.after))
+        for chunks_left in range(SCAN_CHUNKS, 0, -1):
             if chunk.last is None:
                 filling.end_scan()
                 return
-            if left == 1:
+            if chunks_left == 1:
                 await self._put(filling, chunk)
             else:
                 reading = partial(self._read, filling, chunk.last)
-                chunk = await self._writer.keep(reading, partial(self._put, filling, chunk))
+                chunk = await self._writer.with_lease(reading, partial(self._put, filling, chunk))
 
     async def _read(self, filling: Filling, after: bytes) -> Members:
         if filling.scan is not None:
@@ -186,7 +189,7 @@ class Backfill:
         return await self._parts.async_store.read(read)
 
     async def _put(self, filling: Filling, chunk: Members) -> None:
-        """Write a chunk in changes of at most FILL_MEMBERS_MAX."""
+        """Write a chunk, at most FILL_MEMBERS_MAX members per script call."""
         pairs, strings, size = chunk.scores_and_members, chunk.counters, 2 * FILL_MEMBERS_MAX
         for start in range(0, max(len(pairs), len(strings), 2 * len(chunk.indexed)), size):
             end = start + size
@@ -229,20 +232,20 @@ class Backfill:
             self._counts.clamped += part.clamped
         return [filling for filling, _ in added]
 
-    async def _drop_strings(self, filling: Filling, cursor: int) -> None:
-        """Delete strings of counters that belong to an old generation."""
-        names_of = self._writer.client.keys
-        cursor, keys = await self._writer.keys(cursor, names_of.counters)
-        names = [key.removeprefix(names_of.counter_prefix) for key in keys]
+    async def _drop_stale_counters(self, filling: Filling, cursor: int) -> None:
+        """Delete the string keys of counters from an old generation, for one SCAN page."""
+        key_names = self._writer.client.keys
+        cursor, keys = await self._writer.keys(cursor, key_names.counters)
+        names = [key.removeprefix(key_names.counter_prefix) for key in keys]
         # Banned counters are in no set, but their values are served.
         policy, scope = self.windows.policy, filling.board_window.scope
         hidden = [n for n in names if policy.hides(n, scope) and not policy.erased.closed(n)]
-        counted = frozenset[bytes]()
+        existing = frozenset[bytes]()
         if hidden:
-            counted = await self._parts.read(_counted, filling=filling, names=hidden)
+            existing = await self._parts.read(_existing_counters, filling=filling, names=hidden)
         change = Change()
         for name, key in zip(names, keys, strict=True):
-            if name not in counted:
+            if name not in existing:
                 change.drop_unless_in(filling.key, name, key)
         if change:
             await self._writer.write(change)
@@ -251,8 +254,8 @@ class Backfill:
     async def _swap(self, fillings: list[Filling]) -> None:
         """Replace the sets of filled windows that were not evicted.
 
-        In a rebuild of everything these are all windows, in several changes: nothing is served
-        before the last one, which has the watermark.
+        A full rebuild passes all windows, which may take several script calls. Nothing is served
+        until the last call writes the watermark.
         """
         if self._parts.memory.evicts:
             fillings = await self._not_evicted(fillings)
@@ -260,7 +263,7 @@ class Backfill:
         for filling in fillings:
             if change.full:
                 await self._writer.write(change)
-                self._swapped(changed)
+                self._record_swaps(changed)
                 change, changed = Change(), []
             self.windows.rebuild_queue.swap(self._window_of(filling), change)
             changed.append(filling)
@@ -268,9 +271,9 @@ class Backfill:
             await self._writer.finish(change)
         else:
             await self._writer.write(change)
-        self._swapped(changed)
+        self._record_swaps(changed)
 
-    def _swapped(self, fillings: list[Filling]) -> None:
+    def _record_swaps(self, fillings: list[Filling]) -> None:
         for filling in fillings:
             window = self._window_of(filling)
             self.windows.rebuild_queue.swapped(window)
@@ -283,15 +286,15 @@ class Backfill:
                 self._computed_windows.computed(window, filling.at_ms)
 
     async def _not_evicted(self, fillings: list[Filling]) -> list[Filling]:
-        """The filled windows whose new keys are still in Redis; the others are left out."""
+        """Return the backfills whose new keys are still in Redis, and postpone the others."""
         existing = await self._writer.client.existing([filling.key for filling in fillings])
         kept = []
-        for filling, is_there in zip(fillings, existing, strict=True):
+        for filling, exists in zip(fillings, existing, strict=True):
             only_groups = filling.board_window.definition.groups and not filling.members
-            if is_there or not filling.filled or only_groups:
+            if exists or not filling.filled or only_groups:
                 kept.append(filling)
             else:
-                await self._leave_out(filling)
+                await self._postpone(filling)
         return kept
 
     def restart_sweep(self) -> None:
@@ -308,10 +311,10 @@ class Backfill:
         if self._sweep_cursor is None:
             return False
         cursor, keys = await self._writer.keys(self._sweep_cursor, self._writer.client.keys.boards)
-        own = self._writer.own_keys()
+        watermark_keys = self._writer.own_keys()
         change = Change()
         for key in keys:
-            if key not in own and self.windows.is_leftover(key):
+            if key not in watermark_keys and self.windows.is_leftover(key):
                 change.unlink(key)
                 self._counts.leftovers += 1
         if change:
@@ -321,8 +324,8 @@ class Backfill:
         return not self._swept
 
 
-def _counts_of(snapshot: SqliteSnapshot, windows: list[BoardWindow]) -> list[int]:
-    """The number of members of the first windows, as many as can be counted in COUNT_S."""
+def _count_members(snapshot: SqliteSnapshot, windows: list[BoardWindow]) -> list[int]:
+    """Count the members of each window in order, stopping once COUNT_S has elapsed."""
     began_s, counts = time.monotonic(), list[int]()
     for each in windows:
         counts.append(count_scanned(snapshot, each))
@@ -334,7 +337,10 @@ def _counts_of(snapshot: SqliteSnapshot, windows: list[BoardWindow]) -> list[int
 def _first_chunks(
     snapshot: SqliteSnapshot, windows: list[tuple[BoardWindow, bool]]
 ) -> list[Members]:
-    """The first members of the first windows, up to FILL_MEMBERS_MAX. `last` is None if all."""
+    """Read each window's first chunk, stopping once FILL_MEMBERS_MAX members are read.
+
+    A chunk's `last` is None if it holds the whole window.
+    """
     chunks, members = list[Members](), 0
     for each, details in windows:
         cells_max = min(SCAN_CELLS_MAX, FILL_MEMBERS_MAX)
@@ -347,6 +353,8 @@ def _first_chunks(
     return chunks
 
 
-def _counted(snapshot: SqliteSnapshot, filling: Filling, names: list[bytes]) -> frozenset[bytes]:
+def _existing_counters(
+    snapshot: SqliteSnapshot, filling: Filling, names: list[bytes]
+) -> frozenset[bytes]:
     space = filling.board_window.space
     return frozenset(member for _, member in snapshot.totals_of((space, name) for name in names))

@@ -1,8 +1,8 @@
 """Computed windows: refreshes sliding windows, and windows of `trend` boards, on a timer.
 
-A read never computes anything. A window is recomputed when cells under it changed, when a
-sliding window moved on by a bucket, and regularly where entries fade. The new set replaces the old
-one when it is complete; until then the meta says what the old set includes.
+A read never computes anything. A window is recomputed when its cells change, when it slides by a
+bucket, and periodically if its scores decay. The new set replaces the old one when it is complete;
+until then the meta hash records what the old set includes.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from agent.projection.window import Filling, MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
 from agent.store.snapshot import SqliteSnapshot
 
-AT_ONCE_MAX = 4  # windows being computed: each uses memory twice for a moment
-# A fading trend is computed again after a 100th of its half-life: it is off by less than 1 %.
-FADES_IN_PARTS = 100
+CONCURRENT_REFRESHES_MAX = 4  # each refresh briefly doubles its window's memory
+# Recomputing a decaying trend this often keeps its error below 1%.
+REFRESHES_PER_HALF_LIFE = 100
 _END = b"\xff"
 
 
@@ -30,36 +30,40 @@ class ComputedWindows:
     def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
         self._parts = parts
         self._windows = windows
-        self._fading: Schedule[WindowId] = Schedule()
+        self._decay_schedule: Schedule[WindowId] = Schedule()
 
     def begin_due(self, now_s: float) -> None:
         """Start to compute outdated windows whose interval has passed; `now_s` is monotonic."""
         windows, now_ms = self._windows, self._parts.clock.now_ms()
-        for faded in self._fading.due(now_ms, len(windows.outdated) + AT_ONCE_MAX):
-            window = windows.find(faded)
+        for decayed_id in self._decay_schedule.due(
+            now_ms, len(windows.outdated) + CONCURRENT_REFRESHES_MAX
+        ):
+            window = windows.find(decayed_id)
             if window is not None:
                 windows.mark_outdated(window)
         running = sum(filling.refreshes for filling in windows.rebuild_queue.fillings())
-        for waiting in list(windows.outdated):
-            window = windows.find(waiting)
-            if running >= AT_ONCE_MAX:
+        for outdated_id in list(windows.outdated):
+            window = windows.find(outdated_id)
+            if running >= CONCURRENT_REFRESHES_MAX:
                 return
             if window is None or not window.board_window.computed:
-                del windows.outdated[waiting]
+                del windows.outdated[outdated_id]
                 continue
             section = self._parts.section
             interval_s = section.sliding_s if window.board_window.slides else section.trend_s
             if window.filling is None and now_s - window.begun_s >= interval_s:
-                del windows.outdated[waiting]
+                del windows.outdated[outdated_id]
                 windows.rebuild_queue.begin(window, served=True)
                 running += 1
 
     def computed(self, window: MaterialisedWindow, at_ms: int) -> None:
-        """Schedule the next computation of a fading window, which was computed for `at_ms`."""
+        """Schedule the next refresh of a decaying window that was computed as of `at_ms`."""
         half_life_ms = window.board_window.definition.half_life_ms
         if half_life_ms is not None and window.members:
-            wait_ms = max(half_life_ms // FADES_IN_PARTS, int(self._parts.section.trend_s * 1000))
-            self._fading.put(window.id, at_ms + wait_ms)
+            wait_ms = max(
+                half_life_ms // REFRESHES_PER_HALF_LIFE, int(self._parts.section.trend_s * 1000)
+            )
+            self._decay_schedule.put(window.id, at_ms + wait_ms)
 
 
 def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Members:
@@ -70,7 +74,7 @@ def read_trend(snapshot: SqliteSnapshot, filling: Filling, after: bytes) -> Memb
 
 
 def trend_members(snapshot: SqliteSnapshot, board_window: BoardWindow, at_ms: int) -> Members:
-    """The heaviest members of a trend's window at a time, without hidden ones."""
+    """The heaviest members of a trend's window as of `at_ms`, excluding hidden ones."""
     hides = policy_of(snapshot.state).hides
 
     def hidden(member: bytes) -> bool:

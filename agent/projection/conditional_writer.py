@@ -1,8 +1,8 @@
-"""Conditional writer: changes Redis if its watermark is the expected one; renews the lease.
+"""Conditional writer: changes Redis only if it has the expected watermark, and renews the lease.
 
-All changes of the projector go through it. The expected watermark is the live one, or that of a
-rebuild of everything (`holding`). Each change moves it. Where Redis has another watermark, nothing
-is changed and `Moved` is raised.
+All of the projector's changes go through this writer, and each advances the watermark. The expected
+watermark is the live one or, during a full rebuild (`holding`), the one in the progress
+key. On a mismatch nothing is changed and `Moved` is raised.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from agent.ranks.keys import (
 from agent.ranks.scripts import Change
 
 Result = TypeVar("Result")
-SCAN_KEYS = 1_000  # checked by one SCAN
-RENEWALS = 4  # of a lease before it expires
-GIVE_UP_TRIES = 3  # a delayed change may still move the watermark
+SCAN_KEYS = 1_000  # keys examined per SCAN call
+RENEWALS_PER_LEASE = 4
+RELEASE_ATTEMPTS = 3  # a delayed change may still advance the watermark
 
 
 class Moved(Exception):
@@ -36,10 +36,10 @@ class Moved(Exception):
 
 
 class ConditionalWriter:
-    """Changes Redis, one change after the other; each renews the lease.
+    """Applies changes to Redis one at a time; each renews the lease.
 
-    It raises `Moved` where Redis has another watermark. After redis.exceptions.RedisError or
-    OSError it is unknown whether a change was made, and the watermark has to be read again.
+    Raises `Moved` if Redis has a different watermark. After redis.exceptions.RedisError or OSError
+    the change may or may not have been applied, so the caller must reread the watermark.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class ConditionalWriter:
     ) -> None:
         self.client = client
         self._lease_ms = max(1, int(lease_s * 1000))
-        self._renew_s = lease_s / RENEWALS
+        self._renew_s = lease_s / RENEWALS_PER_LEASE
         self._now_ms = now_ms
         self._on_move = on_move
         self._watermark: Watermark | None = None
@@ -60,7 +60,7 @@ class ConditionalWriter:
 
     @property
     def watermark(self) -> Watermark:
-        """The expected watermark; only after `adopt` or `begin`."""
+        """The expected watermark; available only after `adopt`, `take_over` or `begin`."""
         assert self._watermark is not None
         return self._watermark
 
@@ -69,21 +69,21 @@ class ConditionalWriter:
         return self._now_ms() + self._lease_ms
 
     def next(self) -> Watermark:
-        """The watermark after one more change that leaves the lsn alone."""
+        """The watermark after one more change, with the same LSN."""
         batch = self.watermark.batch + 1
         return replace(self.watermark, batch=batch, lease_until_ms=self.lease_until_ms())
 
     async def read_watermarks(self) -> tuple[Fields, Fields]:
-        """Read the live watermark, and that of a rebuild of everything."""
+        """Read the live watermark and the watermark of a full rebuild."""
         live, progress = await self.client.hashes(
             [self.client.keys.watermark, self.client.keys.progress]
         )
         return live, progress
 
     async def keys(self, cursor: int, pattern: str) -> tuple[int, list[bytes]]:
-        """The next cursor (0 at the end), and the keys of one step of SCAN."""
-        answer = await self.client.command("SCAN", cursor, "MATCH", pattern, "COUNT", SCAN_KEYS)
-        return int(answer[0]), list(answer[1])
+        """Run one SCAN call; returns the next cursor (0 at the end) and the keys."""
+        response = await self.client.command("SCAN", cursor, "MATCH", pattern, "COUNT", SCAN_KEYS)
+        return int(response[0]), list(response[1])
 
     def adopt(self, watermark: Watermark) -> None:
         """Expect this live watermark from now on."""
@@ -96,7 +96,8 @@ class ConditionalWriter:
         change = Change()
         fields = {"log": str(log)} | moved.steps_of()
         change.fields(
-            self.client.keys.progress if self.holding else self.client.keys.watermark, fields
+            self.client.keys.progress if self.holding else self.client.keys.watermark,
+            fields,
         )
         await self._apply(change, self._guards(), moved)
 
@@ -108,7 +109,7 @@ class ConditionalWriter:
         self.holding = False
 
     async def begin(self, watermark: Watermark, live: Fields, progress: Fields) -> None:
-        """Begin a rebuild of everything, if both hashes have not changed since they were read."""
+        """Begin a full rebuild, if neither hash has changed since it was read."""
         change = Change()
         change.unlink(self.client.keys.watermark)
         change.unlink(self.client.keys.progress)
@@ -123,11 +124,16 @@ class ConditionalWriter:
     async def write(
         self, change: Change, moved: Watermark | None = None, *, head: bool = False
     ) -> None:
-        """Make one change, and move the watermark with it; `head`: with vv and as_of."""
+        """Apply a change and advance the watermark atomically.
+
+        moved: the new watermark; by default, `next()`.
+        head: also write its `vv` and `as_of`.
+        """
         moved = moved or self.next()
         fields = moved.steps_of() | (moved.includes() if head else {})
         change.fields(
-            self.client.keys.progress if self.holding else self.client.keys.watermark, fields
+            self.client.keys.progress if self.holding else self.client.keys.watermark,
+            fields,
         )
         await self._apply(change, self._guards(), moved)
 
@@ -139,15 +145,16 @@ class ConditionalWriter:
         await self._apply(change, self._guards(), moved)
         self.holding = False
 
-    async def keep(
+    async def with_lease(
         self,
         reading: Callable[[], Awaitable[Result]],
         meanwhile: Callable[[], Awaitable[None]] | None = None,
     ) -> Result:
-        """Await a long read, and renew the lease until it has ended.
+        """Await a long read, renewing the lease until it finishes.
 
-        `meanwhile` runs first, beside the read; only it may call other methods until this returns.
-        Both have ended when this returns or raises; errors of changes are raised first.
+        `meanwhile` runs concurrently with the read, and renewals start after it. Nothing else may
+        use this writer until the call returns. Both have finished when this returns or raises, and
+        a write error takes precedence over a read error.
         """
         ended = asyncio.Event()
 
@@ -170,12 +177,12 @@ class ConditionalWriter:
         return cast("Result", result)
 
     async def give_up(self, claim: Claim) -> bool:
-        """Give up the lease if it is of this claim, so that another agent can go on at once.
+        """Release the lease if `claim` holds it, so that another agent can take over immediately.
 
-        Returns whether it was. `batch` moves as well, so that a delayed change can't renew the
-        lease.
+        Returns whether it was released. `batch` advances too, so that a delayed change can't renew
+        the lease.
         """
-        for _ in range(GIVE_UP_TRIES):
+        for _ in range(RELEASE_ATTEMPTS):
             live, progress = await self.read_watermarks()
             key, fields = (
                 (self.client.keys.watermark, live)
@@ -192,7 +199,7 @@ class ConditionalWriter:
         return False
 
     def own_keys(self) -> set[bytes]:
-        """The keys of the watermark."""
+        """The watermark keys that are currently in use."""
         return {key.encode() for key in self._guards()}
 
     def _guards(self) -> dict[str, Guard]:

@@ -1,7 +1,7 @@
 """Decisions about the watermark in Redis: follow, take over, rebuild, wait or refuse. Pure.
 
-The watermark is stored beside the data. So whatever a flush, a failover, a restored file or another
-agent did, the watermark alone says what to do.
+The watermark is stored with the data, so it alone determines what to do after a flush, a failover,
+a restore or another agent's writes.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from agent.shards import ring_name
 
 @dataclass(frozen=True, slots=True)
 class Follow:
-    """Go on from this watermark: it is this agent's, and not beyond the head of its log."""
+    """Resume from this watermark, which is this agent's and not beyond the head of its log."""
 
     watermark: Watermark
 
 
 @dataclass(frozen=True, slots=True)
 class TakeOver:
-    """Replace this watermark of another log; its boards are served until all are refilled."""
+    """Replace another log's watermark; the existing ranks are served until they are refilled."""
 
     watermark: Watermark
     reason: str
@@ -45,7 +45,7 @@ class Rebuild:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Another agent of the region projects, up to this watermark. Read it again later."""
+    """Another agent of the region is projecting and has reached this watermark. Retry later."""
 
     watermark: Watermark
     rebuilding: bool
@@ -65,18 +65,18 @@ Decision: TypeAlias = Follow | TakeOver | Rebuild | Wait | Refuse
 def decide(
     live: Fields, progress: Fields, me: Claim, newest_lsn: int, *, lapsed: bool, deposed: bool
 ) -> Decision:
-    """Decide what to do, by the live watermark and that of a rebuild, as read.
+    """Decide what to do, given the live watermark and a full rebuild's (`progress`).
 
     Args:
         newest_lsn: the head of this agent's log.
         lapsed: the watermark has not changed for the duration of a lease.
-        deposed: this process has projected this log before. Then a watermark of another log under
-            this agent's name was written by a second process with the same name.
+        deposed: this process has projected this log before. A watermark with this agent's name but
+            another log must then come from a second process with the same name.
     """
     for fields in (live, progress):
         ring, region, *_ = guard_in(fields)
-        mine = ring_name(me.ring), me.region
-        if fields and (ring or region) and (ring_name(ring), region) != mine:
+        own_ring_and_region = ring_name(me.ring), me.region
+        if fields and (ring or region) and (ring_name(ring), region) != own_ring_and_region:
             return Refuse(
                 f"this Redis belongs to ring {ring!r}, region {region!r}, but the agent is in ring"
                 f" {me.ring!r}, region {me.region!r}; use a separate Redis for each region"
@@ -86,13 +86,13 @@ def decide(
     if not live:
         rebuild = watermark_in(progress)
         if rebuild is not None and not lapsed and _is_rival(rebuild, me, deposed=deposed):
-            return Wait(rebuild, rebuilding=True, reason=_holder(rebuild, me))
+            return Wait(rebuild, rebuilding=True, reason=_describe_holder(rebuild, me))
         return Rebuild("there is no watermark")
     watermark = watermark_in(live)
     if watermark is None:
         return Rebuild("the watermark is corrupt")
     if not lapsed and _is_rival(watermark, me, deposed=deposed):
-        return Wait(watermark, rebuilding=False, reason=_holder(watermark, me))
+        return Wait(watermark, rebuilding=False, reason=_describe_holder(watermark, me))
     if watermark.code != CODE_VERSION:
         return Rebuild(f"Redis has format version {watermark.code}; expected {CODE_VERSION}")
     if watermark.claim.agent != me.agent:
@@ -108,19 +108,21 @@ def decide(
 
 
 def _is_rival(watermark: Watermark, me: Claim, *, deposed: bool) -> bool:
-    """Whether another process wrote it, and has not given up the lease."""
-    other = watermark.claim.agent != me.agent or (deposed and watermark.claim.log != me.log)
-    return other and watermark.lease_until_ms > 0
+    """Whether another process wrote the watermark and has not released the lease."""
+    is_other_process = watermark.claim.agent != me.agent or (
+        deposed and watermark.claim.log != me.log
+    )
+    return is_other_process and watermark.lease_until_ms > 0
 
 
-def _holder(watermark: Watermark, me: Claim) -> str:
+def _describe_holder(watermark: Watermark, me: Claim) -> str:
     if watermark.claim.agent == me.agent:
         return f"another process is writing to Redis as agent {me.agent!r}: stop one of the two"
     return f"agent {watermark.claim.agent!r} holds the lease"
 
 
 class LeaseTimer:
-    """Measures how long the watermark of another agent has not changed."""
+    """Measures how long another agent's watermark has stayed unchanged."""
 
     def __init__(self, lease_s: float) -> None:
         self._lease_s = lease_s
@@ -128,7 +130,7 @@ class LeaseTimer:
         self._since_s = 0.0
 
     def lapsed(self, fields: Fields, now_s: float) -> bool:
-        """Whether the watermark, read at `now_s` (monotonic), has not changed for a lease."""
+        """Whether the watermark has been unchanged for a lease period; `now_s` is monotonic."""
         state = (guard_in(fields), fields.get(b"lease_until_ms", b""))
         if state != self._seen:
             self._seen, self._since_s = state, now_s

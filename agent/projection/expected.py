@@ -1,7 +1,7 @@
-"""What Redis should hold: members and scores, from the log or from a whole window.
+"""Reads the members and scores that Redis should hold, from the log or from a whole window.
 
-These functions run on the readers' threads. Scores are absolute and of the newest state, so members
-may be written in any order, and more than once.
+Functions that read a snapshot run on reader threads. Scores are absolute values from the newest
+state, so members may be written in any order, and more than once.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ from agent.store.reads import Snapshot
 from agent.store.recent import Batch
 from agent.store.snapshot import SqliteSnapshot
 
-COUNTED_CELLS = 5_000  # read at a time to count members
-TOTAL_MEMBERS_MAX = 10_000_000  # counted for display
+COUNTED_CELLS = 5_000  # cells per read when counting members
+TOTAL_MEMBERS_MAX = 10_000_000  # counting a window's members stops here
 
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """The changes after an lsn, as of one snapshot.
+    """The changes after an LSN, as of one snapshot.
 
-    members: each once.
-    own: the changed cells of policy: definitions, bans, marks and erasures.
-    spaces: the boards' spaces with changes.
-    to: the lsn up to which all changes are included.
-    head: there are no changes above `to`; only then `vv` may be claimed.
+    members: the changed members, once per window.
+    own: the changed system cells: definitions, bans, marks, erasures and profiles.
+    spaces: the other spaces that changed.
+    to: the LSN up to which all changes are included.
+    head: there are no changes above `to`; only then may the watermark claim `vv`.
     """
 
     members: list[Projected]
@@ -66,10 +66,10 @@ class Changes:
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The next members of a scan: scores and members alternate, as ZADD takes them.
+    """One page of a scan. Scores and members alternate, as in the arguments of ZADD.
 
-    counters: names and exact values alternate, for the board of counters only.
-    last: the member to go on after; None at the end.
+    counters: alternating names and exact values, for the `counters` board only.
+    last: the member after which the scan continues; None at the end.
     indexed: with groupings or details, the members that have a score or a group.
     """
 
@@ -99,12 +99,12 @@ def changes_of(
     catalog: Catalog,
     snapshot: SqliteSnapshot | None = None,
 ) -> Changes:
-    """As `changes_in`, for a reader that is behind and reads entries from the store.
+    """Like `changes_in`, for a caller that is behind and reads log entries from the store.
 
     Args:
-        entries: (lsn, row, the member's total where the row counts in one), in order; superseded
-            ones have no row.
-        newest_lsn, vv: of the state that the entries lead to.
+        entries: (LSN, row, the member's total if the row contributes to one), in log order.
+            Superseded entries have no row.
+        newest_lsn, vv: the log head and version vector of the state that the entries lead to.
     """
     rows: list[Row] = []
     totals: dict[MemberKey, Total | None] = {}
@@ -129,30 +129,30 @@ def changes_in(
     catalog: Catalog,
     snapshot: SqliteSnapshot | None = None,
 ) -> Changes | None:
-    """What finished batches, up to the head of the log at lsn `to`, change in Redis.
+    """The Redis changes for committed batches that end at the head of the log, LSN `to`.
 
-    Members of spaces that the catalog does not know are left out. They belong to a past generation,
-    or to a board whose definition comes later in the log and then has the board filled. Computed
-    windows, and buckets that are no window themselves, are left out too.
+    Spaces that the catalog does not know are skipped. They belong to a past generation, or to a
+    board whose definition comes later in the log and will trigger a backfill. Computed windows, and
+    buckets that are not windows themselves, are skipped too.
 
-    Returns None if a row was logged again without its total or its adjusted standing, which then
-    only the store has. With `snapshot`, adjusted standings are read from there.
+    Returns None if a row was logged again without its total or adjusted standing; the caller must
+    then read the store. If `snapshot` is given, adjusted standings are read from it.
     """
     by_space: defaultdict[bytes, list[Row]] = defaultdict(list)
-    own: list[Row] = []
-    by_space.update(dict.fromkeys(FOLLOWED, own))
+    system_rows: list[Row] = []
+    by_space.update(dict.fromkeys(FOLLOWED, system_rows))
     totals: dict[MemberKey, Total | None] = {}
     standings: dict[Row, Standing | None] = {}
-    counted: defaultdict[bytes, dict[bytes, OwnCounter]] = defaultdict(dict)
+    counters_by_space: defaultdict[bytes, dict[bytes, OwnCounter]] = defaultdict(dict)
     for batch in batches:
         standings.update(batch.standings)
         totals.update(batch.totals)
         for row in batch.rows:
             by_space[row[0]].append(row)
-        for space, member in batch.totals if counted else ():  # these are newer
-            counted[space].pop(member, None)
+        for space, member in batch.totals if counters_by_space else ():  # the totals are newer
+            counters_by_space[space].pop(member, None)
         for (space, _), counters in batch.counters.columns.items():
-            counted[space].update(counters)
+            counters_by_space[space].update(counters)
             by_space.setdefault(space, [])
     members: list[Projected] = []
     clamped = 0
@@ -166,7 +166,7 @@ def changes_in(
             continue
         rule, encoding = board_window.board.scoring, board_window.encoding
         kinds, limit = rule.kinds, encoding.score_limit
-        counters, start = counted[space], len(members)
+        counters, start = counters_by_space[space], len(members)
         clamped += _project_counters(board_window, counters, members)
         changed = {row[1]: row for row in rows if row[2][0] in kinds and row[1] not in counters}
         adjusted = rule.register is not None and (
@@ -190,9 +190,11 @@ def changes_in(
                 clamped += 1
         if board_window.definition.groups:
             add_changed_groups(rows, members, start)
-    newest = {row[:3]: row for row in own}
-    own = [row for row in own if newest[row[:3]] is row]
-    return Changes(members, own, frozenset(by_space.keys() - FOLLOWED), to, True, vv, clamped)
+    newest = {row[:3]: row for row in system_rows}
+    system_rows = [row for row in system_rows if newest[row[:3]] is row]
+    return Changes(
+        members, system_rows, frozenset(by_space.keys() - FOLLOWED), to, True, vv, clamped
+    )
 
 
 def _project_counters(
@@ -234,7 +236,7 @@ def read_members(
     *,
     details: bool = False,
 ) -> Members:
-    """The next members of a window in the order of their names, from about `cells_max` cells."""
+    """The next members of a window in name order, from about `cells_max` cells."""
     rule, encoding, space = board_window.board.scoring, board_window.encoding, board_window.space
     if details or board_window.definition.groups:
         return _read_indexed(snapshot, board_window, after, cells_max)
@@ -243,7 +245,7 @@ def read_members(
     members = intact_after(snapshot, space, after, cells_max)
     pairs: list[bytes] = []
     counters: list[bytes] = []
-    scope, counting = board_window.scope, board_window.board.name == COUNTERS
+    scope, is_counters_board = board_window.scope, board_window.board.name == COUNTERS
     limit, composite = encoding.score_limit, encoding.composite
     kinds = rule.kinds - ADJUSTMENT_KINDS if rule.plain_total else frozenset[Kind]()
     clamped, hides = 0, policy_of(snapshot.state).hides
@@ -255,7 +257,7 @@ def read_members(
             if standing is None:
                 continue
             score, reached_ms, _ = standing
-        if counting:  # a ban hides a rank, and no counter's value
+        if is_counters_board:  # a ban hides a counter's rank but not its value
             counters += (member, b"%d" % score)
         if hides(member, scope):
             continue
@@ -266,7 +268,7 @@ def read_members(
 
 
 def as_indexed(policy: Policy, scope: str, member: Projected) -> Projected:
-    """A member as the group index has it: without a score if banned, and nothing if erased."""
+    """A member's group index entry: no score if banned, and no groups either if erased."""
     if not policy.hides(member.member, scope):
         return member
     groups = None if policy.erases(member.member, scope) else member.groups
@@ -276,7 +278,7 @@ def as_indexed(policy: Policy, scope: str, member: Projected) -> Projected:
 def _read_indexed(
     snapshot: SqliteSnapshot, board_window: BoardWindow, after: bytes, cells_max: int
 ) -> Members:
-    """As `read_members`. Members without a score are indexed too, as they may get one later."""
+    """Like `read_members`. Members without a score are indexed too, as they may get one later."""
     rule, encoding, space = board_window.board.scoring, board_window.encoding, board_window.space
     if rule.many_cells:
         members = read_projected(
@@ -297,9 +299,9 @@ def _read_indexed(
 def intact_after(
     snapshot: Snapshot, space: bytes, after: bytes, cells_max: int
 ) -> list[tuple[bytes, list[tuple[bytes, Value]]]]:
-    """The next members of a space, as `members_after` gives them, without damaged cells.
+    """Like `Snapshot.members_after`, but omits corrupt cells.
 
-    Repair replaces damaged cells; the projector then reads the new ones from the log.
+    Repair replaces corrupt cells; the projector then reads the new ones from the log.
     """
     return [
         (member, [cell for cell in slots if is_value(cell[1])])
@@ -324,7 +326,7 @@ def scored(
     board_window: BoardWindow,
     standings: Iterable[tuple[bytes, Standing | None]],
 ) -> tuple[list[bytes], int]:
-    """(scores and members as ZADD takes them, how many scores were clamped)."""
+    """Return alternating scores and members for ZADD, and the number of clamped scores."""
     encoding, scope, hides = (
         board_window.encoding,
         board_window.scope,
@@ -380,13 +382,13 @@ def _read_adjusted(
 def read_projected(
     snapshot: SqliteSnapshot, windows: Iterable[tuple[BoardWindow, Sequence[bytes]]]
 ) -> list[Projected]:
-    """Members of windows as Redis should hold them; also those without a score."""
+    """Read the given members as Redis should hold them, including those without a score."""
     projected: list[Projected] = []
     for board_window, names in windows:
         standings = zip(names, read_standings(snapshot, board_window, names), strict=True)
         members = [
-            _projected(board_window.space, name, board_window.encoding, own)
-            for name, own in standings
+            _projected(board_window.space, name, board_window.encoding, standing)
+            for name, standing in standings
         ]
         if board_window.definition.groups:
             add_stored_groups(snapshot, board_window, members)
@@ -417,8 +419,8 @@ def count_ranked(snapshot: SqliteSnapshot, board_window: BoardWindow) -> int:
     if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
         return _count_scored(snapshot, board_window)
     erased = state.erased.in_space(space)
-    away = [name for name in state.bans.hidden(board_window.scope) if not erased.closed(name)]
-    standings = read_standings(snapshot, board_window, away)
+    banned = [name for name in state.bans.hidden(board_window.scope) if not erased.closed(name)]
+    standings = read_standings(snapshot, board_window, banned)
     return count - sum(standing is not None for standing in standings)
 
 

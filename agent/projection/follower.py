@@ -1,4 +1,4 @@
-"""Follower: writes the changes of the log to Redis, from one adopted watermark on."""
+"""Follower: writes the log's changes to Redis, starting at an adopted watermark."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
 
-READ_ENTRIES_MAX = 5_000  # read from the log at a time: bounds the age of a batch
+READ_ENTRIES_MAX = 5_000  # log entries per read; bounds the age of a batch
 
 
 class Follower:
-    """Keeps Redis equal to the log, from the watermark that `writer` has adopted or begun.
+    """Keeps Redis in sync with the log, from the watermark that the writer adopted or created.
 
-    Methods raise what `ConditionalWriter.write` raises. Then this follower must not be used again:
-    the projector reads the watermark and makes a new one.
+    Methods raise the same errors as `ConditionalWriter.write`. After an error the follower must not
+    be used again: the projector rereads the watermark and creates a new one.
     """
 
     def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
@@ -50,28 +50,28 @@ class Follower:
         self.windows = windows
         self.profiles = self._policy_changes.profiles
         self.yesterday = self._policy_changes.yesterday
-        self.backfill = Backfill(parts, windows, self._computed_windows, self._stored)
+        self.backfill = Backfill(parts, windows, self._computed_windows, self._included_in_store)
         # Complete windows include this version vector, and this agent's log up to `_head_lsn`.
         # Windows that were taken over include the watermark's vector, and the log above
         # `_adopted_lsn`.
         self._vv: Mapping[int, int] = {}
         self._head_lsn = -1
         self._adopted_lsn = parts.writer.watermark.lsn
-        self._doubted = False
+        self._invalidated = False
 
     def includes(self, window: WindowId, lsn: int | None, stamp: tuple[int, int] | None) -> bool:
-        """Whether the ranks of a served window include a write, by its lsn or by its stamp.
+        """Whether a served window's ranks include the write with this LSN or stamp.
 
-        A window that is not in Redis is empty, and as new as the complete ones.
+        A window that is not in Redis is empty, and as current as the complete ones.
         """
-        if self._doubted:
+        if self._invalidated:
             return False
         vv, above_lsn, upto_lsn = self._vv, -1, self._head_lsn
-        known = self.windows.find(window)
-        if known is not None and known.board_window.computed:
-            if known.included is not None:
-                vv, upto_lsn = known.included.vv, known.included.lsn
-        elif known is not None and known.filling is not None:
+        materialised = self.windows.find(window)
+        if materialised is not None and materialised.board_window.computed:
+            if materialised.included is not None:
+                vv, upto_lsn = materialised.included.vv, materialised.included.lsn
+        elif materialised is not None and materialised.filling is not None:
             vv, above_lsn = self._writer.watermark.vv, self._adopted_lsn
         if stamp is not None and vv.get(stamp[0], 0) >= stamp[1]:
             return True
@@ -79,7 +79,7 @@ class Follower:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether so much waits that a rest could let it drop out of the recent batches."""
+        """Whether pausing could let unprojected rows drop out of the store's recent batches."""
         return self._parts.state().lsn - self._writer.watermark.lsn > ROWS_MAX // 8
 
     @property
@@ -87,23 +87,23 @@ class Follower:
         """Whether the next read of the log renews the watermark, even without changes."""
         return asyncio.get_running_loop().time() - self._touched_s >= self._parts.touch_s
 
-    def doubt(self) -> None:
-        """Forget what Redis includes: its watermark is not the expected one."""
-        self._doubted = True
+    def invalidate(self) -> None:
+        """Stop reporting writes as included, after a watermark mismatch or a clock rollback."""
+        self._invalidated = True
 
     def touch(self) -> None:
-        """Move the watermark with the next read of the log, also without changes."""
+        """Renew the watermark at the next read of the log, even if nothing has changed."""
         self._touched_s = -math.inf
 
-    def _stored(self) -> Included:
-        """What the file includes now, and so every later read."""
-        # The time is taken first: the state includes everything up to it.
+    def _included_in_store(self) -> Included:
+        """The writes that the database includes now, and that every later read will see."""
+        # Read the time first, so that the state includes everything up to it.
         now_ms = self._parts.now_ms()
         state = self._parts.state()
         return Included(state.vv, state.lsn, state.as_of(now_ms))
 
-    def _projected(self) -> Included:
-        """What all sets in Redis include now."""
+    def _included_in_redis(self) -> Included:
+        """The writes that all sets in Redis include now."""
         watermark = self._writer.watermark
         return Included(watermark.vv, watermark.lsn, watermark.as_of)
 
@@ -125,13 +125,13 @@ class Follower:
     async def rewrite(
         self, members_of: Mapping[WindowId, Collection[bytes]], keys: Iterable[WindowId] = ()
     ) -> None:
-        """Rewrite members of windows as SQLite has them now, and meta and expiry of `keys`."""
+        """Rewrite members from SQLite, and the meta hash and expiry of the windows in `keys`."""
         change = Change()
         for id_ in keys:
             window = self.windows.find(id_)
             if window is not None and window.filling is None:
                 self.windows.describe(window, change)
-        shown: list[tuple[BoardWindow, list[bytes]]] = []
+        to_read: list[tuple[BoardWindow, list[bytes]]] = []
         for id_, members in members_of.items():
             window = self.windows.find(id_)
             if window is None or window.board_window.computed:
@@ -142,8 +142,8 @@ class Follower:
                 self.windows.remove_member(window, member, change)
             # Banned members keep their groups.
             is_erased = self.windows.policy.erased.in_scope(scope).closed
-            shown.append((window.board_window, [name for name in members if not is_erased(name)]))
-        self.windows.put(change, await self._parts.read(read_projected, windows=shown))
+            to_read.append((window.board_window, [name for name in members if not is_erased(name)]))
+        self.windows.put(change, await self._parts.read(read_projected, windows=to_read))
         if change:
             await self._writer.write(change)
 
@@ -158,7 +158,7 @@ class Follower:
             await self._writer.write(change)
 
     async def update_due(self) -> bool:
-        """Begin, end and compute the windows that are due; returns whether that was all."""
+        """Add, remove and recompute the windows that are due; returns False if more are due."""
         change = Change()
         done = self.windows.update_due(change)
         if change:
@@ -169,8 +169,8 @@ class Follower:
         return done
 
     async def catch_up(self) -> bool:
-        """Write the next changes above the watermark; returns whether that was all."""
-        # Both are taken before the snapshot, so that it includes what they claim.
+        """Write the next changes above the watermark; returns whether they reach the log head."""
+        # Read the state and time before the snapshot, so that it includes all that they claim.
         state, now_ms = self._parts.state(), self._parts.now_ms()
         after, catalog = self._writer.watermark.lsn, self.windows.policy.catalog
         view = self._parts.async_store.store.current_view()
@@ -183,7 +183,7 @@ class Follower:
                 read_changes, after=after, limit=READ_ENTRIES_MAX, catalog=catalog
             )
         await self._project(changes, state.as_of(now_ms))
-        if changes.own and changes.to == view.state.lsn:  # equal content: share its memory
+        if changes.own and changes.to == view.state.lsn:  # equal content, so share the objects
             policy = replace(self.windows.policy, bans=view.state.bans, erased=view.state.erased)
             self.windows.policy = policy
         return changes.head
@@ -198,7 +198,7 @@ class Follower:
             self._vv, self._head_lsn = changes.vv, changes.to
             self._parts.on_progress()
             return
-        before = self._projected()
+        before = self._included_in_redis()
         if changes.own:
             await self._policy_changes.apply(changes.own, before)
         change = Change()
@@ -219,14 +219,14 @@ class Follower:
     async def _write_last(
         self, change: Change, changes: Changes, as_of: Mapping[str, int | None]
     ) -> None:
-        """Write the last batch of some changes, and what Redis includes after it."""
-        moved = replace(self._writer.next(), lsn=changes.to)
+        """Write the last batch of `changes`, with the watermark that covers them."""
+        watermark = replace(self._writer.next(), lsn=changes.to)
         if changes.head:
             self._touched_s = asyncio.get_running_loop().time()
         head = changes.head and not self.windows.rebuild_queue.serves_stale
         if head:
-            moved = replace(moved, vv=changes.vv, as_of=as_of)
-        await self._writer.write(change, moved, head=head)
+            watermark = replace(watermark, vv=changes.vv, as_of=as_of)
+        await self._writer.write(change, watermark, head=head)
         if changes.head:
             self._vv, self._head_lsn = changes.vv, changes.to
             self._parts.on_progress()
@@ -242,7 +242,7 @@ class _Start(NamedTuple):
 
 async def _read_start(parts: Parts) -> _Start:
     def read(snapshot: SqliteSnapshot) -> _Start:
-        """Read all of it on a reader's thread: there may be many windows."""
+        """Runs on a reader thread, because there may be many windows."""
         policy = policy_of(snapshot.state)
         windows = MaterialisedWindows(
             policy,
@@ -258,43 +258,44 @@ async def _read_start(parts: Parts) -> _Start:
     return await parts.async_store.read(read)
 
 
-async def go_on(parts: Parts, watermark: Watermark) -> Follower:
-    """Follow the log from this agent's own watermark; the metas say which windows are complete."""
+async def resume(parts: Parts, watermark: Watermark) -> Follower:
+    """Resume from this agent's own watermark; the meta hashes show which windows are complete."""
     parts.writer.adopt(watermark)
-    # With very many windows both reads take seconds: without a lease another agent would take over.
-    windows = (await parts.writer.keep(partial(_read_start, parts))).windows
+    # With many windows, both reads take seconds. Renew the lease so that no other agent takes over.
+    windows = (await parts.writer.with_lease(partial(_read_start, parts))).windows
     expected = windows.of("")
-    metas_of = partial(parts.writer.client.hashes, [window.meta for window in expected])
-    fields = await parts.writer.keep(metas_of)
+    read_metas = partial(parts.writer.client.hashes, [window.meta for window in expected])
+    fields = await parts.writer.with_lease(read_metas)
     metas = {window.id: meta for window, meta in zip(expected, fields, strict=True)}
-    return await _follower(parts, windows, metas)
+    return await _create_follower(parts, windows, metas)
 
 
 async def take_over(parts: Parts, replaced: Watermark, claim: Claim) -> Follower:
-    """Take over the watermark of another log; its boards are served and refilled.
+    """Take over another log's watermark; the existing ranks are served while they are refilled.
 
-    The two logs number their rows differently, so the lsn starts at the head of this agent's log.
-    Redis claims only what both logs include, until all windows are filled from this file.
+    The two logs number their rows differently, so the LSN starts at the head of this agent's log.
+    The watermark claims only what both logs include, until all windows are refilled from this
+    agent's database.
     """
-    _, fresh = await _fresh(parts, claim)
+    _, fresh = await _start_at_head(parts, claim)
     vv, as_of = least_vv(replaced.vv, fresh.vv), least_as_of(replaced.as_of, fresh.as_of)
     watermark = replace(fresh, vv=vv, as_of=as_of, has_profiles=replaced.has_profiles)
     await parts.writer.take_over(watermark, replaced)
     parts.counts.take_overs += 1
-    return await go_on(parts, watermark)
+    return await resume(parts, watermark)
 
 
 async def rebuild(parts: Parts, live: Fields, progress: Fields, claim: Claim) -> Follower:
-    """Replace everything in Redis by a rebuild."""
-    start, watermark = await _fresh(parts, claim)
+    """Start a full rebuild, which replaces everything in Redis."""
+    start, watermark = await _start_at_head(parts, claim)
     await parts.writer.begin(watermark, live, progress)
     parts.counts.rebuilds += 1
-    return await _follower(parts, start.windows, {})
+    return await _create_follower(parts, start.windows, {})
 
 
-async def _fresh(parts: Parts, claim: Claim) -> tuple[_Start, Watermark]:
+async def _start_at_head(parts: Parts, claim: Claim) -> tuple[_Start, Watermark]:
     """A snapshot of the head of the log, and a new watermark for it."""
-    # Both are taken before the snapshot, so that it includes what they claim.
+    # Read the state and time before the snapshot, so that it includes all that they claim.
     state, now_ms = parts.state(), parts.now_ms()
     start = await _read_start(parts)
     return start, Watermark(
@@ -309,7 +310,7 @@ async def _fresh(parts: Parts, claim: Claim) -> tuple[_Start, Watermark]:
     )
 
 
-async def _follower(
+async def _create_follower(
     parts: Parts, windows: MaterialisedWindows, metas: Mapping[WindowId, Fields]
 ) -> Follower:
     watermark = parts.writer.watermark
@@ -318,5 +319,5 @@ async def _follower(
             await parts.writer.write(change)
     follower = Follower(parts, windows)
     await follower.profiles.adopt()
-    await follower.yesterday.update()  # before the log is followed, so that no erasure misses them
+    await follower.yesterday.update()  # before following the log, so erasures reach the copies
     return follower

@@ -11,11 +11,11 @@ from agent.replica.state import State
 
 
 class ForeignWriter:
-    """Tracks the foreign agent that was seen writing Redis.
+    """Tracks the foreign agent that was seen writing to Redis.
 
-    name: of that agent; empty if there is none.
+    name: that agent's name; empty if there is none.
     blocks: whether this agent must not project. Only an agent without peers is blocked. It stays
-        blocked when Redis is emptied, or it could win the race to rebuild.
+        blocked when Redis is emptied, because it could otherwise win the race to rebuild.
     """
 
     def __init__(self, watermark_key: str, *, has_seeds: bool) -> None:
@@ -23,13 +23,13 @@ class ForeignWriter:
         self.blocks = False
         self._watermark_key = watermark_key
         self._has_seeds = has_seeds
-        self._namesake: Watermark | None = None
+        self._same_name_watermark: Watermark | None = None
 
     def observe(self, watermark: Watermark | None, state: State, *, lapsed: bool) -> bool:
-        """Judge a watermark of this ring and region; returns whether it is foreign.
+        """Examine a watermark of this ring and region; returns whether it is foreign.
 
         Args:
-            lapsed: it has not changed for the duration of a lease.
+            lapsed: the watermark has not changed for the duration of a lease.
         """
         alone = not state.ring.peers_of(state.agent)
         if not alone:
@@ -38,8 +38,8 @@ class ForeignWriter:
             return False
         leased = watermark.lease_until_ms > 0 and not lapsed
         if watermark.claim.agent == state.agent:
-            # Unless it moves, it was left by this agent's own lost database.
-            previous, self._namesake = self._namesake, watermark
+            # A watermark that does not advance was left by this agent before it lost its database.
+            previous, self._same_name_watermark = self._same_name_watermark, watermark
             confirmed = leased and previous is not None and previous.batch != watermark.batch
         elif self._has_seeds and not state.caught_up:
             confirmed = alone and not leased  # a joining agent has yet to meet the lease holder

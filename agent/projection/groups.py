@@ -1,4 +1,4 @@
-"""The groups of members on their way from the store to a window's group index."""
+"""Reads members' groups from the store and turns them into updates of a window's group index."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def add_changed_groups(rows: Iterable[Row], members: list[Projected], start: int
 def add_stored_groups(
     snapshot: SqliteSnapshot, board_window: BoardWindow, members: Sequence[Projected]
 ) -> None:
-    """Set all groups of these members of a window."""
+    """Set each member's `groups` to all of its stored groups in the window."""
     space, slots = (
         board_window.space,
         [grouping.slot for grouping in board_window.definition.groups or ()],
@@ -69,7 +69,7 @@ def erased_seat_holders(snapshot: Snapshot, space: bytes) -> set[bytes]:
 
 
 def index_updates(board_window: BoardWindow, members: Iterable[Projected]) -> list[IndexUpdate]:
-    """The updates of a window's group index for these members; the last of each member wins."""
+    """The group index updates for these members; a member's last occurrence wins."""
     prefixes = [
         (each.slot, f"{each.name}:".encode()) for each in board_window.definition.groups or ()
     ]
@@ -80,7 +80,7 @@ def index_updates(board_window: BoardWindow, members: Iterable[Projected]) -> li
         names: list[bytes | Literal[False]] | Literal[False] = False
         if groups is not None:
             names = []
-            for slot, prefix in prefixes:  # `group_name`, without a call per member
+            for slot, prefix in prefixes:  # `group_name`, inlined to save a call per member
                 value = groups.get(slot)
                 names.append(False if value is None else value and prefix + value)
         updates[member] = member, False if each.keeps_score else key, names

@@ -1,8 +1,8 @@
-"""Memory of the Redis server: its limit, its eviction policy, and the windows without room.
+"""Tracks the Redis server's memory limit, its eviction policy, and the windows that do not fit.
 
-A server that evicts what a rebuild has just written would be filled for ever. So a window is filled
-only if there is room for it. A window that was evicted is filled again at once; the next time it
-waits, and each time twice as long. So does one for which there was no room.
+A server that evicts what a rebuild has just written would be refilled forever, so a window is
+filled only if it fits. After its first eviction a window is refilled immediately, and after later
+ones with exponential backoff. A window that does not fit backs off in the same way.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from agent.ranks.client import RankClient
 
 logger = structlog.get_logger()
 
-EVERYTHING: WindowId = ("", "")  # stands for a rebuild of all windows
+EVERYTHING: WindowId = ("", "")  # represents a full rebuild
 WAIT_MIN_S, WAIT_MAX_S = 1.0, 600.0
-FORGET_S = 3_600.0  # after this time an eviction no longer counts
+FORGET_S = 3_600.0  # a window's backoff resets after this long without a loss
 NO_EVICTION = "noeviction"
-FILLED_MAX = 0.95  # of the limit, by backfills and profiles; the rest is for served windows
-MEMBER_BYTES = 150  # of one member in a sorted set, without its name
+FILLED_MAX = 0.95  # share of the limit for backfills and profiles; served windows get the rest
+MEMBER_BYTES = 150  # overhead per member of a sorted set, excluding its name
 
 
 @dataclass(slots=True)
 class _Loss:
-    """How often a window was evicted recently, when last, and until when it waits."""
+    """A window's backoff level, the time of its last loss, and the end of its backoff."""
 
     times: int
     last_s: float
@@ -37,10 +37,10 @@ class _Loss:
 
 
 class Memory:
-    """Knows the server's memory limit, and which windows were evicted.
+    """Tracks the server's memory limit and the windows that were evicted.
 
-    policy: the server's `maxmemory-policy`; empty while it is not known.
-    limit_bytes: its `maxmemory`; 0: there is none, or it is not known.
+    policy: the server's `maxmemory-policy`; empty if unknown.
+    limit_bytes: its `maxmemory`; 0 if unlimited or unknown.
     """
 
     def __init__(self, client: RankClient) -> None:
@@ -56,21 +56,21 @@ class Memory:
         return self.limit_bytes > 0 and self.policy not in ("", NO_EVICTION)
 
     async def read_settings(self) -> None:
-        """Read the server's memory settings; log a warning when it begins to evict."""
+        """Read the server's memory settings; log a warning when eviction becomes enabled."""
         info = await self._client.optional("INFO", "memory")
-        if info is None:  # evictions are noticed all the same
+        if info is None:  # evictions are still detected, as missing keys
             return
-        evicted, limit_bytes = self.evicts, self.limit_bytes
+        was_evicting, limit_bytes = self.evicts, self.limit_bytes
         self.limit_bytes = int(info.get("maxmemory", 0))
         self._used_bytes = int(info.get("used_memory", 0))
         self.policy = str(info.get("maxmemory_policy", ""))
-        if self.evicts and not evicted:
+        if self.evicts and not was_evicting:
             logger.warning("redis_evicts", maxmemory_policy=self.policy, hint="set noeviction")
         if self.limit_bytes != limit_bytes:  # there may be room now
             self._losses.clear()
 
     async def require_room(self, scores_and_members: Sequence[bytes]) -> None:
-        """Raise OutOfMemoryError if members can't be written without an eviction."""
+        """Raise OutOfMemoryError if these members would fill Redis beyond FILLED_MAX."""
         if not self.limit_bytes:
             return
         await self.read_settings()
@@ -79,29 +79,29 @@ class Memory:
             raise OutOfMemoryError("maxmemory leaves no room for another window")
 
     def lost(self, window: WindowId, *, full: bool = False) -> None:
-        """Note that a window was evicted, or (`full`) that there is no room for it.
+        """Record that a window was evicted or, with `full`, that it does not fit.
 
-        Without room it waits from the first time on. Only the first window is logged as a warning:
-        there may be thousands, and an alarm tells their number.
+        With `full`, the backoff applies from the first loss. Only the first window is logged as a
+        warning: there may be thousands, and an alarm reports their number.
         """
         now_s = time.monotonic()
         self._losses = {
             name: loss for name, loss in self._losses.items() if now_s - loss.last_s < FORGET_S
         }
-        before = self._losses.get(window)
-        if before is None and window != EVERYTHING:
+        previous = self._losses.get(window)
+        if previous is None and window != EVERYTHING:
             log = logger.info if self._losses.keys() - {EVERYTHING} else logger.warning
-            what = "projection_no_room" if full else "projection_window_lost"
-            log(what, board=window[0], window=window[1])
-        times = int(full) if before is None else before.times
+            event = "projection_no_room" if full else "projection_window_lost"
+            log(event, board=window[0], window=window[1])
+        times = int(full) if previous is None else previous.times
         wait_s = min(WAIT_MAX_S, WAIT_MIN_S * 2 ** (times - 1)) if times else 0.0
         self._losses[window] = _Loss(times + 1, now_s, now_s + wait_s)
 
     def waits(self, window: WindowId) -> bool:
-        """Whether a window still waits before it is filled again."""
+        """Whether a window's refill is still delayed by its backoff."""
         loss = self._losses.get(window)
         return loss is not None and time.monotonic() < loss.until_s
 
     def waiting(self) -> list[WindowId]:
-        """The windows that wait."""
+        """The windows whose refill is delayed by a backoff."""
         return [name for name in self._losses if name != EVERYTHING and self.waits(name)]

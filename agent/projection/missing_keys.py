@@ -1,8 +1,8 @@
-"""Missing keys: finds windows of which Redis has lost a key.
+"""Finds windows that have lost a key in Redis.
 
 Redis may lose one key and keep the watermark: an operator deletes it, or the server evicts it.
-Every window must have its meta, and a window with members its sorted set. Wrong members of a set
-are found by the scrubber (agent/repair/redis_scrubber.py).
+Every window must have its meta hash and, if it has members, its sorted set. Wrong members within a
+set are found by the scrubber (agent/repair/redis_scrubber.py).
 """
 
 from __future__ import annotations
@@ -21,40 +21,42 @@ from agent.ranks.keys import POPULATED
 from agent.store.repeated_read import RepeatedRead
 from agent.store.snapshot import SqliteSnapshot
 
-CHECKED_MAX = 32  # checked at a time: one round trip of a millisecond
-CELLS_MAX = 100  # of a window, read to see whether it has members
+WINDOWS_PER_CHECK = 32  # one round trip of about a millisecond
+CELLS_MAX = 100  # cells read per window to see whether it has members
 
 
 class MissingKeys:
-    """Checks all windows in turn, from one adopted watermark on."""
+    """Checks all windows round-robin, for the lifetime of one `Follower`."""
 
     def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
         self._writer = parts.writer
         self._windows = windows
-        self._waiting: list[WindowId] = []
+        self._unchecked: list[WindowId] = []
         self._suspects: dict[WindowId, int] = {}
         self._members_read = RepeatedRead[tuple[int, list[WindowId]]](parts.async_store)
 
     async def lost(self) -> list[MaterialisedWindow]:
-        """The complete windows that lost a key, among the next ones.
+        """Check the next complete windows, and return those that lost a key.
 
-        The meta says whether the set should exist, unless an older agent wrote it. Otherwise,
-        a missing set is first only suspected: its members may not be projected yet. It is lost if
-        it is still missing when the watermark has passed these members, unless members were removed
-        meanwhile: a ban may have left the set empty.
+        The meta hash records whether the set should exist, unless an older agent wrote it. Without
+        that record, a missing set is at first only suspect, because its members may not be
+        projected yet. It is lost if it is still missing once the watermark has passed those
+        members, unless members were removed meanwhile: a ban may have emptied the set.
         """
         windows = [window for window in self._next() if window.filling is None]
         if not windows:
             return []
         keys = [key for window in windows for key in (window.key, window.meta)]
         existing = await self._writer.client.existing(keys)
-        setless = [
+        metas_without_set = [
             meta for meta, has_set in zip(keys[1::2], existing[::2], strict=True) if not has_set
         ]
-        metas = dict(zip(setless, await self._writer.client.hashes(setless), strict=True))
+        metas = dict(
+            zip(metas_without_set, await self._writer.client.hashes(metas_without_set), strict=True)
+        )
         lost: list[MaterialisedWindow] = []
         unindexed = await self._lost_indexes(windows)
-        asked: dict[WindowId, BoardWindow] = {}
+        to_read: dict[WindowId, BoardWindow] = {}
         for window, has_set, has_meta in zip(windows, existing[::2], existing[1::2], strict=True):
             due_lsn = self._suspects.pop(window.id, None)
             passed = due_lsn is not None and due_lsn <= self._writer.watermark.lsn
@@ -64,16 +66,16 @@ class MissingKeys:
                 lost.append(window)
             elif not has_set and not window.board_window.computed:
                 window.shrank = False
-                asked[window.id] = window.board_window
+                to_read[window.id] = window.board_window
             elif not has_set and window.members != 0:
                 self._windows.mark_outdated(window)
-        if asked:
-            found_lsn, having = await self._members_read.run(with_members, asked)
-            self._suspects |= dict.fromkeys(having, found_lsn)
+        if to_read:
+            newest_lsn, populated = await self._members_read.run(populated_windows, to_read)
+            self._suspects |= dict.fromkeys(populated, newest_lsn)
         return lost
 
     async def _lost_indexes(self, windows: list[MaterialisedWindow]) -> set[WindowId]:
-        """Windows that lack their weights or a key of their group index, which a set implies."""
+        """The windows that lack their weights or a group index key, but have a related key."""
         implied = {w: index_keys(w.key) for w in windows if w.board_window.definition.groups} | {
             w: (w.key + WEIGHTS_SUFFIX,) for w in windows if w.board_window.encoding.is_fractional
         }
@@ -86,13 +88,13 @@ class MissingKeys:
         }
 
     def _next(self) -> list[MaterialisedWindow]:
-        """The suspected windows, and the next ones in turn."""
-        if not self._waiting:
-            self._waiting = self._windows.ids()
-        names = self._waiting[-CHECKED_MAX:]
-        del self._waiting[-CHECKED_MAX:]
-        known = map(self._windows.find, dict.fromkeys([*self._suspects, *names]))
-        windows = [window for window in known if window is not None]
+        """The suspect windows, followed by the next ones in round-robin order."""
+        if not self._unchecked:
+            self._unchecked = self._windows.ids()
+        names = self._unchecked[-WINDOWS_PER_CHECK:]
+        del self._unchecked[-WINDOWS_PER_CHECK:]
+        candidates = map(self._windows.find, dict.fromkeys([*self._suspects, *names]))
+        windows = [window for window in candidates if window is not None]
         self._suspects = {
             window.id: self._suspects[window.id]
             for window in windows
@@ -101,13 +103,13 @@ class MissingKeys:
         return windows
 
 
-def with_members(
+def populated_windows(
     snapshot: SqliteSnapshot, windows: Mapping[WindowId, BoardWindow]
 ) -> tuple[int, list[WindowId]]:
-    """(the newest lsn, the windows that have a member among their first cells)."""
-    having = [
+    """Return the newest LSN, and the windows that have a member among their first cells."""
+    populated = [
         id_
         for id_, board_window in windows.items()
         if read_members(snapshot, board_window, b"", CELLS_MAX).scores_and_members
     ]
-    return snapshot.newest_lsn, having
+    return snapshot.newest_lsn, populated

@@ -61,7 +61,7 @@ def _scanned(board_window: BoardWindow, member: bytes, standing: Standing | None
     if standing is None:
         return Scanned(member, None)
     composite = board_window.encoding.composite(standing.score, standing.reached_ms)
-    if board_window.slides:  # as in its ranks, which have only the sort key
+    if board_window.slides:  # match the time in rank reads, which have only the sort key
         standing = Standing(
             standing.score, board_window.encoding.reached_ms_of(composite) or NEVER_MS
         )

@@ -1,4 +1,4 @@
-"""What the parts of one projector share: the log, the writer to Redis, settings and counts."""
+"""The dependencies that a projector's components share."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """What the parts of one projector share.
+    """The store, Redis writer, settings and counters of one projector.
 
-    async_store, state: of this agent's file, and its durable state now.
-    now_ms: the system's clock; clock: that of the boards.
+    async_store, state: this agent's database, and its current durable state.
+    now_ms: the system clock.
+    clock: the board clock, by which windows begin and end.
     details: the setting `redis.details`.
-    memory: the windows that Redis has evicted or had no room for.
-    touch_s: how often the watermark moves while nothing changes.
-    on_progress: called when the ranks include more.
-    on_swapped: called with each filled window and the number of its members.
+    memory: tracks the windows that Redis evicted or had no memory for.
+    touch_s: the interval at which the watermark is renewed while nothing changes.
+    on_progress: called when the ranks include more writes.
+    on_swapped: called with each filled window and its number of members.
     """
 
     writer: ConditionalWriter
@@ -45,6 +46,6 @@ class Parts:
     on_swapped: Callable[[WindowId, int], None]
 
     async def read(self, function: Callable[..., Result], **arguments: Any) -> Result:
-        """Run a function over a snapshot of the file, and renew the lease meanwhile."""
+        """Run a function on a database snapshot, renewing the lease meanwhile."""
         read = partial(function, **arguments)
-        return await self.writer.keep(partial(self.async_store.read, read))
+        return await self.writer.with_lease(partial(self.async_store.read, read))

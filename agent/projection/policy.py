@@ -47,7 +47,7 @@ class Policy:
         return self.erased.in_scope(scope).closed(member)
 
     def window_of(self, space: bytes, now_ms: int) -> BoardWindow | None:
-        """The window whose set has a space's members at a time; None where there is no set."""
+        """The window that ranks a space's members at `now_ms`; None if it has no sorted set."""
         board_window = self.catalog.window_of(space)
         if board_window is None or not board_window.counted.shown:
             return None

@@ -24,11 +24,11 @@ from agent.projection.yesterday import YesterdayCopies
 from agent.ranks.scripts import Change
 from agent.store.snapshot import SqliteSnapshot
 
-RESTORED_MAX = 1_000  # members read at a time: ten milliseconds
+RESTORED_MAX = 1_000  # unbanned members per read, which takes about 10 ms
 
 
 class PolicyChanges:
-    """Applies policy changes, from one adopted watermark on."""
+    """Applies policy changes for the lifetime of one `Follower`."""
 
     def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
         self._parts = parts
@@ -38,9 +38,9 @@ class PolicyChanges:
         self.yesterday = YesterdayCopies(parts, windows)
 
     async def apply(self, rows: Sequence[Row], before: Included) -> None:
-        """Apply definitions, marks, erasures and profiles, before the members of the same read."""
+        """Apply definitions, marks, erasures and profiles. Call before writing the members."""
         windows = self._windows
-        known = windows.policy.erased
+        previous_erasures = windows.policy.erased
         windows.policy = windows.policy.with_rows(rows)
         change = Change()
         boards = {row.member.decode(errors="replace") for row in rows if row.space == BOARDS_SPACE}
@@ -56,7 +56,7 @@ class PolicyChanges:
         nameless, erased_names = False, list[bytes]()
         for row in rows:
             if row.space == ERASED_SPACE and row.slot[0] == Kind.ERASURE:
-                name = row.body if row.major == 1 else known.tombstone(row.member).name
+                name = row.body if row.major == 1 else previous_erasures.tombstone(row.member).name
                 nameless = nameless or not name
                 if name:
                     erased_names.append(name)
@@ -79,20 +79,20 @@ class PolicyChanges:
             self._windows.remove_member(window, name, change)
             if window.board_window.computed and window.board_window.day is None:
                 self._windows.fall_behind(window, before, change)
-            change = await self._flush_full(change)
+            change = await self._flush_if_full(change)
         change.unlink(self._writer.client.keys.counter(name))
         return change
 
     async def _fill_all(self, change: Change) -> Change:
-        """Refill all windows; returns the change to go on with.
+        """Refill all windows; returns the change to continue with.
 
-        A tombstone whose name was dropped before it arrived here does not say which member to
-        remove. New keys of running backfills may contain the member too.
+        This is needed for a tombstone whose name was dropped before it arrived, because it does not
+        identify the member to remove. Running backfills restart, as they may hold the member too.
         """
         for window in self._windows.of(""):
             if not self._windows.rebuild_queue.restart(window, change):
                 self._windows.refill(window, change, serve=True)
-            change = await self._flush_full(change)
+            change = await self._flush_if_full(change)
         return change
 
     async def apply_bans(self, rows: Iterable[Row], before: Included, change: Change) -> Change:
@@ -107,16 +107,16 @@ class PolicyChanges:
                     restored.append((window.board_window, [member]))
                 if window.board_window.computed:
                     windows.fall_behind(window, before, change)
-                change = await self._flush_full(change)
+                change = await self._flush_if_full(change)
         for start in range(0, len(restored), RESTORED_MAX):
             part = restored[start : start + RESTORED_MAX]
             members = await self._parts.read(read_projected, windows=part)
             windows.put(change, members)
-            change = await self._flush_full(change)
+            change = await self._flush_if_full(change)
         return change
 
-    async def _flush_full(self, change: Change) -> Change:
-        """Write a change if it is full; returns the change to go on with."""
+    async def _flush_if_full(self, change: Change) -> Change:
+        """Write a change if it is full; returns the change to continue with."""
         if not change.full:
             return change
         await self._writer.write(change)

@@ -27,14 +27,14 @@ from agent.store.profiles import has_profiles, profiles_after, read_profiles
 logger = structlog.get_logger()
 
 PROFILES = "~profiles"
-"""Stands for the profiles where a board is expected: in rebuilds, audits and alarms."""
+"""The pseudo board name of the profiles in rebuilds, audits and alarms."""
 PROFILES_ID: WindowId = (PROFILES, "all")
 PAGE_PROFILES = 500  # per script call: at most 3 MiB of JSON
 SLICE_PAGES = 8  # between two reads of the log: about 50 ms
 
 
 class ProfileHash:
-    """Projects profiles from one adopted watermark on. Raises as `ConditionalWriter.write` does.
+    """Projects profiles for one `Follower`. Raises the same errors as `ConditionalWriter.write`.
 
     is_used: whether Redis should have the hash.
     """
@@ -55,22 +55,22 @@ class ProfileHash:
         return not self._is_due and self._after is None
 
     async def adopt(self) -> None:
-        """Keep the hash that Redis has if it is of this tenure, and otherwise schedule a refill."""
+        """Keep the existing hash if it was filled in this tenure; otherwise schedule a refill."""
         keys = self._keys
         existing = await self._client.existing([keys.served, keys.filling])
         existing = [*existing, self._writer.watermark.has_profiles]
         if not any(existing) and not await self._parts.read(has_profiles):
-            self._parts.on_swapped(PROFILES_ID, 0)  # ends a rebuild that waits for them
+            self._parts.on_swapped(PROFILES_ID, 0)  # a rebuild may be waiting for the profiles
             return
         marker = await self._marker()
         if marker == self._writer.watermark.tenure.encode() and existing == [True, False, True]:
             self.is_used = self._is_served = True
             self._parts.on_swapped(PROFILES_ID, 0)
-        else:  # in a rebuild of everything, nothing is known about the age of the hash
+        else:  # in a full rebuild, the age of the hash is unknown
             await self.refill(serve=not self._writer.holding)
 
     async def refill(self, *, serve: bool) -> None:
-        """Schedule a refill from the first member. `serve`: keep the present hash meanwhile."""
+        """Schedule a refill from the start. With `serve`, keep the current hash meanwhile."""
         keys, change = self._keys, Change()
         self._is_served = serve and await self._marker() is not None
         self.is_used, self._is_due, self._after = True, True, None
@@ -114,7 +114,7 @@ class ProfileHash:
         try:
             while self._targets() and (page := dict(islice(stored, PAGE_PROFILES))):
                 await self._put(self._targets(), page)
-        except OutOfMemoryError:  # ranks need the room; agents can read profiles from SQLite
+        except OutOfMemoryError:  # ranks need the memory; agents can read profiles from SQLite
             self._parts.memory.lost(PROFILES_ID, full=True)
             await self.refill(serve=False)
 
@@ -128,7 +128,7 @@ class ProfileHash:
         try:
             await self._fill_pages()
         except OutOfMemoryError:
-            if not self._is_served:  # otherwise the room of the present hash may suffice
+            if not self._is_served:  # otherwise deleting the served hash may free enough memory
                 self._parts.memory.lost(PROFILES_ID, full=True)
             await self.refill(serve=False)
         return True
@@ -169,7 +169,7 @@ class ProfileHash:
         return served if self._after is None else [*served, self._keys.filling]
 
     async def _put(self, keys: Iterable[str], profiles: Mapping[bytes, bytes]) -> None:
-        """Raises OutOfMemoryError before the profiles take the room that ranks need."""
+        """Write profiles; raises OutOfMemoryError if they would use memory that ranks need."""
         await self._parts.memory.require_room([*chain.from_iterable(profiles.items())])
         change = Change()
         for key in keys if profiles else ():
@@ -178,7 +178,7 @@ class ProfileHash:
 
     async def _remove(self, members: list[bytes]) -> None:
         """Remove members. Where an older ACL denies HDEL, refill the hash without them."""
-        try:  # outside the script, which would stop halfway
+        try:  # probe outside the script, which a denial would abort halfway
             await self._client.command("HDEL", f"{self._keys.filling}:probe", "probe")
         except NoPermissionError:
             stored = [await self._client.command("HMGET", key, *members) for key in self._targets()]

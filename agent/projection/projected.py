@@ -8,10 +8,10 @@ import msgspec
 class Projected(msgspec.Struct, gc=False):
     """A member of one window.
 
-    composite: its score in the sorted set; None: it is not in the set.
+    composite: its score in the sorted set, or None if it is not in the set.
     score, reached_ms, data: its exact standing.
-    groups: its groups by slot, as far as they are to be written; empty bytes mean no group.
-    keeps_score: only its groups changed, so `composite` and the standing mean nothing.
+    groups: the groups to write, by slot; empty bytes mean no group.
+    keeps_score: only its groups changed, so ignore `composite` and the standing.
     """
 
     space: bytes

@@ -1,8 +1,8 @@
-"""Projector: keeps the region's Redis equal to this agent's log, in one coroutine.
+"""Projector: keeps the region's Redis in sync with this agent's log, in one coroutine.
 
-After any error or mismatch it reads the watermark again and goes on from there. Each turn reads the
-log once, then does one slice of backfill and one of the search for leftover keys, so that none of
-the three waits for another.
+After any error or mismatch it rereads the watermark and resumes from there. Each turn of its loop
+reads the log once, then does one slice of backfill and one of the search for leftover keys, so that
+none of the three starves the others.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from agent.projection.decision import (
     Wait,
     decide,
 )
-from agent.projection.follower import Follower, go_on, rebuild, take_over
+from agent.projection.follower import Follower, rebuild, resume, take_over
 from agent.projection.foreign_writer import ForeignWriter
 from agent.projection.memory import EVERYTHING, Memory
-from agent.projection.missing_keys import with_members
+from agent.projection.missing_keys import populated_windows
 from agent.projection.pace import Pace
 from agent.projection.parts import Parts
 from agent.projection.profiles import PROFILES
@@ -52,19 +52,19 @@ from agent.store.committer import Commit
 
 logger = structlog.get_logger()
 
-BACKOFF_MIN_S, BACKOFF_MAX_S = 0.05, 2.0  # Redis is near: it is tried often
-GIVE_UP_S = 1.0  # for giving up the lease at the end
+BACKOFF_MIN_S, BACKOFF_MAX_S = 0.05, 2.0  # short, because Redis is in the same region
+RELEASE_TIMEOUT_S = 1.0  # for releasing the lease at shutdown
 CLAMPED_SHOWN = 5  # windows that the alarm names
-CAUSES_MAX = 10  # logged in one outage: the text of an error may change each time
+CAUSES_MAX = 10  # causes logged per outage; an error's text may differ on every attempt
 
 AlarmName = Literal["scores_clamped", "column_range", "redis_shared"]
 
 
 class _Outage:
-    """Logs when Redis can't be written, for each new cause, and when it can be written again.
+    """Logs each new cause for which Redis can't be written, and the recovery.
 
-    An answer proves nothing, because a full or read-only Redis answers reads. So an outage ends
-    when a change was written, or when another agent of the region writes Redis.
+    A response does not prove recovery, because a full or read-only Redis still serves reads. An
+    outage ends only when a write succeeds, or when another agent of the region writes to Redis.
 
     error: why Redis can't be written, and what to do; empty while there is no outage.
     """
@@ -76,7 +76,7 @@ class _Outage:
         self._changes = 0
 
     def entered(self, phase: Phase, detail: str, changes: int) -> None:
-        """Log that the projector entered a phase, after so many changes of Redis."""
+        """Log that the projector entered a phase; `changes` counts its Redis writes so far."""
         if phase in (Phase.DOWN, Phase.REFUSED):
             self.error, self._changes = detail, changes
             if detail not in self._causes and len(self._causes) < CAUSES_MAX:
@@ -90,7 +90,7 @@ class _Outage:
             logger.info("projection_phase", phase=str(phase), detail=detail)
 
     def wrote(self, changes: int) -> None:
-        """End the outage if there were more changes of Redis since it began."""
+        """End the outage if the count of Redis writes has grown since the last failure."""
         if self.error and changes != self._changes:
             self._end()
 
@@ -102,9 +102,9 @@ class _Outage:
 
 
 class Projector:
-    """Projects the log into Redis. `run` is its loop; the other methods may be called beside it.
+    """Projects the log into Redis. `run` is its loop; other methods may be called while it runs.
 
-    board_now_ms: the board's clock, by which windows begin and end; None: the system's.
+    board_now_ms: the board clock, by which windows begin and end; defaults to the system clock.
     """
 
     def __init__(
@@ -135,7 +135,7 @@ class Projector:
             details=config.redis.details,
             counts=Counts(),
             memory=self.memory,
-            touch_s=self._pace.look_s,
+            touch_s=self._pace.check_interval_s,
             on_progress=self._on_progress,
             on_swapped=self.rebuild_requests.rebuilds.on_swapped,
         )
@@ -145,20 +145,20 @@ class Projector:
         self._phase = Phase.STARTING
         self._error = ""
         self._outage = _Outage()
-        self._theirs: Watermark | None = None  # the watermark of another agent, while it projects
+        self._holder_watermark: Watermark | None = None  # set while another agent projects
         self._projected_log: int | None = None  # the log that this process projected last
         self._behind_since_s: float | None = None
-        self._content = -1, state()  # cell count and state of the last commit
-        self.moved = asyncio.Event()  # set when the ranks may have changed; then there is a new one
+        self._last_commit = -1, state()  # cell count and state of the last commit
+        self.moved = asyncio.Event()  # set and replaced whenever the ranks may have changed
 
     # --- called by the writer, the API and the scrubber ------------------------------------
 
     def committed(self, commit: Commit) -> None:
         """Project a commit soon. Called after each commit, on the event loop."""
-        (cells, state), self._content = self._content, (commit.cells, commit.state)
+        (cells, state), self._last_commit = self._last_commit, (commit.cells, commit.state)
         if commit.rows:
             self._pace.committed(commit.rows)
-        # An idle exchange changes only the times, which are published once per `look_s`.
+        # An idle exchange changes only the times, which are published once per `check_interval_s`.
         if (
             commit.rows
             or commit.cells != cells
@@ -168,7 +168,7 @@ class Projector:
             self.wake()
 
     def wake(self) -> None:
-        """Begin the next turn: there was a commit. Call on the event loop."""
+        """Request another turn after a commit. Call on the event loop."""
         if self._behind_since_s is None:
             self._behind_since_s = asyncio.get_running_loop().time()
         self._pace.wake()
@@ -199,12 +199,12 @@ class Projector:
     def status(self) -> Status:
         """The state of the projection now. Call on the event loop."""
         now_s = asyncio.get_running_loop().time()
-        follows = self._behind_since_s is None or self._phase == Phase.WAITING  # then another does
-        behind_s = 0.0 if follows else now_s - (self._behind_since_s or now_s)
+        is_current_or_standby = self._behind_since_s is None or self._phase == Phase.WAITING
+        behind_s = 0.0 if is_current_or_standby else now_s - (self._behind_since_s or now_s)
         queue = None if self._follower is None else self._follower.windows.rebuild_queue
         fillings = [each for each in queue.fillings() if not each.is_routine] if queue else []
         done, total = progress_of(fillings)
-        watermark = self._theirs if self._follower is None else self._writer.watermark
+        watermark = self._holder_watermark if self._follower is None else self._writer.watermark
         return Status(
             phase=self._phase,
             error=self._error or self._outage.error,
@@ -220,14 +220,14 @@ class Projector:
     def serves(self, window: WindowId) -> bool:
         """Whether the ranks of a window can be read, as far as this agent knows.
 
-        A window that is not in Redis is empty. While another agent of the region projects, all can
-        be read: only Redis knows better.
+        A window that is not in Redis is empty. While another agent of the region projects, every
+        window counts as readable, and only a read of Redis can show otherwise.
         """
         if self._phase != Phase.FOLLOWING or self._follower is None:
             return self._phase == Phase.WAITING
         windows = self._follower.windows
-        known = windows.find(window)
-        return windows.uses(window[0]) if known is None else known.served
+        materialised = windows.find(window)
+        return windows.uses(window[0]) if materialised is None else materialised.served
 
     async def wait_for(
         self,
@@ -238,14 +238,15 @@ class Projector:
         lsn: int | None = None,
         stamp: tuple[int, int] | None = None,
     ) -> bool:
-        """Wait until the ranks of a window (by its id) include a write; returns whether they do.
+        """Wait until a window's ranks include a write; returns whether they do.
 
-        For a computed window only the agent that projects can tell.
+        For a computed window, only the projecting agent can confirm this.
 
         Args:
-            lsn: of the write in *this* agent's log.
-            stamp: (incarnation, seq) of the write, which every agent understands. One of the two
-                is enough; of both, the one that is seen first counts.
+            window: the window's ID.
+            lsn: the write's position in *this* agent's log.
+            stamp: the write's (incarnation, seq), which is valid on every agent. Either `lsn` or
+                `stamp` suffices; given both, the wait ends as soon as one is included.
         """
         id_ = (board, window)
         with self._pace.waiting(), suppress(TimeoutError):
@@ -263,21 +264,22 @@ class Projector:
 
     @property
     def follows(self) -> bool:
-        """Whether this agent projects, and has no rebuild of everything running."""
+        """Whether this agent is projecting and no full rebuild is running."""
         return self._phase == Phase.FOLLOWING
 
     @property
     def watermark(self) -> Watermark | None:
-        """The newest watermark that this agent knows in Redis; None where it knows none.
+        """The newest watermark that this agent knows to be in Redis, if any.
 
-        A reader that gets an older one of the same log reads another server, or Redis went back.
+        If a read returns an older one for the same log, it reached another server or Redis was
+        rolled back.
         """
         if self._phase == Phase.WAITING:
-            return self._theirs
+            return self._holder_watermark
         return self._writer.watermark if self.follows else None
 
     def recheck(self) -> None:
-        """Check at once whether Redis still has the expected watermark."""
+        """Check promptly whether Redis still has the expected watermark."""
         if self._follower is not None:
             self._follower.touch()
         self._pace.hurry()
@@ -287,7 +289,7 @@ class Projector:
         return self.memory.waits(window)
 
     async def is_evicted(self, id_: WindowId, lsn: int) -> bool:
-        """Whether Redis evicted the members of a window up to `lsn`, and kept its meta."""
+        """Whether a missing set was evicted, given its meta hash and a watermark at `lsn`."""
         windows = self.windows
         window = None if windows is None else windows.find(id_)
         if (
@@ -297,9 +299,9 @@ class Projector:
             or not self.memory.evicts
         ):
             return False
-        read = partial(with_members, windows={id_: window.board_window})
-        newest_lsn, having = await self._parts.async_store.read(read)
-        return bool(having) and newest_lsn <= lsn  # otherwise they may be on their way
+        read = partial(populated_windows, windows={id_: window.board_window})
+        newest_lsn, populated = await self._parts.async_store.read(read)
+        return bool(populated) and newest_lsn <= lsn  # otherwise they may not be projected yet
 
     @property
     def windows(self) -> MaterialisedWindows | None:
@@ -319,7 +321,7 @@ class Projector:
         return [window.board_window for window in windows if not window.board_window.computed]
 
     def rebuild(self, boards: Iterable[str] = ()) -> str | None:
-        """Refill boards, or all; returns the rebuild's id, or None while another agent projects."""
+        """Refill boards (by default all); returns the rebuild's ID, or None unless `follows`."""
         if self._phase != Phase.FOLLOWING or self._follower is None:
             return None
         names = {*boards} or {name for name, _ in self._follower.windows.ids()}
@@ -335,23 +337,23 @@ class Projector:
             board = self._parts.state().catalog.find(window[0])
             if board is None or board.computes(window[1]):
                 return False
-            return self._theirs is not None and self._theirs.covers(stamp)
+            return self._holder_watermark is not None and self._holder_watermark.covers(stamp)
         if self._follower is None:
             return False
-        known = self._follower.windows.find(window)
-        widening = known is not None and known.needs_wide and not known.wide
+        materialised = self._follower.windows.find(window)
+        widening = materialised is not None and materialised.needs_wide and not materialised.wide
         return not widening and self._follower.includes(window, lsn, stamp)
 
     # --- the loop --------------------------------------------------------------------------
 
     async def run(self) -> NoReturn:
-        """Project until cancelled, through all errors of Redis; then give up the lease."""
+        """Project until cancelled, retrying after any Redis error; then release the lease."""
         try:
             await self._run()
         finally:
             if self._phase not in (Phase.DOWN, Phase.REFUSED):
-                with suppress(RedisError, OSError):  # then the lease expires
-                    async with asyncio.timeout(GIVE_UP_S):
+                with suppress(RedisError, OSError):  # on failure, the lease expires by itself
+                    async with asyncio.timeout(RELEASE_TIMEOUT_S):
                         await self._writer.give_up(self._claim(self._parts.state()))
 
     async def _run(self) -> NoReturn:
@@ -363,7 +365,7 @@ class Projector:
                 await self._decide_and_follow()
             except (Moved, ClockWentBack) as error:
                 if self._follower is not None:
-                    self._follower.doubt()
+                    self._follower.invalidate()
                 if isinstance(error, Moved):
                     self._parts.counts.mismatches += 1
                     logger.info("projection_watermark_moved")
@@ -373,22 +375,22 @@ class Projector:
                 self._parts.counts.failures += 1
                 self._enter(Phase.DOWN, explain(error))
                 self._lease_timer.forget()
-                if loop.time() - began_s > BACKOFF_MAX_S:  # it worked for a while
+                if loop.time() - began_s > BACKOFF_MAX_S:  # this is a new outage
                     backoff_s = BACKOFF_MIN_S
                 await asyncio.sleep(backoff_s)
                 backoff_s = min(2 * backoff_s, BACKOFF_MAX_S)
 
     async def _decide_and_follow(self) -> None:
-        """Read the watermark, decide, and follow the log until the watermark is another one."""
+        """Read the watermark, decide what to do, and follow the log until a mismatch."""
         live, progress = await self._writer.read_watermarks()
-        if self._phase != Phase.WAITING:  # then memory is read at each check, not for each reader
+        if self._phase != Phase.WAITING:  # a waiting agent polls often, so it uses `_check_server`
             await self.memory.read_settings()
         state = self._parts.state()
         claim = self._claim(state)
         decision = self._decide(live, progress, state)
         match decision:
             case Follow(watermark):
-                self._follower = await go_on(self._parts, watermark)
+                self._follower = await resume(self._parts, watermark)
             case TakeOver(watermark, reason):
                 logger.info("projection_take_over", reason=reason)
                 self._follower = await take_over(self._parts, watermark, claim)
@@ -398,7 +400,7 @@ class Projector:
                     f"{reason}: Redis evicts each rebuild; set its maxmemory-policy to"
                     " 'noeviction', and raise its maxmemory",
                 )
-                await asyncio.sleep(self._pace.look_s)
+                await asyncio.sleep(self._pace.check_interval_s)
                 return
             case Rebuild(reason):
                 self.memory.lost(EVERYTHING)
@@ -407,16 +409,16 @@ class Projector:
                 self._enter(Phase.REBUILDING)
                 self._follower = await rebuild(self._parts, live, progress, claim)
             case Wait(watermark, rebuilding, reason):
-                self._follower, self._theirs = None, None if rebuilding else watermark
+                self._follower, self._holder_watermark = None, None if rebuilding else watermark
                 self._enter(Phase.WAITING, reason)
                 if self._pace.due():
-                    await self._look_at_server()
+                    await self._check_server()
                 await self._pace.rest()
                 return
             case Refuse(reason):
-                self._follower, self._theirs = None, None
+                self._follower, self._holder_watermark = None, None
                 self._enter(Phase.REFUSED, reason)
-                await asyncio.sleep(self._pace.look_s)
+                await asyncio.sleep(self._pace.check_interval_s)
                 return
             case _:
                 assert_never(decision)
@@ -427,25 +429,25 @@ class Projector:
     def _decide(self, live: Fields, progress: Fields, state: State) -> Decision:
         claim = self._claim(state)
         lapsed = self._lease_timer.lapsed(live or progress, asyncio.get_running_loop().time())
-        judge = partial(decide, live, progress, claim, state.lsn, lapsed=lapsed)
-        decision = judge(deposed=self._projected_log == claim.log)
+        decide_with = partial(decide, live, progress, claim, state.lsn, lapsed=lapsed)
+        decision = decide_with(deposed=self._projected_log == claim.log)
         if isinstance(decision, Refuse):
             return decision
         if self._foreign.observe(watermark_in(live or progress), state, lapsed=lapsed):
-            decision = judge(deposed=True)  # its lease holds even under this agent's name
+            decision = decide_with(deposed=True)  # its lease holds even under this agent's name
         return Refuse(self._foreign.message) if self._foreign.blocks else decision
 
     async def _follow(self, follower: Follower) -> NoReturn:
         while True:
             log = self._parts.state().log
-            if log != self._writer.watermark.claim.log:  # a new incarnation of the same file
+            if log != self._writer.watermark.claim.log:  # the same database has a new log ID
                 await self._writer.rename_log(log)
                 self._projected_log = log
             busy = not await self._catch_up(follower)
             self._outage.wrote(self._writer.changes)
             await self.rebuild_requests.process(follower)
             if self._pace.due():
-                await self._look_at_server()
+                await self._check_server()
                 await follower.refill_lost()
                 await follower.profiles.refill_lost()
                 await check_clamping(self._parts, follower.windows)
@@ -463,7 +465,7 @@ class Projector:
                 await self._pace.pause()
 
     async def _catch_up(self, follower: Follower) -> bool:
-        """Project the next part of the log; returns whether that was all."""
+        """Project the next part of the log; returns whether it reached the head."""
         self._pace.begin()
         since_s, self._behind_since_s = self._behind_since_s, None
         head = False
@@ -474,7 +476,7 @@ class Projector:
                 self._behind_since_s = since_s or self._behind_since_s
         return head
 
-    async def _look_at_server(self) -> None:
+    async def _check_server(self) -> None:
         await self.server_clock.measure_offset()
         await self.memory.read_settings()
         state, name = self._parts.state(), self._config.name

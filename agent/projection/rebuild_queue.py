@@ -1,9 +1,10 @@
 """Rebuild queue: orders the windows to fill, and swaps each in when complete.
 
-From the beginning of a window's scan its changes go to the new key too, so at the end that key is
-complete up to the watermark. Where the present set is only old, it is served meanwhile and gets all
-changes as well; its meta has another tenure, so the next agent fills it if this one dies. While
-there is such a window, the watermark claims no more than it did at the take-over.
+From the start of a window's scan, its changes also go to the new key, so that key ends up complete
+up to the watermark. If the current set is merely stale, it is served meanwhile and receives all
+changes too. Its meta hash has a different tenure (the ID of a rebuild or takeover), so the next
+agent refills it if this one dies. While any such window exists, the watermark's `vv` and `as_of` do
+not advance.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from agent.ranks.scripts import Change
 
 
 class RebuildQueue:
-    """Holds the backfills. `tenure` is the watermark's, `memory` that of the Redis server."""
+    """The pending backfills. `tenure` is copied from the watermark."""
 
     def __init__(self, counts: Counts, clock: Clock, memory: Memory) -> None:
         self.tenure = ""
@@ -30,7 +31,7 @@ class RebuildQueue:
         self._clock = clock
         self._fillings: deque[Filling] = deque()
         self._uncounted: deque[Filling] = deque()
-        self._refreshed = False  # whether the last slice was of a computed window that is served
+        self._refreshed = False  # whether the last slice refreshed a served computed window
 
     def begin(self, window: MaterialisedWindow, *, served: bool) -> None:
         """Add a window; it is filled under a new key."""
@@ -39,8 +40,9 @@ class RebuildQueue:
         window.filling = filling
         if not filling.is_routine:
             self._counts.refills += 1
-        self._fillings.appendleft(filling)  # a new board is small: it does not wait for large ones
-        self._to_count(filling)
+        # A new board is small and should not wait for large ones.
+        self._fillings.appendleft(filling)
+        self._queue_for_counting(filling)
 
     def restart(self, window: MaterialisedWindow, change: Change) -> bool:
         """Restart the backfill of a window from its first member; returns whether it has one."""
@@ -52,15 +54,15 @@ class RebuildQueue:
             filling.board_window, filling.key, filling.served, filling.in_place, window.needs_wide
         )
         self._fillings[self._fillings.index(filling)] = window.filling = restarted
-        self._to_count(restarted)
+        self._queue_for_counting(restarted)
         return True
 
-    def _to_count(self, filling: Filling) -> None:
+    def _queue_for_counting(self, filling: Filling) -> None:
         if not filling.board_window.computed:
             self._uncounted.append(filling)
 
     def abandon(self, window: MaterialisedWindow, change: Change) -> None:
-        """Remove a window and its new key, if it is being filled."""
+        """Cancel a window's backfill, if any, and delete its new key."""
         if window.filling is not None:
             window.unlink(window.filling.key, change)
             self._fillings.remove(window.filling)
@@ -82,44 +84,44 @@ class RebuildQueue:
         return list(islice(self._uncounted, limit))
 
     def small(self, members_max: int) -> Iterator[Filling]:
-        """The backfills that have not begun, of windows with at most so many members."""
+        """The backfills that can start and whose windows have at most `members_max` members."""
         for each in self._fillings:
             is_small = each.total is not None and each.total <= members_max
-            if is_small and not each.after and not each.scanned and self._can_go_on(each):
+            if is_small and not each.after and not each.scanned and self._is_runnable(each):
                 yield each
 
     def next_filling(self) -> Filling | None:
-        """The backfill that goes on next; None where all are ready or wait for memory.
+        """The backfill to advance next; None if all are ready or waiting for memory.
 
-        Windows that are not served and computed windows go first, in turns. The others go one after
-        the other, so that at most one of them uses memory twice; and one slice after each of a
-        refresh, as computed windows may be refreshed without end.
+        Unserved and computed windows go first, round-robin. Stale windows are filled one at a time,
+        so that at most one of them holds two sets in memory. They also get one slice after each
+        slice of a refresh, because continual refreshes would otherwise starve them.
         """
-        turn_of_others, self._refreshed = self._refreshed, False
-        if turn_of_others and (stale := self._next_stale()) is not None:
+        prefer_stale, self._refreshed = self._refreshed, False
+        if prefer_stale and (stale := self._next_stale()) is not None:
             return stale
         for _ in range(len(self._fillings)):
             filling = self._fillings[0]
             self._fillings.rotate(-1)
-            if self._can_go_on(filling) and (not filling.served or filling.refreshes):
+            if self._is_runnable(filling) and (not filling.served or filling.refreshes):
                 self._refreshed = filling.refreshes
                 return filling
         return self._next_stale()
 
     def _next_stale(self) -> Filling | None:
-        """Of the windows that are served from an older set, one that was begun, or the first."""
+        """The next backfill of a window served from a stale set, preferring one in progress."""
         stale = [each for each in self._fillings if each.served and not each.refreshes]
-        can_go_on = filter(self._can_go_on, stale)
-        return min(can_go_on, key=lambda filling: not filling.after, default=None)
+        runnable = filter(self._is_runnable, stale)
+        return min(runnable, key=lambda filling: not filling.after, default=None)
 
-    def _can_go_on(self, filling: Filling) -> bool:
+    def _is_runnable(self, filling: Filling) -> bool:
         return not filling.ready and not self.memory.waits(filling.id)
 
     def swap(self, window: MaterialisedWindow, change: Change) -> None:
         """Add the steps that replace a window's set by the new one, and write its meta."""
         filling = window.filling
         assert filling is not None
-        # Unlinked first: a rename over a big key would free it within the script.
+        # Unlink first: renaming over a large key would free it synchronously and block Redis.
         window.unlink(window.key, change)
         if filling.filled:
             for source, target in zip(
@@ -127,7 +129,9 @@ class RebuildQueue:
             ):
                 change.move(source, target)
         change.unlink(window.meta)
-        fields = meta_of(filling.board_window, wide=filling.wide) | window.filled_in(self.tenure)
+        fields = meta_of(filling.board_window, wide=filling.wide) | window.fill_metadata(
+            self.tenure
+        )
         if window.outdated and filling.since is not None:
             fields[AS_OF] = as_of_text(filling.since.as_of)
         if filling.board_window.day is not None:
@@ -136,7 +140,7 @@ class RebuildQueue:
         window.expire(change, self._clock)
 
     def swapped(self, window: MaterialisedWindow) -> None:
-        """Remove a window after its swap."""
+        """Remove a window from the queue after its swap was written."""
         filling = window.filling
         assert filling is not None
         self._fillings.remove(filling)

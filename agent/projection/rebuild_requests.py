@@ -1,4 +1,4 @@
-"""Rebuild requests: what operators and the scrubber want rewritten, and how far that is."""
+"""Requests from operators and the scrubber to rewrite data in Redis, and their progress."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ from agent.projection.windows import MaterialisedWindows
 
 
 class RebuildRequests:
-    """Collects requests on the event loop until the projector, which `wake` wakes, processes them.
+    """Collects requests on the event loop until the projector processes them.
 
-    boards: to be refilled, and not begun yet. rebuilds: those that an operator has started.
+    wake: wakes the projector.
+    boards: the boards whose requested refill has not started.
+    rebuilds: the rebuilds that operators have started.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
@@ -83,16 +85,16 @@ class RebuildRequests:
             follower.backfill.restart_sweep()
 
 
-REBUILDS_MAX = 64  # whose progress is kept
+REBUILDS_MAX = 64  # rebuilds whose progress is kept
 
 
 @dataclass(frozen=True, slots=True)
 class RebuildState:
     """The progress of a rebuild.
 
-    `windows` are complete, with `members`; it has `ended` when no others are left. `done` of
-    `total` members are in Redis, those of incomplete windows among them; `total` is null until it
-    is known. Computed windows count when they are complete.
+    `windows` and `members` count the completed windows and their members. `ended` is true when
+    nothing remains. `done` of `total` members are in Redis, including those of incomplete windows;
+    `total` is null until it is known. Computed windows are counted only once complete.
     """
 
     id: str
@@ -148,7 +150,7 @@ class Rebuilds:
                 rebuild.members += members
 
     def progress(self, id_: str | None, windows: MaterialisedWindows | None) -> RebuildState | None:
-        """The progress of a rebuild; None where this agent does not know it (any more)."""
+        """The progress of a rebuild; None if its ID is unknown here or no longer kept."""
         rebuild = None if id_ is None else self._rebuilds.get(id_)
         if id_ is None or rebuild is None:
             return None
@@ -174,14 +176,14 @@ class Rebuilds:
 
 
 def progress_of(fillings: Iterable[Filling]) -> tuple[int, int | None]:
-    """(members written, members there will be or None if not known), without computed windows."""
-    done, total, known = 0, 0, True
+    """Return the members written and their total (None if unknown), excluding computed windows."""
+    done, total, is_total_known = 0, 0, True
     for filling in fillings:
         if not filling.board_window.computed:
             done += filling.members
-            total += max(filling.members, filling.total or 0)  # there may be more by now
-            known = known and filling.total is not None
-    return done, total if known else None
+            total += max(filling.members, filling.total or 0)  # it may have grown since the count
+            is_total_known = is_total_known and filling.total is not None
+    return done, total if is_total_known else None
 
 
 def _is_pending(window: MaterialisedWindow) -> bool:

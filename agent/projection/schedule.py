@@ -1,8 +1,8 @@
-"""Schedule: when to look at the windows of a board in Redis again. Pure.
+"""Schedule: when a board's set of windows in Redis next needs an update. Pure.
 
-A window is in Redis from its beginning (or its first entry, if that is earlier) until it is kept no
-longer; without entries only until it closes. So a board is due when its next window begins, or when
-one of its present windows ends.
+A window is in Redis from its start (or its first entry, if earlier) until it expires, or only until
+it closes if it has no entries. A board is therefore due when its next window begins, or when one of
+its current windows must be removed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from agent.boards.windows.series import Series, Window
 
 Item = TypeVar("Item", str, tuple[str, str])
 
-# A window is written this much before it begins, so that no reader finds it missing.
+# A window is created this long before it begins, so that no reader finds it missing.
 AHEAD_MS = 5_000
 
 
@@ -36,7 +36,10 @@ def open_windows(series: Series, now_ms: int) -> list[Window]:
 def next_look_ms(
     board: Board, windows: Iterable[tuple[BoardWindow, bool]], now_ms: int
 ) -> int | None:
-    """When the next window of a board begins or ends, by those in Redis (with entries or not)."""
+    """The next time at which one of a board's windows must be added, moved or removed.
+
+    windows: the board's windows in Redis, each with whether it has entries.
+    """
     times = []
     for counted in board.counted:
         if not counted.shown or counted.series.endless:
@@ -64,20 +67,20 @@ class Schedule(Generic[Item]):
     """Items with the time at which each is due, by the board's clock."""
 
     def __init__(self) -> None:
-        self._at: dict[Item, int] = {}
+        self._due_ms: dict[Item, int] = {}
         self._heap: list[tuple[int, Item]] = []
 
     def put(self, item: Item, at_ms: int | None) -> None:
-        """Set when an item is due, instead of any earlier setting; None: never."""
+        """Set when an item is due, replacing any previous time. None unschedules it."""
         if at_ms is None:
-            self._at.pop(item, None)
-        elif self._at.get(item) != at_ms:
-            self._at[item] = at_ms
+            self._due_ms.pop(item, None)
+        elif self._due_ms.get(item) != at_ms:
+            self._due_ms[item] = at_ms
             heappush(self._heap, (at_ms, item))
 
     def sooner(self, item: Item, at_ms: int | None) -> None:
         """Make an item due at this time, unless it is due earlier."""
-        if at_ms is not None and at_ms < self._at.get(item, at_ms + 1):
+        if at_ms is not None and at_ms < self._due_ms.get(item, at_ms + 1):
             self.put(item, at_ms)
 
     def due(self, now_ms: int, limit: int) -> list[Item]:
@@ -85,7 +88,7 @@ class Schedule(Generic[Item]):
         items: list[Item] = []
         while self._heap and self._heap[0][0] <= now_ms and len(items) < limit:
             at_ms, item = heappop(self._heap)
-            if self._at.get(item) == at_ms:
-                del self._at[item]
+            if self._due_ms.get(item) == at_ms:
+                del self._due_ms[item]
                 items.append(item)
         return items

@@ -1,7 +1,7 @@
-"""Clock of the Redis server: measures how far it differs from the agent's clock.
+"""Measures the offset between the Redis server's clock and the agent's.
 
-A difference does no harm in Redis. But one of the two machines is wrong, and an agent without peers
-has no other clock to compare its own with.
+An offset does no harm in Redis. But it shows that one of the two clocks is wrong, and an agent
+without peers has no other clock to compare with.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class ServerClock:
 
     @property
     def off_ms(self) -> int:
-        """The offset where it is large, else 0."""
+        """The offset if its magnitude exceeds CLOCK_OFF_MS, otherwise 0."""
         offset_ms = self.offset_ms or 0
         return offset_ms if abs(offset_ms) > CLOCK_OFF_MS else 0
 

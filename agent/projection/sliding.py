@@ -1,8 +1,8 @@
 """Sliding windows: computes standings from the cells of several buckets.
 
-A member's cells of all buckets are pooled as if they were in one window: see `ScoringRule.pooled`.
-The scan reads all buckets side by side in the order of their members, with one page of each in
-memory. Its pages come from ever newer states, so it includes everything that was stored before it
+A member's cells from all buckets are pooled as if they were in one window: see
+`ScoringRule.pooled`. The scan merges the buckets in member order, with one page of each in memory.
+Later pages may come from newer snapshots, so it includes at least everything stored before it
 began.
 """
 
@@ -17,11 +17,11 @@ from agent.boards.rules.base import Slots, Standing
 from agent.projection.expected import Members, intact_after, scored
 from agent.store.snapshot import SqliteSnapshot
 
-PAGE_CELLS_MIN = 50  # of one bucket, at a time
+PAGE_CELLS_MIN = 50  # per read of one bucket
 
 
 class SlidingScan:
-    """A scan over all members of a sliding window; `spaces`: of its buckets, oldest first."""
+    """Scans all members of a sliding window. `spaces` are its buckets, oldest first."""
 
     def __init__(
         self, board_window: BoardWindow, spaces: Sequence[bytes], after: bytes = b""
@@ -38,7 +38,7 @@ class SlidingScan:
     def standings(
         self, snapshot: SqliteSnapshot, cells_max: int
     ) -> list[tuple[bytes, Standing | None]]:
-        """As `next`, including the members that are hidden or have no score."""
+        """Like `next`, but returns standings and includes hidden members and unscored ones."""
         rule = self._board_window.board.scoring
         page = max(PAGE_CELLS_MIN, cells_max // len(self._buckets))
         standings = []
@@ -49,10 +49,10 @@ class SlidingScan:
             names = [bucket.members[0][0] for bucket in self._buckets if bucket.members]
             if not names:
                 break
-            last = min(names)
-            parts = [bucket.take() for bucket in self._buckets if bucket.begins_with(last)]
+            member = min(names)
+            parts = [bucket.take() for bucket in self._buckets if bucket.begins_with(member)]
             cells += sum(map(len, parts))
-            standings.append((last, rule.standing_of(rule.pooled(parts))))
+            standings.append((member, rule.standing_of(rule.pooled(parts))))
         return standings
 
 
@@ -70,9 +70,9 @@ class _Bucket:
         self.after = self.members[-1][0] if self.members else None
 
     def begins_with(self, member: bytes) -> bool:
-        """Whether this member is the next one here."""
+        """Whether this member is the bucket's next one."""
         return bool(self.members) and self.members[0][0] == member
 
     def take(self) -> Slots:
-        """The cells of the next member."""
+        """Remove the next member and return its cells."""
         return self.members.popleft()[1]

@@ -8,19 +8,19 @@ from enum import StrEnum
 
 
 class Phase(StrEnum):
-    """What the projector does."""
+    """The projector's current activity."""
 
     STARTING = "starting"
     FOLLOWING = "following"
-    REBUILDING = "rebuilding"  # everything: no board is served
+    REBUILDING = "rebuilding"  # a full rebuild, during which no board is served
     WAITING = "waiting"  # another agent of the region holds the lease
     REFUSED = "refused"  # this Redis belongs to another ring or region
-    DOWN = "down"  # Redis does not answer
+    DOWN = "down"  # Redis is unreachable or returns errors
 
 
 @dataclass(slots=True)
 class Counts:
-    """What the projector has done since it started; agent/api/metrics.py says what they mean."""
+    """The projector's counters since it started; agent/api/metrics.py describes each."""
 
     members: int = 0
     refilled: int = 0
@@ -40,14 +40,15 @@ class Counts:
 class Status:
     """The state of the projector at one moment.
 
-    error: why it is down, refused or waiting, and what to do about it. After a failure it stays
-        until Redis was written again. Empty otherwise.
-    lsn: how far this agent's log is in Redis; 0 while another agent projects.
-    as_of: the time up to which Redis includes each region, in ms since 1970; empty: not known.
-    behind_s: the age of the oldest commit that is not in Redis; 0 at the head of the log.
+    error: why it is down, refused or waiting, and what to do about it; otherwise empty. After a
+        failure it remains set until a write to Redis succeeds.
+    lsn: the position up to which this agent's log is in Redis; 0 while another agent projects.
+    as_of: per region, the Unix time in ms up to which Redis includes its writes; empty if unknown.
+    behind_s: the age of the oldest commit that is not in Redis; 0 at the head of the log, and while
+        another agent projects.
     boards_rebuilding: boards with a window that is being filled; it may be served meanwhile.
-    refill_done, refill_total: written members of these windows, and how many there will be; the
-        total is None until it is known. Computed windows are left out.
+    refill_done, refill_total: the members of those windows written so far, and their total, which
+        is None until it is known. Computed windows are excluded.
     """
 
     phase: Phase

@@ -18,9 +18,9 @@ from agent.ranks.scripts import Change
 WindowId: TypeAlias = tuple[str, str]
 """A board's name and a window's id."""
 
-# After a window's end, until Redis deletes its keys by itself. The agent deletes them sooner.
+# Redis expires a window's keys this long after the window expires. The agent deletes them sooner.
 EXPIRY_MARGIN_MS = 600_000
-# A key whose expiry is off by more than this gets a new one. Clocks are corrected now and then.
+# A key's TTL is reset if it is off by more than this. The slack tolerates clock corrections.
 EXPIRY_SLACK_MS = 60_000
 
 
@@ -28,8 +28,8 @@ EXPIRY_SLACK_MS = 60_000
 class Clock:
     """The clock that decides when windows begin and end.
 
-    now_ms: the board's time, in ms since 1970.
-    expiring: whether keys get a time to live; with a manual clock it is not known.
+    now_ms: the board time, as Unix time in ms.
+    expiring: whether keys get a TTL. With a manual clock, the time of expiry is unknown.
     """
 
     now_ms: Callable[[], int]
@@ -38,7 +38,7 @@ class Clock:
 
 @dataclass(frozen=True, slots=True)
 class Included:
-    """What a set includes: a version vector, this agent's log up to an lsn, a time by region."""
+    """The writes in a set, as a version vector, an LSN of this agent, and a time per region."""
 
     vv: Mapping[int, int]
     lsn: int
@@ -50,17 +50,18 @@ class Filling:
     """The backfill of one window into a new key.
 
     key: the new sorted set; it exists once `filled` is set, unless all its members were removed.
-    served: the window's present set is served meanwhile, and gets all changes too.
-    in_place: the old set was deleted to make room for it, so Redis has had room for as much.
+    served: the window's current set is served meanwhile, and also receives all changes.
+    in_place: the old set was deleted to free memory, so a set of this size is known to fit.
     wide: the new set uses the headroom of the score encoding.
-    after: the last member that the scan has written. scanned: whether the scan has ended.
-    strings_cursor: where the search for strings of deleted counters is; None when it has ended.
-    members: how many the scan has written.
-    total: how many members there were to scan at the beginning; None until they are counted.
+    after: the last member that the scan has written.
+    scanned: whether the scan has finished.
+    strings_cursor: the SCAN cursor of the search for deleted counters' keys; None if not running.
+    members: the number of members written so far.
+    total: the number of members at the start; None until they are counted.
 
-    Of a computed window:
-    since: what the new set includes; None before the scan begins.
-    at_ms: the board's time for which it is computed.
+    For computed windows only:
+    since: the writes that the new set includes; None before the scan begins.
+    at_ms: the board time as of which it is computed.
     scan: the scan over the buckets of a sliding window.
     """
 
@@ -85,12 +86,12 @@ class Filling:
 
     @property
     def counts(self) -> bool:
-        """Whether the window is that of the counters, whose values are strings as well."""
+        """Whether this is the `counters` board, whose values are also stored as string keys."""
         return self.board_window.board.name == COUNTERS
 
     @property
     def ready(self) -> bool:
-        """Whether the new key can replace the window's present one."""
+        """Whether the new key can replace the window's current one."""
         return self.scanned and self.strings_cursor is None
 
     @property
@@ -100,12 +101,12 @@ class Filling:
 
     @property
     def is_routine(self) -> bool:
-        """Whether this is a refresh or the day's copy of a window, and not a rebuild."""
+        """Whether this is a refresh or a `keep_yesterday` copy, rather than a rebuild."""
         return self.refreshes or self.board_window.day is not None
 
     @property
     def refreshes(self) -> bool:
-        """Whether this refreshes a computed window, whose present set is served meanwhile."""
+        """Whether this refreshes a computed window, whose current set is served meanwhile."""
         return self.served and self.board_window.computed
 
 
@@ -113,21 +114,22 @@ class Filling:
 class MaterialisedWindow:
     """A window of a board that has a sorted set in Redis.
 
-    keys: the names of keys there.
-    stored: whether its space has cells, as far as is known.
+    keys: builds the names of Redis keys.
+    stored: whether its space is known to have cells.
     has_details: whether its sets have hashes of details.
-    filling: its backfill; None where the set is complete.
+    filling: its backfill; None if the set is complete.
     shrank: whether members were removed since the set was last found missing.
-    wide: the served set uses the headroom of the score encoding. needs_wide: new sets must.
+    wide: the served set uses the headroom of the score encoding.
+    needs_wide: new sets must use that headroom.
     reached_limit: a score at the limit was written since the last check for clamping began.
     regrouping: its groupings changed, so the served set has no group index until it is refilled.
-    taken_ms: of a day's copy, the time that it shows if that is not when its backfill ends.
+    taken_ms: the time that a `keep_yesterday` copy reports; None means the end of its backfill.
 
-    Of a computed window:
-    outdated: whether it must be computed again.
-    included: what it includes; None: as much as the windows that follow the log.
+    For computed windows only:
+    outdated: whether it must be recomputed.
+    included: the writes that it includes; None if it is as current as the other windows.
     begun_s: when the last computation began, by the event loop's clock.
-    members: how many the last computation wrote; None: not known.
+    members: the number of members that the last computation wrote; None if unknown.
     """
 
     board_window: BoardWindow
@@ -153,27 +155,27 @@ class MaterialisedWindow:
 
     @property
     def key(self) -> str:
-        """The sorted set."""
+        """The key of the served sorted set."""
         return self.keys.board(*self.id)
 
     @property
     def meta(self) -> str:
-        """The hash that says how to decode the set."""
+        """The key of the meta hash, which describes how to decode the set."""
         return self.keys.meta(*self.id)
 
     def keys_of(self, set_key: str) -> tuple[str, ...]:
-        """One of its sorted sets, with any weights, group index and details of that set."""
+        """A sorted set's key, followed by the keys of its weights, group index and details."""
         if self.board_window.encoding.is_fractional:
             return set_key, set_key + WEIGHTS_SUFFIX
         index = index_keys(set_key) if self.board_window.definition.groups else ()
         return (set_key, *index, *([set_key + DETAILS_SUFFIX] if self.has_details else ()))
 
     def unlink(self, set_key: str, change: Change) -> None:
-        """Add the steps that delete one of its sets, and what any definition kept beside it."""
+        """Add the steps that delete a set and its auxiliary keys, whatever the definition."""
         change.unlink_set(set_key)
         change.unlink(set_key + WEIGHTS_SUFFIX)
 
-    def filled_in(self, tenure: str) -> dict[str, str]:
+    def fill_metadata(self, tenure: str) -> dict[str, str]:
         """The meta fields that say how a complete set was filled."""
         if self.board_window.encoding.is_fractional:
             return {TENURE: tenure, WEIGHTS: "1"}
@@ -185,7 +187,7 @@ class MaterialisedWindow:
         return self.filling is None or self.filling.served
 
     def ttl_ms(self, clock: Clock) -> int | None:
-        """The time to live of its keys from now on; None: they do not expire.
+        """The TTL for the window's keys, or None if they do not expire.
 
         It is relative, because the clocks of Redis and of this agent may differ by days.
         """
@@ -200,6 +202,6 @@ class MaterialisedWindow:
         if ttl_ms is not None:
             for key in (*self.keys_of(self.key), self.meta):
                 change.expire(key, ttl_ms)
-        elif self.board_window.expires_ms is not None:  # the clock was not manual before
+        elif self.board_window.expires_ms is not None:  # clear TTLs set under the system clock
             for key in (*self.keys_of(self.key), self.meta):
                 change.persist(key)

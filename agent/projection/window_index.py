@@ -70,9 +70,11 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
 def _periods(
     series: Series, first: Window, now_ms: int
 ) -> tuple[dict[str, int], dict[str, tuple[int, int]]]:
-    """By ID: until when the series' name selects a window, and the range in which `previous:` does.
+    """Return the index's `open` and `previous` entries for a series, by window ID.
 
-    Covers the windows from `first`, which the name selects now, to the next update of the index.
+    The first holds the time until which the series' name selects each window, and the second the
+    time range in which `previous:` does. They cover the windows from `first`, which the name
+    selects now, to the next update of the index.
     """
     current: dict[str, int] = {}
     previous: dict[str, tuple[int, int]] = {}

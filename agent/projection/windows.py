@@ -1,8 +1,8 @@
 """Materialised windows: decides which windows are in Redis, and writes their changes.
 
-A window of a board in use is materialised while it is open; with entries, as long as it is kept; a
-sliding one always. One without cells at the start gets all its members through the log, so it is
-complete at once. All others are filled by a backfill.
+An active board's window is materialised while it is open or, if it has entries, until it expires.
+Sliding windows always are. A window that starts without cells receives all its members through the
+log, so it is complete immediately. All others need a backfill.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ from agent.ranks.keys import (
 )
 from agent.ranks.scripts import Change
 
-BOARDS_DUE_MAX = 100  # updated in one turn of the projector: a few milliseconds
+BOARDS_DUE_MAX = 100  # boards updated per turn of the projector: a few milliseconds
 
 
 class ClockWentBack(Exception):
@@ -65,9 +65,10 @@ class ClockWentBack(Exception):
 
 
 class MaterialisedWindows:
-    """All materialised windows, as of the watermark's lsn.
+    """All materialised windows, as of the watermark's LSN.
 
-    copies: of windows with `keep_yesterday`. Only `find` includes them; see yesterday.py.
+    copies: the `keep_yesterday` copies. `find` is the only lookup that returns them; see
+        yesterday.py.
     clamp_suspects: windows to check for clamped scores, each with the offset to continue at.
     clamped: windows with a score beyond their headroom.
     """
@@ -95,11 +96,11 @@ class MaterialisedWindows:
         self.clock = clock
         self._boards: dict[str, dict[str, MaterialisedWindow]] = {}
         self._by_space: dict[bytes, MaterialisedWindow] = {}
-        self._next_looks: Schedule[str] = Schedule()
+        self._next_updates: Schedule[str] = Schedule()
         self._latest_ms = 0
 
     def _now_ms(self) -> int:
-        """The board's time; ClockWentBack if windows may have been removed too early."""
+        """The board time. Raises ClockWentBack if windows may have been removed too early."""
         now_ms = self.clock.now_ms()
         if now_ms < self._latest_ms - CLOCK_OFF_MS:
             raise ClockWentBack
@@ -113,12 +114,12 @@ class MaterialisedWindows:
         return self._boards.get(window[0], {}).get(window[1]) or self.copies.get(window)
 
     def uses(self, board: str) -> bool:
-        """Whether a board is in use."""
-        known = self.policy.catalog.find(board)
-        return known is not None and known.definition is not None
+        """Whether a board has an active definition."""
+        catalog_board = self.policy.catalog.find(board)
+        return catalog_board is not None and catalog_board.definition is not None
 
     def of(self, board: str) -> list[MaterialisedWindow]:
-        """The windows of a board; of all boards where the name is empty."""
+        """The windows of a board, or of all boards if the name is empty."""
         if board:
             return list(self._boards.get(board, {}).values())
         return [window for by_id in self._boards.values() for window in by_id.values()]
@@ -128,7 +129,7 @@ class MaterialisedWindows:
         return [(name, window_id) for name, by_id in self._boards.items() for window_id in by_id]
 
     def expect(self, spaces: Iterable[bytes]) -> None:
-        """Add all windows that Redis should have, by the spaces with cells; see `adopt`."""
+        """Register the windows that Redis should have, given the non-empty spaces; see `adopt`."""
         by_board: dict[str, list[bytes]] = {}
         for space in spaces:
             board_window = self.policy.catalog.window_of(space)
@@ -137,7 +138,7 @@ class MaterialisedWindows:
         for board in self.policy.catalog:
             expected = self._expected(board, by_board.get(board.name, ()))
             for board_window, stored in expected.values():
-                self._enter(board_window, stored=stored)
+                self._register(board_window, stored=stored)
             self._schedule(board)
 
     def _expected(
@@ -159,7 +160,7 @@ class MaterialisedWindows:
             windows[sliding.name] = (board.place(sliding.window(now_ms)), True)
         return windows
 
-    def _enter(self, board_window: BoardWindow, *, stored: bool) -> MaterialisedWindow:
+    def _register(self, board_window: BoardWindow, *, stored: bool) -> MaterialisedWindow:
         has_details = self._details and needs_details(board_window)
         window = MaterialisedWindow(board_window, self._keys, stored, has_details)
         name, window_id = window.id
@@ -169,8 +170,8 @@ class MaterialisedWindows:
         return window
 
     def _schedule(self, board: Board) -> None:
-        known = ((window.board_window, window.stored) for window in self.of(board.name))
-        self._next_looks.put(board.name, next_look_ms(board, known, self._now_ms()))
+        windows = ((window.board_window, window.stored) for window in self.of(board.name))
+        self._next_updates.put(board.name, next_look_ms(board, windows, self._now_ms()))
 
     def _write_index(self, name: str, change: Change) -> None:
         """Update a board's window index, in the change that adds or removes its windows."""
@@ -213,7 +214,7 @@ class MaterialisedWindows:
             if not fits(meta, window.board_window):
                 self._begin(window, change)
             else:
-                self._go_on(window, meta, included, change)
+                self._adopt_set(window, meta, included, change)
             if change.full:
                 yield change
                 change = Change()
@@ -226,50 +227,50 @@ class MaterialisedWindows:
                 change = Change()
         yield change
 
-    def _go_on(
+    def _adopt_set(
         self,
         window: MaterialisedWindow,
         meta: Mapping[str, str],
         included: Mapping[str, int | None],
         change: Change,
     ) -> None:
-        """Serve the set that Redis has, and queue the window if that set is old."""
+        """Serve the set that is already in Redis, and queue a refill if it is stale."""
         window.expire(change, self.clock)
         window.wide = window.needs_wide = is_wide(meta, window.board_window)
         if window.stored:
             self.clamp_suspects[window.id] = 0
             self.column_ranges.adopt(window)
-        ours = meta.get(TENURE) == self.rebuild_queue.tenure
+        is_current_tenure = meta.get(TENURE) == self.rebuild_queue.tenure
         if not window.board_window.computed:
             had_details = meta.get(DETAILS) == "1"
             if had_details and not window.has_details:  # they would become stale
                 change.unlink(window.key + DETAILS_SUFFIX)
                 change.fields(window.meta, {DETAILS: "0"})
-            if not ours or (window.has_details and not had_details):
+            if not is_current_tenure or (window.has_details and not had_details):
                 self.rebuild_queue.begin(window, served=True)
             if meta.get(GROUPS, "") != layout_of(window.board_window.definition.groups):
                 self._regroup(window, change)
             return
         as_of = as_of_in(meta[AS_OF]) if AS_OF in meta else None
-        if not ours and as_of is None:
+        if not is_current_tenure and as_of is None:
             as_of = dict(included)
             change.fields(window.meta, {AS_OF: as_of_text(as_of)})
         if as_of is not None:
             window.included = Included({}, -1, as_of)
         expected = meta_of(window.board_window, wide=window.wide)
-        moved = any(meta.get(name) != value for name, value in expected.items())
-        if as_of is not None or moved or window.board_window.definition.half_life_ms:
+        meta_differs = any(meta.get(name) != value for name, value in expected.items())
+        if as_of is not None or meta_differs or window.board_window.definition.half_life_ms:
             self.mark_outdated(window)
 
     def mark_outdated(self, window: MaterialisedWindow, *, at_once: bool = True) -> None:
-        """Schedule a new computation of a computed window: at once, or after its interval."""
+        """Schedule a computed window's refresh, immediately or after its interval."""
         window.outdated = True
         if at_once:
             window.begun_s = float("-inf")
         self.outdated[window.id] = None
 
     def _begin(self, window: MaterialisedWindow, change: Change) -> None:
-        """Begin a window that Redis does not have, or has with another meaning."""
+        """Create a window that is missing from Redis or has an incompatible meta hash."""
         self.rebuild_queue.abandon(window, change)
         change.unlink(window.meta)
         if window.stored or window.board_window.board.name == COUNTERS:
@@ -277,12 +278,16 @@ class MaterialisedWindows:
             return
         window.unlink(window.key, change)
         change.fields(
-            window.meta, meta_of(window.board_window) | window.filled_in(self.rebuild_queue.tenure)
+            window.meta,
+            meta_of(window.board_window) | window.fill_metadata(self.rebuild_queue.tenure),
         )
         window.expire(change, self.clock)
 
     def refill(self, window: MaterialisedWindow, change: Change, *, serve: bool) -> bool:
-        """Refill a complete window, if it is one; `serve`: its present set stays meanwhile."""
+        """Queue a refill; returns False if the window is already being filled.
+
+        serve: keep serving the current set meanwhile.
+        """
         if window.filling is not None:
             return False
         name, window_id = window.id
@@ -324,13 +329,13 @@ class MaterialisedWindows:
     def follow(
         self, names: Iterable[str], spaces: Mapping[str, list[bytes]], change: Change
     ) -> None:
-        """Change the windows of boards whose definitions changed; `spaces`: theirs with cells."""
+        """Update the windows of redefined boards; `spaces` lists each board's non-empty spaces."""
         for name in names:
             board = self.policy.catalog.find(name)
             if board is None or board.definition is None:
                 for window in self.of(name):
                     self.remove(window, change)
-                self._next_looks.put(name, None)
+                self._next_updates.put(name, None)
                 self._write_index(name, change)
                 continue
             expected = self._expected(board, spaces.get(name, ()))
@@ -338,19 +343,19 @@ class MaterialisedWindows:
                 if window.id[1] not in expected:
                     self.remove(window, change)
             for board_window, stored in expected.values():
-                self._become(board_window, stored, change)
+                self._create_or_update(board_window, stored, change)
             self._schedule(board)
             self._write_index(name, change)
 
-    def _become(self, board_window: BoardWindow, stored: bool, change: Change) -> None:
-        """Begin a window, or change it to the present definition of its board."""
+    def _create_or_update(self, board_window: BoardWindow, stored: bool, change: Change) -> None:
+        """Create a window, or update it to its board's current definition."""
         window = self.find((board_window.board.name, board_window.window.id))
         if (
             window is not None
             and window.board_window.encoding.b == board_window.encoding.b
             and fits(meta_of(window.board_window), board_window)
         ):
-            expired_ms, layout = (
+            old_expires_ms, layout = (
                 window.board_window.expires_ms,
                 layout_of(window.board_window.definition.groups),
             )
@@ -360,23 +365,23 @@ class MaterialisedWindows:
                 window.filling.board_window = board_window
             if layout != layout_of(board_window.definition.groups):
                 self._regroup(window, change)
-            if board_window.expires_ms != expired_ms:
+            if board_window.expires_ms != old_expires_ms:
                 window.expire(change, self.clock)
             if window.board_window.computed:
                 self.mark_outdated(window)
             return
         if window is not None:
             self.remove(window, change)
-        self._begin(self._enter(board_window, stored=stored), change)
+        self._begin(self._register(board_window, stored=stored), change)
 
     def update_due(self, change: Change) -> bool:
-        """Begin, widen and end the windows that are due; returns whether that was all."""
+        """Add, widen and remove the windows that are due; returns False if more may be due."""
         while self._to_widen:
             narrow = self.find(self._to_widen.pop())
             if narrow is not None and not self.rebuild_queue.restart(narrow, change):
                 self.refill(narrow, change, serve=True)
         now_ms = self._now_ms()
-        names = self._next_looks.due(now_ms, BOARDS_DUE_MAX)
+        names = self._next_updates.due(now_ms, BOARDS_DUE_MAX)
         for name in names:
             board = self.policy.catalog.find(name)
             if board is None or board.definition is None:
@@ -389,12 +394,12 @@ class MaterialisedWindows:
                 if ends_ms is not None and ends_ms <= now_ms:
                     self.remove(window, change)
             for board_window, stored in self._expected(board, ()).values():
-                known = self.find((name, board_window.window.id))
-                if known is None:
-                    self._become(board_window, stored, change)
-                elif board_window.window != known.board_window.window:  # a sliding window moved on
-                    known.board_window = board_window
-                    self.mark_outdated(known)
+                current = self.find((name, board_window.window.id))
+                if current is None:
+                    self._create_or_update(board_window, stored, change)
+                elif board_window.window != current.board_window.window:  # a sliding window moved
+                    current.board_window = board_window
+                    self.mark_outdated(current)
             self._schedule(board)
             self._write_index(name, change)
         return len(names) < BOARDS_DUE_MAX
@@ -413,7 +418,7 @@ class MaterialisedWindows:
                 self._write_index(window.id[0], change)
 
     def changed_spaces(self, spaces: Iterable[bytes], before: Included, change: Change) -> None:
-        """Mark windows computed from changed spaces as outdated; they include `before` still."""
+        """Mark windows computed from these spaces as outdated; they still include `before`."""
         for space in spaces:
             board_window = self.policy.catalog.window_of(space)
             if board_window is None:
@@ -424,7 +429,7 @@ class MaterialisedWindows:
                     if window is not None:
                         self.fall_behind(window, before, change)
             if board_window.board.scoring.sketched:
-                window = self._at(space, change)
+                window = self._window_for_change(space, change)
                 if window is not None:
                     self.fall_behind(window, before, change)
 
@@ -435,19 +440,19 @@ class MaterialisedWindows:
             window.included = before
             change.fields(window.meta, {AS_OF: as_of_text(before.as_of)})
 
-    def _at(self, space: bytes, change: Change) -> MaterialisedWindow | None:
-        """The window of a changed space; it begins where it is the first change."""
+    def _window_for_change(self, space: bytes, change: Change) -> MaterialisedWindow | None:
+        """Return the window of a changed space, creating it on the space's first change."""
         window = self._by_space.get(space)
         if window is None:
             board_window = self.policy.window_of(space, self._now_ms())
             if board_window is None:
                 return None
-            window = self._enter(board_window, stored=False)
+            window = self._register(board_window, stored=False)
             self._begin(window, change)
             self._write_index(board_window.board.name, change)
         if not window.stored:
             window.stored = True
-            self._next_looks.sooner(window.id[0], window.board_window.expires_ms)
+            self._next_updates.sooner(window.id[0], window.board_window.expires_ms)
         return window
 
     def put(self, change: Change, members: Iterable[Projected]) -> int:
@@ -456,12 +461,12 @@ class MaterialisedWindows:
         count, hides = 0, self.policy.hides
         hides_any = bool(self.policy.bans or self.policy.erased)
         for space, run in groupby(members, attrgetter("space")):
-            window = self._at(space, change)
+            window = self._window_for_change(space, change)
             if window is None:
                 continue
             name, keys = window.board_window.board.name, self._sets_of(window)
             scope, pairs = window.board_window.scope, list[bytes]()
-            for row in self._indexed(window, keys, run, change):
+            for row in self._update_indexes(window, keys, run, change):
                 if row.composite is None or (hides_any and hides(row.member, scope)):
                     window.shrank = True
                     for key in keys:
@@ -481,10 +486,10 @@ class MaterialisedWindows:
                 self.set_scores(window, key, pairs, change)
         return count
 
-    def _indexed(
+    def _update_indexes(
         self, window: MaterialisedWindow, keys: list[str], rows: Iterable[Projected], change: Change
     ) -> Iterable[Projected]:
-        """Write members beside a window's sets; returns those with new scores."""
+        """Update the sets' group indexes and details; returns the members with new scores."""
         if not window.board_window.definition.groups and not window.has_details:
             return rows
         rows, policy, scope = [*rows], self.policy, window.board_window.scope
@@ -506,10 +511,12 @@ class MaterialisedWindows:
         if not rows:
             return
         if window.board_window.definition.groups and not (window.regrouping and key == window.key):
-            if window.board_window.day is not None:  # a search of the set then finds every name
+            if window.board_window.day is not None:  # so that a purge finds every name in the set
                 rows = [row for row in rows if row.composite is not None]
             updates = index_updates(window.board_window, rows)
-            updates = [self._hidden(window, u[0], u[2]) if u[0] in hidden else u for u in updates]
+            updates = [
+                self._hidden_update(window, u[0], u[2]) if u[0] in hidden else u for u in updates
+            ]
             change.index(key, updates)
         if window.has_details:
             details = {
@@ -524,7 +531,7 @@ class MaterialisedWindows:
             for other_key in window.keys_of(key)[1:]:
                 change.expire(other_key, ttl_ms)
 
-    def _hidden(
+    def _hidden_update(
         self, window: MaterialisedWindow, member: bytes, groups: IndexGroups
     ) -> IndexUpdate:
         """A banned member stays in its groups without a score, because its seat still counts."""
@@ -540,7 +547,7 @@ class MaterialisedWindows:
         change.add(key, self._encoded(window, key, pairs))
         if (
             encoding := window.board_window.encoding
-        ).is_fractional:  # only `all`, which never expires
+        ).is_fractional:  # only the window `all`, which never expires
             weights = list(pairs)
             weights[::2] = [b"%r" % (int(each) / (1 << encoding.b)) for each in pairs[::2]]
             change.add(key + WEIGHTS_SUFFIX, weights)
@@ -549,7 +556,7 @@ class MaterialisedWindows:
             change.expire(key, ttl_ms)
 
     def _encoded(self, window: MaterialisedWindow, key: str, pairs: list[bytes]) -> list[bytes]:
-        """Scores and members as one set stores them; notes scores that it can't hold."""
+        """Encode score-member pairs for one set, and flag the window if a score may not fit."""
         declared, filling = window.board_window.encoding, window.filling
         composites = list(map(int, pairs[::2]))
         greatest = max(declared.score_of(max(composites)), -declared.score_of(min(composites)))
@@ -574,7 +581,7 @@ class MaterialisedWindows:
     def describe(self, window: MaterialisedWindow, change: Change) -> None:
         """Add the steps that rewrite a complete window's meta and expiry."""
         fields = meta_of(window.board_window, wide=window.wide)
-        fields |= window.filled_in(self.rebuild_queue.tenure)
+        fields |= window.fill_metadata(self.rebuild_queue.tenure)
         if window.included is not None:
             fields[AS_OF] = as_of_text(window.included.as_of)
         change.unlink(window.meta)
@@ -585,7 +592,7 @@ class MaterialisedWindows:
         window.expire(change, self.clock)
 
     def _sets_of(self, window: MaterialisedWindow) -> list[str]:
-        """The sets to which a window's changes go."""
+        """The keys of the sets that receive a window's changes."""
         keys = [window.key] if window.served else []
         filling = window.filling
         if filling is not None and not self.rebuild_queue.memory.waits(filling.id):
@@ -601,7 +608,7 @@ class MaterialisedWindows:
             if window.board_window.encoding.is_fractional:
                 change.remove(key + WEIGHTS_SUFFIX, member)
             if window.board_window.definition.groups:
-                change.index(key, [self._hidden(window, member, groups=False)])
+                change.index(key, [self._hidden_update(window, member, groups=False)])
             if window.has_details:
                 change.details(key, {member: None})
 

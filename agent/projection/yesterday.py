@@ -21,15 +21,15 @@ from agent.ranks.group_index import GROUPS, layout_of
 from agent.ranks.keys import NO_TENURE, TENURE, fits, meta_of, texts
 from agent.ranks.scripts import Change
 
-PURGE_MEMBERS = 1_000  # checked for erased names in one slice
-ON_TIME_MS = 4_000  # with a manual clock; setting it waits longer than this for the copies
+PURGE_MEMBERS = 1_000  # members checked for erasure per slice
+ON_TIME_MS = 4_000  # a copy taken within this is on time; setting a manual clock waits longer
 
 Days: TypeAlias = dict[tuple[str, WindowSpec], Window]
 """The current day of each board's windows with `keep_yesterday`."""
 
 
 class _Due(NamedTuple):
-    """A copy that waits for replication, since a time on the system's clock."""
+    """A copy that has been waiting for replication since `since_ms` on the system clock."""
 
     copy: MaterialisedWindow
     since_ms: int
@@ -37,7 +37,7 @@ class _Due(NamedTuple):
 
 
 class YesterdayCopies:
-    """Takes, adopts and removes `MaterialisedWindows.copies`, from one adopted watermark on."""
+    """Takes, adopts and removes `MaterialisedWindows.copies` for one `Follower`."""
 
     def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
         self._parts, self._writer = parts, parts.writer
@@ -88,7 +88,7 @@ class YesterdayCopies:
         ]
         was_due, self._due = self._due, {}
         read_metas = partial(self._writer.client.hashes, [copy.meta for copy in new])
-        for copy, fields in zip(new, await self._writer.keep(read_metas), strict=True):
+        for copy, fields in zip(new, await self._writer.with_lease(read_metas), strict=True):
             meta, board_window = texts(fields), copy.board_window
             if is_rebuilding:  # Redis may hold other data, and the current ranks come first
                 await self._remove(copy)
@@ -108,8 +108,8 @@ class YesterdayCopies:
     def _take(self, copy: MaterialisedWindow, *, is_new_day: bool) -> None:
         day = copy.board_window.day
         assert day is not None
-        # A sliding window is computed from earlier buckets. A manual clock skips the day's start,
-        # and waits for the copies.
+        # These copies are exact as of the day's start: a sliding window is computed from earlier
+        # buckets, and setting a manual clock jumps over that moment and waits for the copies.
         if copy.board_window.slides or (is_new_day and not self._parts.clock.expiring):
             copy.taken_ms = day.start_ms
         self._copies[copy.id] = copy
@@ -125,7 +125,7 @@ class YesterdayCopies:
         await self._writer.write(change)
 
     async def schedule_purge(self) -> None:
-        """Search all copies for erased names, after an erasure that no longer has its name."""
+        """Schedule a search of all copies for erased members, after a tombstone without a name."""
         for copy in self._copies.values():
             change = Change()
             if not self._windows.rebuild_queue.restart(copy, change):
@@ -134,7 +134,7 @@ class YesterdayCopies:
             await self._writer.write(change)
 
     async def purge(self) -> bool:
-        """Remove the erased names from one slice of a copy; returns whether there was one."""
+        """Remove erased members from one slice of a copy; returns False if no purge is pending."""
         if not self._purge_cursors:
             return False
         id_, cursor = self._purge_cursors.popitem()
