@@ -1,7 +1,7 @@
-"""Two agents that write and merge at random equal a model of plain integers.
+"""Two agents that write and merge at random match a model made of dictionaries of integers.
 
-The agent takes definitions, batches of entries, resets, retirements, merges from its peer and
-restarts, over SQLite and over the store in memory. The model is dictionaries of integers.
+The steps are definitions, batches of entries, resets, retirements, merges and restarts. They run on
+both SQLite and the in-memory store.
 """
 
 from __future__ import annotations
@@ -45,15 +45,15 @@ MINE, PEER = 0, 1
 BoardName = tuple[str, int]  # name, generation
 
 
-def ticked(clock: int, now_ms: int) -> int:
-    """The next hybrid time; counter 0 is left to entries with a time of their own."""
+def next_hybrid_time(clock: int, now_ms: int) -> int:
+    """The next hybrid time; counter 0 is reserved for entries with an explicit `at`."""
     time = max(clock, now_ms << 16) + 1
     return time + (time % 65536 == 0)
 
 
 @dataclass
-class Plain:
-    """What one agent knows, in plain integers. Times are ms; a generation has its own numbers."""
+class ExpectedState:
+    """One agent's expected state. Times are in ms; scores are kept per generation."""
 
     generations: dict[str, int] = field(default_factory=dict)
     retired: set[str] = field(default_factory=set)
@@ -62,10 +62,10 @@ class Plain:
     best: dict[tuple[BoardName, str], tuple[int, int]] = field(default_factory=dict)
     latest: dict[tuple[BoardName, str], tuple[int, int]] = field(default_factory=dict)
     clock: int = 0  # hybrid: ms x 2**16 + counter
-    written: dict[str, int] = field(default_factory=dict)  # when a definition was, by name
+    written: dict[str, int] = field(default_factory=dict)  # each definition's hybrid time
 
     def tick(self, now_ms: int) -> int:
-        self.clock = ticked(self.clock, now_ms)
+        self.clock = next_hybrid_time(self.clock, now_ms)
         return self.clock
 
     def in_use(self, name: str) -> bool:
@@ -74,14 +74,18 @@ class Plain:
     def board(self, name: str) -> BoardName:
         return name, self.generations.get(name, 0)
 
-    def learn(self, other: Plain, writer: int) -> None:
-        """All that the other knows. Boards change at one agent only, so its are the newest."""
-        heard = [v[0] for key, v in other.latest.items() if v > self.latest.get(key, (-1, 0))]
+    def merge_from(self, other: ExpectedState, writer: int) -> None:
+        """Merge another agent's state. Only MINE changes boards, so its definitions win."""
+        received_times = [
+            v[0] for key, v in other.latest.items() if v > self.latest.get(key, (-1, 0))
+        ]
         if writer == MINE:
-            heard += [at for name, at in other.written.items() if self.written.get(name) != at]
+            received_times += [
+                at for name, at in other.written.items() if self.written.get(name) != at
+            ]
             self.generations, self.defined = dict(other.generations), set(other.defined)
             self.retired, self.written = set(other.retired), dict(other.written)
-        self.clock = max([self.clock, *(time for time in heard if time % 65536)])
+        self.clock = max([self.clock, *(time for time in received_times if time % 65536)])
         for key, by_agent in other.sums.items():
             known = self.sums.setdefault(key, {})
             known.update({agent: n for agent, n in by_agent.items() if agent == writer})
@@ -91,7 +95,7 @@ class Plain:
 
 
 class Core:
-    """An agent's core over a store."""
+    """An agent's committer and store."""
 
     def __init__(self, store: SqliteStore | MemoryStore) -> None:
         self.store = store
@@ -103,7 +107,7 @@ class Core:
         return SqliteSnapshot(self.store._reader, self.store.current_view())
 
 
-FIGURES = st.lists(
+ENTRY_SPECS = st.lists(
     st.tuples(
         st.sampled_from(NAMES),
         st.sampled_from(["a", "b"]),
@@ -113,11 +117,11 @@ FIGURES = st.lists(
     min_size=1,
     max_size=6,
 )
-REQUESTS = st.lists(FIGURES, min_size=1, max_size=3)
+REQUESTS = st.lists(ENTRY_SPECS, min_size=1, max_size=3)
 
 
 class AgentModel(RuleBasedStateMachine):
-    """Boards change at the first agent; entries come to both."""
+    """Only the first agent changes boards; both receive entries."""
 
     on_disk = False
 
@@ -126,7 +130,7 @@ class AgentModel(RuleBasedStateMachine):
         self.folder = tempfile.TemporaryDirectory()
         self.path = Path(self.folder.name) / "t.db"
         self.now_ms = START_MS
-        self.plain = {MINE: Plain(), PEER: Plain()}
+        self.model = {MINE: ExpectedState(), PEER: ExpectedState()}
         mine = SqliteStore(self.path, self.identity(MINE)) if self.on_disk else None
         self.cores = {
             MINE: Core(mine or MemoryStore(self.identity(MINE))),
@@ -145,78 +149,76 @@ class AgentModel(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(list(DEFINITIONS)))
     def define(self, name: str) -> None:
-        plain = self.plain[MINE]
-        changes = not plain.in_use(name)
-        if name in plain.retired:
-            plain.generations[name] = plain.generations.get(name, 0) + 1
-        plain.defined.add(name)
-        plain.retired.discard(name)
+        model = self.model[MINE]
+        changes = not model.in_use(name)
+        if name in model.retired:
+            model.generations[name] = model.generations.get(name, 0) + 1
+        model.defined.add(name)
+        model.retired.discard(name)
         if changes:
-            plain.written[name] = plain.tick(self.now_ms)
-        (answer,) = self.run(MINE, Define(name, DEFINITIONS[name]))
-        assert answer == changes
+            model.written[name] = model.tick(self.now_ms)
+        (response,) = self.run(MINE, Define(name, DEFINITIONS[name]))
+        assert response == changes
 
     @rule(name=st.sampled_from(NAMES))
     def reset(self, name: str) -> None:
-        plain = self.plain[MINE]
-        (answer,) = self.run(MINE, Reset(name, None))
-        assert isinstance(answer, bool) == plain.in_use(name)
-        if plain.in_use(name):
-            plain.generations[name] = plain.generations.get(name, 0) + 1
-            plain.tick(self.now_ms)
+        model = self.model[MINE]
+        (response,) = self.run(MINE, Reset(name, None))
+        assert isinstance(response, bool) == model.in_use(name)
+        if model.in_use(name):
+            model.generations[name] = model.generations.get(name, 0) + 1
+            model.tick(self.now_ms)
 
     @rule(name=st.sampled_from(NAMES))
     def retire(self, name: str) -> None:
-        plain = self.plain[MINE]
-        (answer,) = self.run(MINE, Retire(name))
-        assert isinstance(answer, bool) == (plain.in_use(name) and name != COUNTERS)
-        if isinstance(answer, bool):
-            plain.retired.add(name)
-            plain.written[name] = plain.tick(self.now_ms)
+        model = self.model[MINE]
+        (response,) = self.run(MINE, Retire(name))
+        assert isinstance(response, bool) == (model.in_use(name) and name != COUNTERS)
+        if isinstance(response, bool):
+            model.retired.add(name)
+            model.written[name] = model.tick(self.now_ms)
 
     # --- entries --------------------------------------------------------------------------
 
     @rule(agent=st.sampled_from([MINE, MINE, PEER]), requests=REQUESTS)
     def write(self, agent: int, requests: list[list[tuple[str, str, int, int | None]]]) -> None:
         operations = []
-        for figures in requests:
+        for specs in requests:
             groups: dict[str, tuple[list[Entry], list[int]]] = {}
-            for index, (name, member, number, ago_ms) in enumerate(figures):
+            for index, (name, member, number, ago_ms) in enumerate(specs):
                 at = None if ago_ms is None else self.now_ms - ago_ms
-                by_sum = name in ("s", "g", COUNTERS)
+                is_sum = name in ("s", "g", COUNTERS)
                 entry = Entry(
-                    member, add=number if by_sum else None, score=None if by_sum else number, at=at
+                    member, add=number if is_sum else None, score=None if is_sum else number, at=at
                 )
                 entries, indexes = groups.setdefault(name, ([], []))
                 entries.append(entry)
                 indexes.append(index)
             operations.append(Write(tuple(BoardEntries(n, *group) for n, group in groups.items())))
-        answers = self.run(agent, *operations)
-        for figures, answer in zip(requests, answers, strict=True):
-            order = list(dict.fromkeys(name for name, *_ in figures))
-            grouped = [f for board in order for f in figures if f[0] == board]
+        responses = self.run(agent, *operations)
+        for specs, response in zip(requests, responses, strict=True):
+            order = list(dict.fromkeys(name for name, *_ in specs))
+            grouped = [f for board in order for f in specs if f[0] == board]
             expected = self.expect(agent, grouped)
             if expected is None:
-                assert isinstance(answer, Refused)
-                assert answer.definite
+                assert isinstance(response, Refused)
+                assert response.definite
             else:
-                assert isinstance(answer, Written)
-                assert [score for group in answer.scores for score in group] == [
+                assert isinstance(response, Written)
+                assert [score for group in response.scores for score in group] == [
                     {"all": score} for score in expected
                 ]
 
-    def expect(
-        self, agent: int, figures: list[tuple[str, str, int, int | None]]
-    ) -> list[int] | None:
-        """The scores after each entry, taken into the model; None for a refusal."""
-        plain = self.plain[agent]
-        if not all(plain.in_use(name) for name, *_ in figures):
+    def expect(self, agent: int, specs: list[tuple[str, str, int, int | None]]) -> list[int] | None:
+        """Apply entries to the model; returns the score after each, or None if rejected."""
+        model = self.model[agent]
+        if not all(model.in_use(name) for name, *_ in specs):
             return None
-        sums = {key: dict(by_agent) for key, by_agent in plain.sums.items()}
-        best, latest, scores = dict(plain.best), dict(plain.latest), []
-        clock = plain.clock
-        for name, member, number, ago_ms in figures:
-            key = (plain.board(name), member)
+        sums = {key: dict(by_agent) for key, by_agent in model.sums.items()}
+        best, latest, scores = dict(model.best), dict(model.latest), []
+        clock = model.clock
+        for name, member, number, ago_ms in specs:
+            key = (model.board(name), member)
             at_ms = self.now_ms - (ago_ms or 0)
             if name in ("s", "g", COUNTERS):
                 total = sum(sums.get(key, {}).values()) + number
@@ -232,7 +234,7 @@ class AgentModel(RuleBasedStateMachine):
             elif name == "n":
                 value = (at_ms << 16, number)
                 if ago_ms is None:
-                    clock = ticked(clock, self.now_ms)
+                    clock = next_hybrid_time(clock, self.now_ms)
                     value = (max(clock, latest.get(key, (-1, 0))[0] + 1), number)
                 latest[key] = max(latest.get(key, value), value)
                 scores.append(latest[key][1])
@@ -240,24 +242,24 @@ class AgentModel(RuleBasedStateMachine):
                 offered = (-number if name == "l" else number, -at_ms)
                 best[key] = max(best.get(key, offered), offered)
                 scores.append(-best[key][0] if name == "l" else best[key][0])
-        plain.sums, plain.best, plain.latest, plain.clock = sums, best, latest, clock
+        model.sums, model.best, model.latest, model.clock = sums, best, latest, clock
         return scores
 
     # --- the other agent, time, restarts --------------------------------------------------
 
-    @rule(rows_max=st.integers(1, 4), cuts=st.integers(0, 3))
-    def merge(self, rows_max: int, cuts: int) -> None:
-        """Read the peer to its head; a few chunks come twice."""
-        self.pull(MINE, PEER, rows_max, cuts)
-        self.plain[MINE].learn(self.plain[PEER], PEER)
+    @rule(rows_max=st.integers(1, 4), duplicates=st.integers(0, 3))
+    def merge(self, rows_max: int, duplicates: int) -> None:
+        """Pull the peer's whole log; the first `duplicates` chunks are delivered twice."""
+        self.pull(MINE, PEER, rows_max, duplicates)
+        self.model[MINE].merge_from(self.model[PEER], PEER)
 
     @rule(rows_max=st.integers(1, 4))
     def share(self, rows_max: int) -> None:
-        """The peer reads this agent to its head: boards and all."""
+        """Let the peer pull this agent's whole log, including definitions."""
         self.pull(PEER, MINE, rows_max, 0)
-        self.plain[PEER].learn(self.plain[MINE], MINE)
+        self.model[PEER].merge_from(self.model[MINE], MINE)
 
-    def pull(self, reader: int, writer: int, rows_max: int, cuts: int) -> None:
+    def pull(self, reader: int, writer: int, rows_max: int, duplicates: int) -> None:
         name, limits = f"a{writer}", ChunkLimits(rows_max=rows_max)
         for _ in range(1_000):
             state = self.cores[reader].committer.state
@@ -266,10 +268,10 @@ class AgentModel(RuleBasedStateMachine):
             cursor = state.cursors.get(log)
             start = cursor.lsn if cursor is not None else 0
             chunk = exchange.build_chunk(snapshot, log, start, state.vv, {}, limits)
-            merges = [Merge(name, chunk, snapshot.vv)] * (2 if cuts > 0 else 1)
-            cuts -= 1
-            answers = self.run(reader, *merges)
-            assert all(isinstance(answer, Merged) and answer.joined for answer in answers)
+            merges = [Merge(name, chunk, snapshot.vv)] * (2 if duplicates > 0 else 1)
+            duplicates -= 1
+            responses = self.run(reader, *merges)
+            assert all(isinstance(response, Merged) and response.joined for response in responses)
             if chunk.head:
                 return
         raise AssertionError("never at head")
@@ -295,35 +297,35 @@ class AgentModel(RuleBasedStateMachine):
         assert (alarms.covered_changed, alarms.forked, alarms.peer_ahead) == (0, 0, 0)
         return list(commit.answers)
 
-    # --- the right answer ------------------------------------------------------------------
+    # --- invariants ------------------------------------------------------------------------
 
     @invariant()
-    def every_score_is_the_plain_one(self) -> None:
+    def scores_match_the_model(self) -> None:
         for agent, core in self.cores.items():
-            plain, catalog = self.plain[agent], core.committer.state.catalog
-            assert core.committer.state.hlc == plain.clock
-            assert {b.name for b in catalog} == {n for n in NAMES if plain.in_use(n)}
+            model, catalog = self.model[agent], core.committer.state.catalog
+            assert core.committer.state.hlc == model.clock
+            assert {b.name for b in catalog} == {n for n in NAMES if model.in_use(n)}
             snapshot = core.snapshot()
             for board in catalog:
-                assert board.generation == plain.generations.get(board.name, 0)
+                assert board.generation == model.generations.get(board.name, 0)
                 for member in ("a", "b"):
                     slots = snapshot.slots_of(board.space, member.encode())
                     definition = DEFINITIONS.get(board.name, COUNTERS_DEFINITION)
                     standing = definition.scoring.standing_of(slots)
-                    assert (standing and standing.score) == self.score(plain, board.name, member)
+                    assert (standing and standing.score) == self.score(model, board.name, member)
 
     @staticmethod
-    def score(plain: Plain, name: str, member: str) -> int | None:
-        key = (plain.board(name), member)
-        if key in plain.sums:
-            return sum(plain.sums[key].values())
-        if key in plain.best:
-            return -plain.best[key][0] if name == "l" else plain.best[key][0]
-        return plain.latest[key][1] if key in plain.latest else None
+    def score(model: ExpectedState, name: str, member: str) -> int | None:
+        key = (model.board(name), member)
+        if key in model.sums:
+            return sum(model.sums[key].values())
+        if key in model.best:
+            return -model.best[key][0] if name == "l" else model.best[key][0]
+        return model.latest[key][1] if key in model.latest else None
 
 
 class OnDisk(AgentModel):
-    """The same over SQLite."""
+    """The same state machine on SQLite."""
 
     on_disk = True
 

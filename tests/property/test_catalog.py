@@ -1,4 +1,4 @@
-"""All agents put the same definition in force, in whichever order cells arrive."""
+"""All agents choose the same definition, regardless of the order in which cells arrive."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DAYS = Definition(rule="sum", windows=(WindowSpec("all"), WindowSpec("day")))
 
 
 class Region:
-    """One agent's cells of the boards' space, with a clock of its own."""
+    """One agent's board definition cells and hybrid clock."""
 
     def __init__(self, agent: str, hlc: int = 0) -> None:
         self.agent = agent
@@ -57,19 +57,19 @@ class Region:
             self.cells[key] = value
         return bool(writes)
 
-    def hears(self, *others: Region) -> None:
+    def merge_from(self, *others: Region) -> None:
         for other in others:
             for key, value in other.cells.items():
                 self.cells[key] = max(self.cells.get(key, value), value)
             self.hlc = max(self.hlc, other.hlc)
 
 
-def met(*regions: Region) -> None:
+def sync(*regions: Region) -> None:
     for region in regions:
-        region.hears(*regions)
+        region.merge_from(*regions)
 
 
-def test_a_definition_is_in_force_from_version_one() -> None:
+def test_first_definition_is_version_one() -> None:
     eu = Region("eu")
     assert eu.put(SUM)
     board = eu.catalog.board("b")
@@ -85,31 +85,32 @@ def test_a_definition_is_in_force_from_version_one() -> None:
     assert not eu.put(SUM), "the same definition changes nothing"
 
 
-def test_two_regions_that_define_at_the_same_moment_keep_both() -> None:
+def test_concurrent_definitions_are_both_kept() -> None:
     eu, us = Region("eu"), Region("us")
     eu.put(SUM)
     us.put(BEST)
     spaces = {r.agent: r.catalog.board("b").space for r in (eu, us)}
-    assert spaces["eu"] != spaces["us"], "cells of different shapes never meet"
-    met(eu, us)
+    assert spaces["eu"] != spaces["us"], "cells of different shapes never share a space"
+    sync(eu, us)
     for region in (eu, us):
         board = region.catalog.board("b")
-        assert (board.agent, board.definition) == ("us", BEST)  # equal times: the greater body
-        (lost,) = board.overruled
-        assert (lost.agent, lost.definition) == ("eu", SUM)
-        (series,) = lost.series()
-        assert lost.prefix(series, lost.generation) + b"all" == spaces["eu"]
+        # On equal times, the greater body wins.
+        assert (board.agent, board.definition) == ("us", BEST)
+        (loser,) = board.overruled
+        assert (loser.agent, loser.definition) == ("eu", SUM)
+        (series,) = loser.series()
+        assert loser.prefix(series, loser.generation) + b"all" == spaces["eu"]
 
 
-def test_a_later_put_that_has_seen_both_clears_the_list() -> None:
+def test_later_put_clears_the_overruled_definitions() -> None:
     eu, us = Region("eu"), Region("us")
     eu.put(SUM)
     us.put(BEST)
-    met(eu, us)
+    sync(eu, us)
     winner = eu.catalog.board("b").definition
     assert winner is not None
     assert eu.put(Definition(rule=winner.rule, ties="shared"))
-    met(eu, us)
+    sync(eu, us)
     for region in (eu, us):
         board = region.catalog.board("b")
         assert (board.version, board.overruled) == (2, ())
@@ -119,18 +120,18 @@ def test_two_equal_definitions_overrule_nothing() -> None:
     eu, us = Region("eu"), Region("us")
     eu.put(SUM)
     us.put(SUM)
-    met(eu, us)
+    sync(eu, us)
     assert eu.catalog.board("b").overruled == ()
     assert eu.catalog.board("b").space == us.catalog.board("b").space
 
 
-def test_two_resets_at_once_are_one() -> None:
+def test_concurrent_resets_advance_one_generation() -> None:
     eu, us = Region("eu"), Region("us")
     eu.put(SUM)
-    met(eu, us)
+    sync(eu, us)
     eu.reset()
     us.reset()
-    met(eu, us)
+    sync(eu, us)
     board = eu.catalog.board("b")
     assert (board.generation, board.definition) == (1, SUM)
     space = decode_space(board.space)
@@ -138,22 +139,24 @@ def test_two_resets_at_once_are_one() -> None:
     assert space.generation == 1
 
 
-def test_a_reset_may_bring_a_new_rule_and_wins_over_changes_of_the_old_generation() -> None:
+def test_reset_with_a_new_rule_wins_over_changes_to_the_old_generation() -> None:
     eu, us = Region("eu"), Region("us")
     eu.put(SUM)
-    met(eu, us)
+    sync(eu, us)
     eu.reset(BEST)
     for ties in ("shared", "last", "member"):
         us.put(Definition(rule="sum", ties=ties))  # versions 2, 3, 4 of generation 0
-    met(eu, us)
+    sync(eu, us)
     board = us.catalog.board("b")
     assert (board.generation, board.version, board.definition) == (1, 1, BEST)
-    assert [lost.definition for lost in board.overruled] == [Definition(rule="sum", ties="member")]
+    assert [loser.definition for loser in board.overruled] == [
+        Definition(rule="sum", ties="member")
+    ]
     assert us.put(Definition(rule="best", ties="last"))
     assert us.catalog.board("b").overruled == ()
 
 
-def test_a_board_that_is_retired_and_defined_anew_begins_a_new_generation() -> None:
+def test_redefining_a_retired_board_starts_a_new_generation() -> None:
     eu = Region("eu")
     eu.put(SUM)
     old = eu.catalog.board("b").space
@@ -163,16 +166,16 @@ def test_a_board_that_is_retired_and_defined_anew_begins_a_new_generation() -> N
     assert "retired" in caught.value.hint
     assert [board.name for board in eu.catalog] == [COUNTERS]
     assert eu.catalog.window_of(old) is None
-    for refused in (eu.retire, eu.reset):
+    for rejected_call in (eu.retire, eu.reset):
         with pytest.raises(NotFound):
-            refused()
+            rejected_call()
     eu.put(SUM)
     board = eu.catalog.board("b")
     assert (board.generation, board.version) == (1, 1)
     assert board.space != old
 
 
-def test_what_the_numbers_depend_on_can_not_be_changed() -> None:
+def test_rule_and_order_cannot_be_changed() -> None:
     eu = Region("eu")
     eu.put(SUM)
     for new in (BEST, Definition(rule="sum", order="low")):
@@ -182,16 +185,16 @@ def test_what_the_numbers_depend_on_can_not_be_changed() -> None:
     assert eu.put(Definition(rule="sum", grow_only=True, ties="last"))
 
 
-def test_the_built_in_board_can_be_reset_and_nothing_else() -> None:
+def test_built_in_board_can_only_be_reset() -> None:
     eu = Region("eu")
-    refusals: list[Callable[[], bool]] = [
+    rejected_calls: list[Callable[[], bool]] = [
         lambda: eu.put(SUM, COUNTERS),
         lambda: eu.retire(COUNTERS),
         lambda: eu.reset(SUM, COUNTERS),
     ]
-    for refused in refusals:
+    for rejected_call in rejected_calls:
         with pytest.raises(Conflict):
-            refused()
+            rejected_call()
     before = eu.catalog.board(COUNTERS).space
     eu.reset(board=COUNTERS)
     assert eu.catalog.board(COUNTERS).generation == 1
@@ -209,13 +212,13 @@ def test_the_built_in_board_can_be_reset_and_nothing_else() -> None:
     assert eu.catalog.with_rows([stray]).board(COUNTERS).generation == 1
 
 
-def test_a_definition_from_a_newer_version_is_kept_and_takes_no_entries() -> None:
+def test_definition_from_a_newer_version_is_kept_but_unusable() -> None:
     eu, us = Region("eu"), Region("us")
     eu.put(SUM)
-    met(eu, us)
+    sync(eu, us)
     slot = slot_of_name(Kind.DEFINITION, "us")
     us.cells[BOARDS_SPACE, b"b", slot] = (2, 9, b"\x81\xaadefinition\x81\xa4rule\xa6median")
-    met(eu, us)
+    sync(eu, us)
     board = eu.catalog.find("b")
     assert board is not None
     assert (board.definition, board.readable, board.retired) == (None, False, False)
@@ -228,7 +231,7 @@ def test_a_definition_from_a_newer_version_is_kept_and_takes_no_entries() -> Non
         eu.reset()
 
 
-def test_a_board_of_which_only_the_generation_has_arrived_is_not_retired() -> None:
+def test_board_with_only_a_generation_cell_is_not_retired() -> None:
     eu, us = Region("eu"), Region("us")
     eu.put(SUM)
     eu.reset()
@@ -238,15 +241,15 @@ def test_a_board_of_which_only_the_generation_has_arrived_is_not_retired() -> No
         us.catalog.board("b")
     assert "replicated yet" in caught.value.hint
     us.put(SUM)  # must not begin generation 2: that would hide what is counted in generation 1
-    met(eu, us)
+    sync(eu, us)
     assert eu.catalog.board("b").generation == 1
 
 
-@pytest.mark.parametrize("act", ["reset", "redefine"])
-def test_between_the_two_cells_of_a_change_the_board_is_whole(act: str) -> None:
+@pytest.mark.parametrize("action", ["reset", "redefine"])
+def test_board_is_consistent_after_the_first_cell_of_a_change(action: str) -> None:
     eu = Region("eu")
     eu.put(SUM)
-    if act == "redefine":
+    if action == "redefine":
         eu.retire()
         writes = change.define(eu.catalog, "eu", "b", BEST, 9)
     else:
@@ -272,7 +275,9 @@ def test_between_the_two_cells_of_a_change_the_board_is_whole(act: str) -> None:
     ],
 )
 @pytest.mark.parametrize("name", ["b", COUNTERS])
-def test_no_cell_of_a_peer_can_break_the_catalog(name: str, slot: bytes, value: Value) -> None:
+def test_malformed_peer_cell_does_not_break_the_catalog(
+    name: str, slot: bytes, value: Value
+) -> None:
     eu = Region("eu")
     eu.put(SUM)
     eu.cells[BOARDS_SPACE, name.encode(), slot] = value
@@ -281,7 +286,7 @@ def test_no_cell_of_a_peer_can_break_the_catalog(name: str, slot: bytes, value: 
     list(eu.catalog)
 
 
-def test_names_that_are_no_board_names_are_passed_over() -> None:
+def test_invalid_board_names_are_ignored() -> None:
     rows = [Row(BOARDS_SPACE, m, b"G", 1, 0, b"", 1, 1) for m in (b"\xff", b"~ring", b"", b"A")]
     assert [board.name for board in Catalog().with_rows(rows)] == [COUNTERS]
     assert len(Catalog().with_rows(rows)) == 1
@@ -297,7 +302,7 @@ def test_the_catalog_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     assert BOARDS_MAX > 3
 
 
-ACTS = st.lists(
+ACTIONS = st.lists(
     st.tuples(
         st.sampled_from(["eu", "us", "ap"]),
         st.sampled_from(["put", "put", "reset", "reset to", "retire", "hear"]),
@@ -307,17 +312,17 @@ ACTS = st.lists(
 )
 
 
-@given(ACTS, st.randoms(use_true_random=False))
-def test_the_order_of_arrival_never_matters(
-    acts: list[tuple[str, str, Definition]], chance: Random
+@given(ACTIONS, st.randoms(use_true_random=False))
+def test_catalog_is_independent_of_arrival_order(
+    actions: list[tuple[str, str, Definition]], rng: Random
 ) -> None:
     regions = {name: Region(name) for name in ("eu", "us", "ap")}
     writes: list[tuple[Key, Value]] = []
-    for name, act, new in acts:
+    for name, action, new in actions:
         region = regions[name]
         before = dict(region.cells)
         try:
-            match act:
+            match action:
                 case "put":
                     region.put(new)
                 case "reset":
@@ -327,16 +332,16 @@ def test_the_order_of_arrival_never_matters(
                 case "retire":
                     region.retire()
                 case _:
-                    region.hears(chance.choice(list(regions.values())))
+                    region.merge_from(rng.choice(list(regions.values())))
         except (Conflict, NotFound):
             assert region.cells == before
         else:
             writes += [(k, v) for k, v in region.cells.items() if before.get(k) != v]
-    met(*regions.values())
+    sync(*regions.values())
     expected = regions["eu"].catalog.find("b")
     assert all(region.catalog.find("b") == expected for region in regions.values())
-    # The same cells, one row at a time, in another order, older values of a cell among them.
-    chance.shuffle(writes)
+    # Replay the same cells one at a time in random order, including superseded values.
+    rng.shuffle(writes)
     catalog, cells = Catalog(), dict[Key, Value]()
     for key, value in writes:
         if value > cells.get(key, (-1, 0, b"")):

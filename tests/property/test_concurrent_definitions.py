@@ -1,7 +1,7 @@
-"""No acknowledged entry is lost when agents change a board at the same time.
+"""No acknowledged entry is lost when agents change a board concurrently.
 
-The model is plain: an entry that was acknowledged counts in the generation and under the definition
-that its agent had then, and nowhere else; in the end all agents hold the same.
+In the model, an acknowledged entry counts only in the generation and under the definition that its
+agent had at the time. All agents must converge to that state.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from agent.replica.operation import Operation, Written
 from tests.unit.core_agents import DAILY, NOW_MS, CoreAgent, check_equal, meet, three, write
 
 SUM = Definition(rule="sum")
-WIDE = ScoreRange(-1_000, 1_000)  # no run leaves it
+WIDE = ScoreRange(-1_000, 1_000)  # no run exceeds this range
 DEFINITIONS = (
     SUM,
     Definition(rule="sum", ties="last", score=WIDE),
@@ -36,9 +36,9 @@ DEFINITIONS = (
     Definition(rule="best", order="low", windows=(WindowSpec("day"),), score=WIDE),
 )
 Model: TypeAlias = dict[bytes, dict[bytes, list[int]]]
-"""Space -> member -> what was acknowledged."""
+"""Space -> member -> acknowledged amounts or scores."""
 
-ACTS = st.lists(
+ACTIONS = st.lists(
     st.tuples(
         st.integers(0, 2),
         st.sampled_from(
@@ -52,91 +52,93 @@ ACTS = st.lists(
 
 
 def spaces_of(board: Board) -> list[tuple[bytes, str]]:
-    """The spaces that an entry of NOW_MS is counted in, and the ids of their windows."""
-    found = []
+    """The space and ID of each window in which an entry at NOW_MS counts."""
+    spaces = []
     for counted in board.counted:
         window = counted.series.at(NOW_MS)
         assert window is not None
         if window.start_ms >= counted.opens_ms:
-            found.append((counted.space_of(window), window.id))
-    return found
+            spaces.append((counted.space_of(window), window.id))
+    return spaces
 
 
 def write_at(agent: CoreAgent, member: str, number: int, model: Model) -> None:
-    """Write an entry; where it is acknowledged, the model has it."""
+    """Write an entry, and add it to the model if it is acknowledged."""
     board = agent.state.catalog.find("b")
     rule = None if board is None or board.definition is None else board.definition.rule
     entry = Entry(member, add=number) if rule == "sum" else Entry(member, score=number)
-    (answer,) = agent.run(write("b", entry))
-    if isinstance(answer, Refused):
-        assert board is None or board.definition is None or not spaces_of(board), answer
+    (response,) = agent.run(write("b", entry))
+    if isinstance(response, Refused):
+        assert board is None or board.definition is None or not spaces_of(board), response
         return
-    assert isinstance(answer, Written)
+    assert isinstance(response, Written)
     assert board is not None
     spaces = spaces_of(board)
-    assert set(answer.scores[0][0]) == {window for _, window in spaces}
+    assert set(response.scores[0][0]) == {window for _, window in spaces}
     for space, _ in spaces:
         model[space][member.encode()].append(number)
 
 
 def change_at(agent: CoreAgent, operation: Operation) -> None:
-    """Change the board; a refusal changes nothing."""
+    """Change the board, and check that a rejection changes nothing."""
     before = agent.cells()
-    (answer,) = agent.run(operation)
-    if isinstance(answer, Refused):
-        assert isinstance(answer, Conflict | NotFound), answer
+    (response,) = agent.run(operation)
+    if isinstance(response, Refused):
+        assert isinstance(response, Conflict | NotFound), response
         assert agent.cells() == before
 
 
 def scores_in(agent: CoreAgent, shapes: dict[bytes, Definition]) -> dict[tuple[bytes, bytes], int]:
-    """Space and member -> score, of all spaces, read from the cells alone."""
+    """All scores by (space, member), computed from the cells alone."""
     cells: dict[tuple[bytes, bytes], list[tuple[bytes, Value]]] = defaultdict(list)
     for (space, member, slot), value in agent.cells().items():
         if not is_own(space):
             cells[space, member].append((slot, value))
-    found = {}
+    scores = {}
     for key, slots in cells.items():
         standing = shapes[key[0]].scoring.standing_of(slots)
         assert standing is not None
-        found[key] = standing.score
-    return found
+        scores[key] = standing.score
+    return scores
 
 
-def holds(agents: list[CoreAgent], model: Model, shapes: dict[bytes, Definition]) -> None:
-    """Every space has what was acknowledged in it, at every agent, and there is no other."""
+def assert_matches_model(
+    agents: list[CoreAgent], model: Model, shapes: dict[bytes, Definition]
+) -> None:
+    """Assert that every agent has exactly the acknowledged entries in every space."""
     check_equal(agents)
-    wanted = {}
+    expected = {}
     for space, members in model.items():
         definition = shapes[space]
         for member, numbers in members.items():
             if definition.rule == "sum":
-                wanted[space, member] = sum(numbers)
+                expected[space, member] = sum(numbers)
             else:
-                wanted[space, member] = min(numbers) if definition.low else max(numbers)
+                expected[space, member] = min(numbers) if definition.low else max(numbers)
     for agent in agents:
-        assert scores_in(agent, shapes) == wanted
+        assert scores_in(agent, shapes) == expected
         assert agent.state.catalog.find("b") == agents[0].state.catalog.find("b")
 
 
 @settings(max_examples=60)
-@given(ACTS, st.randoms(use_true_random=False))
+@given(ACTIONS, st.randoms(use_true_random=False))
 def test_every_acknowledged_entry_counts_where_it_was_written(
-    acts: list[tuple[int, str, Definition]], chance: Random
+    actions: list[tuple[int, str, Definition]], rng: Random
 ) -> None:
     agents = three(SUM)
     model: Model = defaultdict(lambda: defaultdict(list))
     shapes: dict[bytes, Definition] = {}
     generations = [0, 0, 0]
-    for number, (index, act, new) in enumerate(acts):
+    for number, (index, action, new) in enumerate(actions):
         agent = agents[index]
-        match act:
+        match action:
             case "write":
                 board = agent.state.catalog.find("b")
                 if board is not None and board.definition is not None:
                     shapes |= dict.fromkeys((s for s, _ in spaces_of(board)), board.definition)
-                write_at(agent, chance.choice("pq"), number % 7 - 2, model)
+                write_at(agent, rng.choice("pq"), number % 7 - 2, model)
             case "pull":
-                agent.pull(chance.choice([its for its in agents if its is not agent]))
+                agent.pull(rng.choice([peer for peer in agents if peer is not agent]))
             case "define":
                 change_at(agent, Define("b", new))
             case "reset":
@@ -150,12 +152,12 @@ def test_every_acknowledged_entry_counts_where_it_was_written(
         assert board.generation >= generations[index], "a generation never goes back"
         generations[index] = board.generation
     meet(*agents)
-    holds(agents, model, shapes)
+    assert_matches_model(agents, model, shapes)
     assert agents[0].state.catalog.find("b").generation == max(generations)  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize(("b_knows", "old", "new"), [(False, 16, None), (True, 10, 6)])
-def test_six_more_beside_a_reset_is_sixteen_before_or_six_after(
+def test_increment_counts_in_the_generation_that_its_agent_knows(
     b_knows: bool, old: int, new: int | None
 ) -> None:
     agents = three(SUM)
@@ -177,14 +179,14 @@ def test_six_more_beside_a_reset_is_sixteen_before_or_six_after(
         assert (scores[before, b"x"], scores.get((now, b"x"))) == (old, new)
 
 
-def test_two_resets_of_one_generation_are_one_and_a_third_that_knows_is_another() -> None:
+def test_concurrent_resets_merge_and_a_later_reset_starts_another_generation() -> None:
     a, b, c = agents = three(SUM)
     a.must(Reset("b", None))
     b.must(Reset("b", None))
     a.write("b", Entry("x", add=1))
     b.write("b", Entry("x", add=2))
     c.pull(a)
-    c.must(Reset("b", None))  # it knows of a's: the generation after that
+    c.must(Reset("b", None))  # c has seen a's reset, so this starts another generation
     c.write("b", Entry("x", add=4))
     meet(a, b)
     first = a.space("b", "all")
@@ -197,33 +199,33 @@ def test_two_resets_of_one_generation_are_one_and_a_third_that_knows_is_another(
         assert scores == {(first, b"x"): 3, (second, b"x"): 4}
 
 
-def test_three_definitions_at_once_have_one_winner_and_two_that_are_shown() -> None:
+def test_three_concurrent_definitions_have_one_winner_and_two_overruled() -> None:
     agents = [CoreAgent(name) for name in "abc"]
-    news = (SUM, Definition(rule="best"), Definition(rule="best", order="low"))
-    for agent, new in zip(agents, news, strict=True):
+    definitions = (SUM, Definition(rule="best"), Definition(rule="best", order="low"))
+    for agent, new in zip(agents, definitions, strict=True):
         agent.define("b", new)
         agent.write("b", Entry("m", add=3) if new.rule == "sum" else Entry("m", score=3))
-    own = {agent.name: agent.space("b", "all") for agent in agents}
+    space_by_agent = {agent.name: agent.space("b", "all") for agent in agents}
     meet(*agents)
     check_equal(agents)
     board = agents[0].board("b")
     assert all(agent.board("b") == board for agent in agents)
-    lost, shapes = {its.agent: its for its in board.overruled}, {}
+    lost, shapes = {loser.agent: loser for loser in board.overruled}, {}
     assert {board.agent, *lost} == set("abc")
-    assert board.space == own[board.agent]
-    for name, its in lost.items():
-        (series,) = its.series()
-        space = its.prefix(series, its.generation) + b"all"
-        assert space == own[name]
-        shapes[space] = its.definition
+    assert board.space == space_by_agent[board.agent]
+    for name, loser in lost.items():
+        (series,) = loser.series()
+        space = loser.prefix(series, loser.generation) + b"all"
+        assert space == space_by_agent[name]
+        shapes[space] = loser.definition
     assert board.definition is not None
     shapes[board.space] = board.definition
-    wanted = {(space, b"m"): 3 for space in own.values()}
-    assert all(scores_in(agent, shapes) == wanted for agent in agents)
+    expected = {(space, b"m"): 3 for space in space_by_agent.values()}
+    assert all(scores_in(agent, shapes) == expected for agent in agents)
 
 
 @pytest.mark.parametrize("later", ["retire", "define"])
-def test_of_a_retirement_and_a_definition_at_once_the_later_stands(later: str) -> None:
+def test_later_of_concurrent_retirement_and_definition_wins(later: str) -> None:
     a, b, c = agents = three(SUM)
     a.must(Retire("b"), now_ms=NOW_MS + 10 * (later == "retire"))
     b.define("b", Definition(rule="sum", ties="last"), now_ms=NOW_MS + 10 * (later == "define"))
@@ -240,10 +242,10 @@ def test_of_a_retirement_and_a_definition_at_once_the_later_stands(later: str) -
         c.define("b", SUM)
         assert c.board("b").generation == 1
         meet(*agents, now_ms=NOW_MS + 10)
-        assert old.keys() <= c.cells().keys(), "what was counted is kept, and is not the new board"
+        assert old.keys() <= c.cells().keys(), "the old generation's cells are kept"
 
 
-def test_what_was_counted_under_a_loser_after_a_reset_is_found_in_the_newer_generation() -> None:
+def test_overruled_definition_locates_entries_written_after_its_reset() -> None:
     a, b = CoreAgent("a"), CoreAgent("b")
     a.define("b", SUM)
     a.must(Reset("b", None))

@@ -57,7 +57,9 @@ async def test_sqlite_and_the_redis_sorted_sets_converge(real_agents, rule, tota
             KEYS.board(board, "all"), 0, -1, withscores=True
         )
         numbers = {member: regions.numbers(name, member) for member in MEMBERS}
-        assert dict(ranked) == {m.encode(): total(its) for m, its in numbers.items() if its}
+        assert dict(ranked) == {
+            m.encode(): total(values) for m, values in numbers.items() if values
+        }
 
 
 # The write and merge paths inline the functions of agent/crdt. These show that they are equal.

@@ -1,7 +1,7 @@
-"""Version 0 has one content however the majority changes and the marks are delivered.
+"""Version 0 has a single certificate, however the majority changes and the marks are delivered.
 
-Agents take the product's steps. Standings are a small integer that changes with the majority,
-also back to an earlier value, and cells are delayed and reordered.
+Agents run the production certification steps. Standings are modeled as a small integer that changes
+with the majority, possibly back to an earlier value. Cells are delayed and reordered.
 """
 
 from collections import Counter
@@ -106,16 +106,16 @@ def settle(side, unreachable="", now_ms=DUE_MS):
 
 def play(names, seed):
     """One random schedule, and then a healed ring; returns the agents."""
-    chance, ring = Random(seed), voters(names)
+    rng, ring = Random(seed), voters(names)
     for _ in range(PHASES):
-        side = chance.sample(ring, chance.choice((len(names), *[len(names) // 2 + 1] * 3)))
-        total = chance.randrange(2)
+        side = rng.sample(ring, rng.choice((len(names), *[len(names) // 2 + 1] * 3)))
+        total = rng.randrange(2)
         for voter in side:
             voter.total, voter.unreachable = total, frozenset(names) - {each.name for each in side}
-        for _ in range(chance.randint(3, 7) * len(side)):
-            voter = chance.choice(side)
+        for _ in range(rng.randint(3, 7) * len(side)):
+            voter = rng.choice(side)
             for other in side:
-                slots = [slot for slot in other.cells if chance.random() < DELIVERED[slot[0]]]
+                slots = [slot for slot in other.cells if rng.random() < DELIVERED[slot[0]]]
                 voter.receive(other, slots)
             voter.step(ring)
     for voter in ring:

@@ -1,4 +1,4 @@
-"""A cursor of the feed never skips an entry, wherever it is used."""
+"""A feed cursor never skips an entry, in whichever region it is used."""
 
 import sqlite3
 from contextlib import ExitStack, closing
@@ -33,13 +33,13 @@ def read(db, text, board=None, limit=1_000):
 @pytest.mark.parametrize("board", [None, "a"])
 @pytest.mark.parametrize("seed", range(20))
 def test_reader_that_changes_regions_receives_everything(feeds, seed, board):
-    chance, received, cursor = Random(seed), set(), None
+    rng, received, cursor = Random(seed), set(), None
     for step in range(150):
-        db = chance.choice(feeds)
-        add(db, chance.choices(range(max(0, step // 2 - 6), step // 2 + 1), k=chance.randrange(4)))
-        if chance.random() < 0.05:  # restored from a backup
-            db.execute("DELETE FROM final_feed WHERE number > ?", (chance.randrange(step + 1),))
-        db, limit = chance.choice(feeds), chance.choice((1, 3, 100))
+        db = rng.choice(feeds)
+        add(db, rng.choices(range(max(0, step // 2 - 6), step // 2 + 1), k=rng.randrange(4)))
+        if rng.random() < 0.05:  # restored from a backup
+            db.execute("DELETE FROM final_feed WHERE number > ?", (rng.randrange(step + 1),))
+        db, limit = rng.choice(feeds), rng.choice((1, 3, 100))
         numbers, cursor = read(db, cursor, board, limit)
         received.update(numbers)
         if len(numbers) < limit:

@@ -1,4 +1,4 @@
-"""Converted ranks equal the plain order by name, whichever rows lost their names and when."""
+"""Converted ranks break ties by name, regardless of which names were erased and when."""
 
 from random import Random
 
@@ -18,7 +18,7 @@ GUESSED, EXACT = 1, 2
 class OldRing:
     """The rows of all shards and their position cells, as version 0.3 stored them.
 
-    Each row's own `rank` is its true overall rank. It comes with its numbers before each split.
+    Each row's `rank` is its true overall rank. A row is paired with its index before each split.
     """
 
     def __init__(self, rows, shards, low):
@@ -70,18 +70,18 @@ class OldRing:
 @pytest.mark.parametrize("lost", [0, 0.3])
 @pytest.mark.parametrize("seed", range(24))
 def test_every_rank_is_right_or_marked_uncertain(seed, lost):
-    chance, low = Random(seed), seed % 2 == 1
-    members = sorted((chance.randrange(3), chance.randbytes(3).hex()) for _ in range(30))
+    rng, low = Random(seed), seed % 2 == 1
+    members = sorted((rng.randrange(3), rng.randbytes(3).hex()) for _ in range(30))
     rows = [
         FinalRow(rank, score, None, name.encode(), b"salt")
         for rank, (score, name) in enumerate(members if low else members[::-1], 1)
     ]
-    ring = OldRing(rows, chance.choice((1, 2, 4)), low)
+    ring = OldRing(rows, rng.choice((1, 2, 4)), low)
     for step in range(20):
-        if step % 7 == 6 and chance.random() < 0.6:
+        if step % 7 == 6 and rng.random() < 0.6:
             ring.split()
         else:
-            ring.erase(chance.choice(rows).rank, records=chance.random() >= lost)
+            ring.erase(rng.choice(rows).rank, records=rng.random() >= lost)
         merged = ring.merged()
         assert [row.rank for row in merged] == [row.rank for row in rows]
         for row in merged:
@@ -92,11 +92,11 @@ def test_every_rank_is_right_or_marked_uncertain(seed, lost):
 
 @pytest.mark.parametrize("seed", range(12))
 def test_erasure_moves_nobody_in_a_tie_with_lost_positions(seed):
-    chance = Random(seed)
-    names = sorted((chance.randbytes(3).hex().encode() for _ in range(30)), reverse=True)
+    rng = Random(seed)
+    names = sorted((rng.randbytes(3).hex().encode() for _ in range(30)), reverse=True)
     rows = [FinalRow(rank, 1, None, name, b"salt") for rank, name in enumerate(names, 1)]
     ring = OldRing(rows, 4, False)
-    chance.shuffle(rows)
+    rng.shuffle(rows)
     for row in rows[:8]:
         ring.erase(row.rank, records=False)
     before = [row.part.rank for row in ring.merged()]

@@ -12,11 +12,11 @@ from agent.crdt import hyperloglog
 from agent.crdt.cell import Value, join
 from agent.crdt.hyperloglog import EMPTY, EMPTY_HARMONIC, REGISTERS, RHO_MAX
 
-# (index, rho): few of each so that registers are hit again, or many so that bodies get dense.
+# (index, rho) pairs. A small range hits registers repeatedly; a large one produces dense bodies.
 FEW = st.tuples(st.integers(0, 3), st.integers(1, 4))
 MANY = st.tuples(st.integers(0, 63), st.integers(1, RHO_MAX))
 OFFERS = st.lists(FEW, max_size=20) | st.lists(MANY, max_size=120)
-# What a peer may hold: also values that no `offer` makes.
+# Arbitrary values from a peer, including ones that `offer` never produces.
 INT64 = st.integers(-(2**63), 2**63 - 2)
 FOREIGN = st.tuples(INT64, INT64, st.binary(max_size=140))
 
@@ -27,8 +27,8 @@ def cell_after(offers: list[tuple[int, int]], value: Value | None = None) -> Val
     return value
 
 
-def plain_registers(offers: list[tuple[int, int]]) -> bytes:
-    """The docstring of the module, in plain Python."""
+def reference_registers(offers: list[tuple[int, int]]) -> bytes:
+    """A reference implementation of the registers that agent/crdt/hyperloglog.py specifies."""
     return bytes(
         max((rho for index, rho in offers if index == number), default=0) for number in range(64)
     )
@@ -43,13 +43,13 @@ VALUES = OFFERS.map(cell_after).filter(lambda value: value is not None) | FOREIG
 
 @given(OFFERS, st.randoms(use_true_random=False))
 def test_the_cell_is_a_function_of_the_set_of_actors(
-    offers: list[tuple[int, int]], chance: Any
+    offers: list[tuple[int, int]], rng: Any
 ) -> None:
     value = cell_after(offers)
-    again = [*offers, *offers[:5]]
-    chance.shuffle(again)
-    assert cell_after(again) == value
-    expected = plain_registers(offers)
+    shuffled = [*offers, *offers[:5]]
+    rng.shuffle(shuffled)
+    assert cell_after(shuffled) == value
+    expected = reference_registers(offers)
     assert hyperloglog.registers(value) == expected
     if value is not None:
         filled = 64 - expected.count(0)
@@ -85,7 +85,7 @@ def test_an_offer_to_any_value_is_none_or_greater_and_loses_nothing(
 
 
 @given(FOREIGN)
-def test_any_body_is_read(value: Value) -> None:
+def test_any_body_decodes_to_valid_registers(value: Value) -> None:
     ranks = hyperloglog.registers(value)
     assert len(ranks) == 64
     assert max(ranks) <= RHO_MAX
@@ -110,18 +110,20 @@ def test_replicas_that_saw_the_same_actors_count_them_once(
     one: list[tuple[int, int]], two: list[tuple[int, int]]
 ) -> None:
     cells = [cell for cell in (cell_after(one + two), cell_after(two)) if cell is not None]
-    assert hyperloglog.merged(cells) == plain_registers(one + two)
+    assert hyperloglog.merged(cells) == reference_registers(one + two)
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 3), MANY), max_size=60))
-def test_sums_kept_change_by_change_equal_those_of_all_registers(
+def test_incremental_sums_equal_a_recount_of_all_registers(
     steps: list[tuple[int, int, tuple[int, int]]],
 ) -> None:
     """Three incarnations write to four segments; every other segment stays empty."""
     cells: dict[tuple[int, int], Value] = {}
 
     def merged(segment: int) -> bytes:
-        return hyperloglog.merged(v for (_, where), v in cells.items() if where == segment)
+        return hyperloglog.merged(
+            v for (_, cell_segment), v in cells.items() if cell_segment == segment
+        )
 
     total, zeros = EMPTY_HARMONIC, REGISTERS
     for inc, segment, offer in steps:
@@ -130,10 +132,10 @@ def test_sums_kept_change_by_change_equal_those_of_all_registers(
         if value is None:
             continue
         cells[inc, segment] = value
-        more, filled = hyperloglog.change(before, merged(segment))
-        assert more <= 0
-        assert filled in (0, -1)
-        total, zeros = total + more, zeros + filled
+        total_delta, zeros_delta = hyperloglog.change(before, merged(segment))
+        assert total_delta <= 0
+        assert zeros_delta in (0, -1)
+        total, zeros = total + total_delta, zeros + zeros_delta
     sketch = b"".join(merged(segment) for segment in range(4)).ljust(REGISTERS, b"\0")
     assert sum(2**48 >> rho for rho in sketch) == total
     assert sketch.count(0) == zeros
@@ -142,7 +144,7 @@ def test_sums_kept_change_by_change_equal_those_of_all_registers(
 
 @given(st.integers(0, EMPTY_HARMONIC), st.integers(0, REGISTERS), st.integers(0, 2**60))
 def test_a_smaller_harmonic_sum_never_means_fewer_actors(
-    harmonic_sum: int, zeros: int, less: int
+    harmonic_sum: int, zeros: int, decrease: int
 ) -> None:
-    more = hyperloglog.estimate(harmonic_sum - less, zeros)
-    assert hyperloglog.estimate(harmonic_sum, zeros) <= more
+    larger_estimate = hyperloglog.estimate(harmonic_sum - decrease, zeros)
+    assert hyperloglog.estimate(harmonic_sum, zeros) <= larger_estimate

@@ -1,8 +1,8 @@
-"""Totals and fingerprints that are updated with each change equal a recount.
+"""Incrementally updated totals and fingerprints equal a recount.
 
-Any sequence of writes, merges, imports, retractions, erasures, marks and drops, for all rules, at
-three agents; `CoreAgent.check` adds up everything anew after each step. In the end all agents meet
-and hold the same cells.
+Three agents run random writes, merges, imports, retractions, erasures, marks and deletions under
+each scoring rule. `CoreAgent.check` recounts everything after each step. Finally the agents sync
+and must hold the same cells.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ DEFINITIONS = {
 MEMBERS, ACTORS, KEYS = "mn", "xyz", ["k1", "k2", "k3"]
 KEY_16 = bytes(16)
 
-ACTS = st.lists(
+ACTIONS = st.lists(
     st.tuples(
         st.sampled_from("abc"),
         st.sampled_from(
@@ -55,90 +55,91 @@ ACTS = st.lists(
 )
 
 
-def entry_for(rule: str, chance: Random) -> Entry:
-    """An entry that its board may well refuse."""
-    member, number = chance.choice(MEMBERS), chance.randint(-4, 9)
-    at, key = NOW_MS - chance.choice([0, 1, HOUR_MS // 3]), None
+def entry_for(rule: str, rng: Random) -> Entry:
+    """A random entry, which the board may reject."""
+    member, number = rng.choice(MEMBERS), rng.randint(-4, 9)
+    at, key = NOW_MS - rng.choice([0, 1, HOUR_MS // 3]), None
     if rule == "distinct":
-        return Entry(member, actor=chance.choice(ACTORS), present=chance.random() < 0.6, at=at)
+        return Entry(member, actor=rng.choice(ACTORS), present=rng.random() < 0.6, at=at)
     if rule == "unique":
-        return Entry(member, actor=f"{chance.choice(ACTORS)}{chance.randint(0, 40)}", at=at)
+        return Entry(member, actor=f"{rng.choice(ACTORS)}{rng.randint(0, 40)}", at=at)
     if rule == "trend":
         return Entry(member, add=max(number, 1), at=at)
-    if rule != "sum" or chance.random() < 0.5:
-        key = chance.choice(KEYS)
-        at = NOW_MS - KEYS.index(key) * HOUR_MS // 4  # goes with the key
+    if rule != "sum" or rng.random() < 0.5:
+        key = rng.choice(KEYS)
+        at = NOW_MS - KEYS.index(key) * HOUR_MS // 4  # a key always has the same time
     if "best" in rule or "low" in rule:
         return Entry(member, score=abs(number), at=at, key=key)
     return Entry(member, add=number, at=at, key=key)
 
 
-def act_of(agent: CoreAgent, others: list[CoreAgent], act: str, rule: str, chance: Random) -> None:
-    """One act of one agent."""
-    other = chance.choice(others)
-    match act:
+def perform(agent: CoreAgent, others: list[CoreAgent], action: str, rule: str, rng: Random) -> None:
+    """Perform one action on an agent."""
+    other = rng.choice(others)
+    match action:
         case "write":
             requests: list[Operation] = [
-                write("b", *[entry_for(rule, chance) for _ in range(chance.randint(1, 3))])
-                for _ in range(chance.randint(1, 3))
+                write("b", *[entry_for(rule, rng) for _ in range(rng.randint(1, 3))])
+                for _ in range(rng.randint(1, 3))
             ]
             agent.run(*requests)
         case "merge":
-            rows = [row for row in other.rows() if not is_own(row.space) or chance.random() < 0.5]
-            chance.shuffle(rows)
-            agent.take(*rows[: chance.randint(1, 6)])
+            rows = [row for row in other.rows() if not is_own(row.space) or rng.random() < 0.5]
+            rng.shuffle(rows)
+            agent.take(*rows[: rng.randint(1, 6)])
         case "pull":
-            agent.pull(other, rows_max=chance.randint(1, 9))
+            agent.pull(other, rows_max=rng.randint(1, 9))
         case "import":
-            agent.must(Import(tuple(chance.sample(other.rows(), min(9, len(other.rows()))))))
+            agent.must(Import(tuple(rng.sample(other.rows(), min(9, len(other.rows()))))))
         case "retract":
             spaces = {row.space for row in agent.of_kind(Kind.RESULT)}
             if rule.endswith("results"):
-                key = chance.choice(KEYS)
+                key = rng.choice(KEYS)
                 at_ms = NOW_MS - KEYS.index(key) * HOUR_MS // 4
-                named = tuple(chance.sample(sorted(spaces), min(1, len(spaces))))
-                member = chance.choice(MEMBERS).encode()
+                target_spaces = tuple(rng.sample(sorted(spaces), min(1, len(spaces))))
+                member = rng.choice(MEMBERS).encode()
                 closed = agent.state.erased.closed(member)
-                (answer,) = agent.run(Retract("b", member, key.encode(), at_ms, named))
-                assert isinstance(answer, Refused) == closed, answer
+                (response,) = agent.run(Retract("b", member, key.encode(), at_ms, target_spaces))
+                assert isinstance(response, Refused) == closed, response
         case "erase":
-            agent.must(Erase(chance.choice(MEMBERS + ACTORS).encode(), KEY_16))
+            agent.must(Erase(rng.choice(MEMBERS + ACTORS).encode(), KEY_16))
         case "mark":
-            name = chance.choice(["day", "hour"])
+            name = rng.choice(["day", "hour"])
             window = agent.window("b", name, NOW_MS - HOUR_MS)
             series = next(c.marks for c in agent.board("b").counted if c.series.name == name)
             agent.set_marks(DueMark(Kind.COLLECTED, series, window))
         case _:
-            agent.run(DeleteCells(to_drop(agent, chance)))
+            agent.run(DeleteCells(to_drop(agent, rng)))
 
 
-def to_drop(agent: CoreAgent, chance: Random | None = None) -> tuple[Key, ...]:
-    """What may go, of whole members; some of it, where there is chance. Others are no harm."""
-    state, found = agent.state, []
+def to_drop(agent: CoreAgent, rng: Random | None = None) -> tuple[Key, ...]:
+    """The keys of collected or erased cells.
+
+    With `rng`, only those of some members, plus a few live keys, which the deletion must ignore.
+    """
+    state, keys = agent.state, []
     groups: dict[tuple[bytes, bytes], list[Key]] = {}
     for row in agent.rows():
         if state.marks.collects(row.space) or state.erased.forbids(row):
             groups.setdefault(row[:2], []).append(row.key)
-        elif chance is not None and chance.random() < 0.1:
-            found.append(row.key)
+        elif rng is not None and rng.random() < 0.1:
+            keys.append(row.key)
     for group in groups.values():
-        if chance is None or chance.random() < 0.7:
-            found += group
-    return tuple(found)
+        if rng is None or rng.random() < 0.7:
+            keys += group
+    return tuple(keys)
 
 
 @pytest.mark.parametrize("rule", DEFINITIONS)
 @settings(max_examples=50)
-@example(acts=[("a", "write", 0), ("a", "erase", 26), ("a", "retract", 0)])
-@given(acts=ACTS)
-def test_what_is_kept_with_every_change_equals_a_recount(
-    rule: str, acts: list[tuple[str, str, int]]
-) -> None:
+@example(actions=[("a", "write", 0), ("a", "erase", 26), ("a", "retract", 0)])
+@given(actions=ACTIONS)
+def test_incremental_totals_equal_a_recount(rule: str, actions: list[tuple[str, str, int]]) -> None:
     agents = three(DEFINITIONS[rule])
     by_name = {agent.name: agent for agent in agents}
-    for name, act, seed in acts:
+    for name, action, seed in actions:
         agent = by_name[name]
-        act_of(agent, [one for one in agents if one is not agent], act, rule, Random(seed))
+        perform(agent, [peer for peer in agents if peer is not agent], action, rule, Random(seed))
         agent.check()
     meet(*agents)
     for agent in agents:
@@ -147,28 +148,28 @@ def test_what_is_kept_with_every_change_equals_a_recount(
     meet(*agents)
     check_equal(agents)
     for agent in agents:
-        assert not to_drop(agent), "nothing of it has come back"
+        assert not to_drop(agent), "deleted cells must not return"
         spaces = {row.space for row in agent.rows()}
         assert {key[0] for key in agent.store._totals} <= spaces
 
 
 @pytest.mark.parametrize("rule", DEFINITIONS)
-def test_a_collected_space_goes_with_its_totals_and_nothing_else(rule: str) -> None:
+def test_collection_deletes_only_the_space_and_its_totals(rule: str) -> None:
     (agent,) = three(DEFINITIONS[rule], names="a")
-    chance = Random(5)
+    rng = Random(5)
     for _ in range(30):
-        agent.run(write("b", entry_for(rule, chance)))
+        agent.run(write("b", entry_for(rule, rng)))
     before = agent.cells()
     window = agent.window("b", "hour", NOW_MS - HOUR_MS)
     series = next(c.marks for c in agent.board("b").counted if c.series.name == "hour")
     agent.set_marks(DueMark(Kind.COLLECTED, series, window))
     hours = {key for key in before if (at := series_window_of(key[0])) and at.series == series}
-    gone = {key for key in hours if key[0] == agent.space("b", window.id)}
-    assert gone
-    assert hours - gone
+    collected = {key for key in hours if key[0] == agent.space("b", window.id)}
+    assert collected
+    assert hours - collected
     agent.must(DeleteCells(tuple(before)))
     after = agent.cells()
-    assert before.keys() - after.keys() == gone
+    assert before.keys() - after.keys() == collected
     assert all(after[key] == before[key] for key in after.keys() & before.keys())
     agent.check()
 

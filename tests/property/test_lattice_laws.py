@@ -28,8 +28,8 @@ DATA = st.sampled_from([b"", b"a", b"b", b"ab"])
 class Type:
     """A CRDT type: its operations, and how one is applied to a cell's value.
 
-    single_writer: the operation depends on what it has seen, so its delta is the new value. (A flag
-    has many writers: what two of them make of the same value is the same.)
+    single_writer: the operation depends on the current value, so its delta is the new value. (A
+        flag has many writers, but they all derive the same result from the same value.)
     """
 
     operations: st.SearchStrategy[Any]
@@ -44,7 +44,7 @@ def add(current: Value | None, operation: tuple[int, int]) -> Value:
 def offer(rule: Rule, order: Order) -> Callable[[Value | None, tuple[int, int, bytes]], Value]:
     scoring = Definition(rule=rule, order=order).scoring
     assert isinstance(scoring, Register)
-    counting = cast("Counting", None)  # not asked where the time is given
+    counting = cast("Counting", None)  # unused when the time is given
     return lambda current, operation: join(current, scoring.value(counting, None, *operation))
 
 
@@ -53,8 +53,8 @@ def document(current: Value | None, operation: tuple[int, int, Definition | None
     return join(current, (version, hlc, definitions.to_body(content, {})))
 
 
-def switch(current: Value | None, operation: bool) -> Value:
-    """A flag that is not so can't be taken away: nothing changes."""
+def set_flag(current: Value | None, operation: bool) -> Value:
+    """Set or clear a flag. Clearing a flag that is not set changes nothing."""
     new = flag.on(current) if operation else flag.off(current)
     return new or current or (0, 0, b"")
 
@@ -64,7 +64,7 @@ def accept(current: Value | None, operation: tuple[int, int, int, bytes]) -> Val
     return join(current, result.of(hlc, score, "h", at_ms, data))
 
 
-def see(current: Value | None, operation: tuple[int, int]) -> Value:
+def observe_actor(current: Value | None, operation: tuple[int, int]) -> Value:
     new = hyperloglog.offer(current, *operation)
     return new or current or (0, 0, b"")
 
@@ -75,16 +75,18 @@ TYPES = {
     "best, high": Type(st.tuples(SCORES, TIMES, DATA), offer("best", "high")),
     "best, low": Type(st.tuples(SCORES, TIMES, DATA), offer("best", "low")),
     "latest": Type(st.tuples(SCORES, TIMES, DATA), offer("latest", "high")),
-    "flag": Type(st.booleans(), switch, single_writer=True),
+    "flag": Type(st.booleans(), set_flag, single_writer=True),
     "result": Type(st.tuples(TIMES, SCORES, TIMES, DATA), accept),
-    "registers": Type(st.tuples(st.integers(0, 63), st.integers(1, 51)), see, single_writer=True),
+    "registers": Type(
+        st.tuples(st.integers(0, 63), st.integers(1, 51)), observe_actor, single_writer=True
+    ),
     "document": Type(st.tuples(st.integers(1, 4), TIMES, DOCUMENTS), document),
 }
 
 
 @st.composite
 def values(draw: st.DrawFn, kind: Type) -> Value:
-    """A value that some writer's operations made."""
+    """A value produced by a random sequence of operations."""
     value: Value | None = None
     for operation in draw(st.lists(kind.operations, min_size=1, max_size=5)):
         value = kind.apply(value, operation)
@@ -131,7 +133,7 @@ def test_a_delta_joined_equals_the_operation_applied(kind: Type, data: st.DataOb
     replica = data.draw(values(kind))
     operation = data.draw(kind.operations)
     after = kind.apply(replica, operation)
-    # A slot of one writer has its new value as delta; other types make a delta of nothing.
+    # A single-writer slot's delta is its new value; other types apply the operation to None.
     delta = after if kind.single_writer else kind.apply(None, operation)
     assert join(replica, delta) == after
     other = replica if kind.single_writer else data.draw(values(kind))
@@ -148,9 +150,9 @@ def test_a_delta_joined_equals_the_operation_applied(kind: Type, data: st.DataOb
     st.randoms(use_true_random=False),
 )
 def test_replicas_of_a_counter_converge_in_any_order_of_arrival(
-    operations: list[tuple[int, Kind, int, int]], chance: Any
+    operations: list[tuple[int, Kind, int, int]], rng: Any
 ) -> None:
-    """Identity is an argument: three writers of one member never touch each other's slots."""
+    """Slots are keyed by incarnation, so three writers of one member never share a slot."""
     slots: dict[bytes, Value] = {}
     deltas: list[tuple[bytes, Value]] = []
     for inc, kind, amount, at_ms in operations:
@@ -158,16 +160,16 @@ def test_replicas_of_a_counter_converge_in_any_order_of_arrival(
         slots[slot] = counter.add(slots.get(slot), amount, at_ms)
         deltas.append((slot, slots[slot]))
     arrived: dict[bytes, Value] = {}
-    chance.shuffle(deltas)
+    rng.shuffle(deltas)
     for slot, value in [*deltas, *deltas[:3]]:
         arrived[slot] = join(arrived.get(slot), value)
     assert arrived == slots
     total = total_of(arrived.items())
-    plain = sum(n if kind == Kind.UP else -n for _, kind, n, _ in operations)
-    assert (total.score if total else 0) == plain
+    expected = sum(n if kind == Kind.UP else -n for _, kind, n, _ in operations)
+    assert (total.score if total else 0) == expected
 
 
-def test_counter_zero_belongs_to_entries_with_a_time_of_their_own() -> None:
+def test_logical_counter_zero_is_reserved_for_explicit_times() -> None:
     assert hybrid_clock.receive(0, hybrid_clock.of_ms(5), 5) == 0
     assert hybrid_clock.receive(0, hybrid_clock.of_ms(5) + 1, 5) == hybrid_clock.of_ms(5) + 1
     assert hybrid_clock.tick(0, 5) == hybrid_clock.of_ms(5) + 1
@@ -180,9 +182,9 @@ def test_a_hybrid_clock_only_rises_and_stays_near_the_physical_ones(
     steps: list[tuple[bool, int]],
 ) -> None:
     clock, fastest = 0, 0
-    for hears, ms in steps:
+    for is_receive, ms in steps:
         before = clock
-        if hears:
+        if is_receive:
             now_ms = max(0, ms - 90_000)
             clock = hybrid_clock.receive(clock, hybrid_clock.of_ms(ms) + 1, now_ms)
             fastest = max(fastest, now_ms)

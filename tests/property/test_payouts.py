@@ -118,7 +118,7 @@ def feed_of(prizes, listed, banned=()):
             "mode": "unanimous",
             "members": len(rows),
             "certified_at": "2026-11-30T12:00:00.000Z",
-            "current": all(each <= version for its, each in listed if its == window),
+            "current": all(each <= version for other, each in listed if other == window),
             "conflict": False,
         }
         pages = [rows[start : start + 2] for start in range(0, len(rows), 2)]
@@ -163,7 +163,7 @@ def balances(state):
 
 
 def cleaned(state, window):
-    """The guide's clean-up."""
+    """The state after the clean-up of a window that the payout guide describes."""
     prefixes = tuple(f"job/{kind}/xp/0/{window}/" for kind in ("member", "roster"))
     store = {key: value for key, value in state["store"].items() if not key.startswith(prefixes)}
     return state | {"store": store}
@@ -199,7 +199,7 @@ async def test_balances_equal_the_newest_prizes_after_a_stop_at_any_step(run, se
 
 
 async def test_run_starts_with_the_interrupted_result(run):
-    """Even a region that lists nothing is read only afterwards."""
+    """The interrupted payment is retried before the feed is read, even if the feed is empty."""
     feed = feed_of({("day:1", 0): {"ann": 100}}, [("day:1", 0)])
     for steps in count():
         if (stopped := await run(EMPTY, feed, steps))["payments"]:

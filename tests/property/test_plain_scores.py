@@ -1,8 +1,8 @@
-"""Boards of every rule in three regions show the scores that plain Python computes.
+"""Boards of every rule in three regions show the scores that a plain Python model computes.
 
-A model of a region is what it has accepted and read, as dictionaries of plain numbers; a region
-that reads another one's log knows what that one knew. Windows are worked out with `datetime`. The
-clock goes on with every step, so that which result was accepted first is plain, too.
+A region's model holds the entries that it has accepted or replicated, as dictionaries of numbers.
+Pulling another region's log merges that region's model. Windows are computed with `datetime`. The
+clock advances with every step, so the order in which results were accepted is unambiguous.
 """
 
 from __future__ import annotations
@@ -32,44 +32,44 @@ from tests.unit.core_agents import DAY_MS, NOW_MS, CoreAgent, check_equal, meet,
 
 WINDOWS = (WindowSpec("day", grace="3d"), WindowSpec("week", grace="3d"))
 MEMBERS, ACTORS, KEYS = "mn", "wxyz", ["k1", "k2", "k3", "k4"]
-Place = tuple[str, str]  # window, member
+WindowMember = tuple[str, str]  # window, member
 
 
-def ids_of(at_ms: int) -> list[str]:
-    """The windows of a time."""
+def ids_at(at_ms: int) -> list[str]:
+    """The IDs of the day and week windows that contain a time."""
     day = datetime.fromtimestamp(at_ms / 1000, UTC)
     year, week, _ = day.isocalendar()
     return [f"day:{day:%Y-%m-%d}", f"week:{year}-W{week:02d}"]
 
 
 @dataclass
-class Plain:
-    """What a region knows; each rule has a dictionary of its own form."""
+class RegionModel:
+    """A region's expected state. The type of the values in `known` depends on the rule."""
 
-    known: dict[Place, Any] = field(default_factory=dict)
-    gone: set[str] = field(default_factory=set)  # keys taken back, "member key"
+    known: dict[WindowMember, Any] = field(default_factory=dict)
+    retracted: set[str] = field(default_factory=set)  # retracted results, as "member key"
     erased: set[str] = field(default_factory=set)
 
 
 class Rule:
-    """A rule in plain Python: an entry, what it makes of what is known, and the score."""
+    """A model of a scoring rule: generates entries, applies them and computes scores."""
 
     now_ms = NOW_MS
 
-    def entry(self, chance: Random) -> Entry:
+    def entry(self, rng: Random) -> Entry:
         raise NotImplementedError
 
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
         raise NotImplementedError
 
-    def score(self, plain: Plain, place: Place) -> int:
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
         raise NotImplementedError
 
-    def has_score(self, plain: Plain, place: Place) -> bool:
-        return place in plain.known
+    def has_score(self, model: RegionModel, owner: WindowMember) -> bool:
+        return owner in model.known
 
-    def refuses(self, plain: Plain, entry: Entry) -> bool:
-        return bool({entry.member, entry.actor} & plain.erased)
+    def rejects(self, model: RegionModel, entry: Entry) -> bool:
+        return bool({entry.member, entry.actor} & model.erased)
 
     def merge(self, mine: Any, theirs: Any) -> Any:
         return max(mine, theirs)
@@ -79,62 +79,62 @@ class Rule:
 class Best(Rule):
     low: bool = False
 
-    def entry(self, chance: Random) -> Entry:
-        score, ago_ms = chance.randint(0, 9), chance.randint(0, 2 * DAY_MS)
-        return Entry(chance.choice(MEMBERS), score=score, at=self.now_ms - ago_ms)
+    def entry(self, rng: Random) -> Entry:
+        score, ago_ms = rng.randint(0, 9), rng.randint(0, 2 * DAY_MS)
+        return Entry(rng.choice(MEMBERS), score=score, at=self.now_ms - ago_ms)
 
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
         score = -entry.score if self.low else entry.score  # type: ignore[operator]
-        plain.known[place] = max(plain.known.get(place, -99), score)
+        model.known[owner] = max(model.known.get(owner, -99), score)
 
-    def score(self, plain: Plain, place: Place) -> int:
-        return abs(int(plain.known[place]))
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
+        return abs(int(model.known[owner]))
 
 
 class Latest(Best):
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
-        plain.known[place] = max(plain.known.get(place, (-1, 0)), (entry.at, entry.score))
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
+        model.known[owner] = max(model.known.get(owner, (-1, 0)), (entry.at, entry.score))
 
-    def score(self, plain: Plain, place: Place) -> int:
-        return int(plain.known[place][1])
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
+        return int(model.known[owner][1])
 
 
 class Distinct(Rule):
-    """Lengths: a like goes to the next odd number above, an unlike adds one to an odd one."""
+    """A causal length per actor: a like advances to the next odd number, an unlike to even."""
 
-    def entry(self, chance: Random) -> Entry:
-        actor, present = chance.choice(ACTORS), chance.random() < 0.6
-        at = self.now_ms - chance.choice([0, DAY_MS])
-        return Entry(chance.choice(MEMBERS), actor=actor, present=present, at=at)
+    def entry(self, rng: Random) -> Entry:
+        actor, present = rng.choice(ACTORS), rng.random() < 0.6
+        at = self.now_ms - rng.choice([0, DAY_MS])
+        return Entry(rng.choice(MEMBERS), actor=actor, present=present, at=at)
 
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
-        lengths = plain.known.setdefault(place, {})
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
+        lengths = model.known.setdefault(owner, {})
         length = lengths.get(entry.actor, 0)
         if entry.present:
             lengths[entry.actor] = length + 1 + length % 2
         elif length % 2:
             lengths[entry.actor] = length + 1
 
-    def score(self, plain: Plain, place: Place) -> int:
-        return sum(length % 2 for length in plain.known[place].values())
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
+        return sum(length % 2 for length in model.known[owner].values())
 
     def merge(self, mine: Any, theirs: Any) -> Any:
         return {actor: max(mine.get(actor, 0), theirs.get(actor, 0)) for actor in mine | theirs}
 
 
 class Unique(Rule):
-    """A set of actors: the estimate is that of a sketch which has seen just these."""
+    """A set of actors. The expected score is the estimate of a sketch of exactly that set."""
 
-    def entry(self, chance: Random) -> Entry:
-        at = self.now_ms - chance.choice([0, DAY_MS])
-        return Entry(chance.choice(MEMBERS), actor=f"actor {chance.randint(0, 300)}", at=at)
+    def entry(self, rng: Random) -> Entry:
+        at = self.now_ms - rng.choice([0, DAY_MS])
+        return Entry(rng.choice(MEMBERS), actor=f"actor {rng.randint(0, 300)}", at=at)
 
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
-        plain.known.setdefault(place, set()).add(entry.actor)
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
+        model.known.setdefault(owner, set()).add(entry.actor)
 
-    def score(self, plain: Plain, place: Place) -> int:
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
         registers: dict[tuple[int, int], int] = {}
-        for actor in plain.known[place]:
+        for actor in model.known[owner]:
             segment, index, rho = hyperloglog.place(actor.encode())
             registers[segment, index] = max(registers.get((segment, index), 0), rho)
         empty = hyperloglog.REGISTERS - len(registers)
@@ -146,47 +146,47 @@ class Unique(Rule):
 
 
 class Trend(Rule):
-    """Few members: none of their estimates is too high."""
+    """With so few members, the sketch's estimates are exact."""
 
-    def entry(self, chance: Random) -> Entry:
-        at = self.now_ms - chance.choice([0, DAY_MS])
-        return Entry(chance.choice(MEMBERS), add=chance.randint(1, 9), at=at)
+    def entry(self, rng: Random) -> Entry:
+        at = self.now_ms - rng.choice([0, DAY_MS])
+        return Entry(rng.choice(MEMBERS), add=rng.randint(1, 9), at=at)
 
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
-        by_entry = plain.known.setdefault(place, {})
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
+        by_entry = model.known.setdefault(owner, {})
         by_entry[self.now_ms, len(by_entry)] = entry.add
 
-    def score(self, plain: Plain, place: Place) -> int:
-        return sum(plain.known[place].values())
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
+        return sum(model.known[owner].values())
 
     def merge(self, mine: Any, theirs: Any) -> Any:
         return mine | theirs
 
 
 class Mean(Rule):
-    """(sum of adds) x 1000 / (number of entries), rounded down; a key counts once a window."""
+    """(sum of adds) x 1000 / (number of entries), rounded down; a key counts once per window."""
 
-    least = 3
+    min_entries = 3
 
-    def entry(self, chance: Random) -> Entry:
-        member = chance.choice(MEMBERS)
-        if chance.random() < 0.4:
-            key = chance.choice(KEYS)
+    def entry(self, rng: Random) -> Entry:
+        member = rng.choice(MEMBERS)
+        if rng.random() < 0.4:
+            key = rng.choice(KEYS)
             number = KEYS.index(key)
             return Entry(member, add=2 - number, at=NOW_MS - number * 60_000, key=key)
-        at = self.now_ms - chance.choice([0, DAY_MS])
-        return Entry(member, add=chance.randint(-5, 5), at=at)
+        at = self.now_ms - rng.choice([0, DAY_MS])
+        return Entry(member, add=rng.randint(-5, 5), at=at)
 
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
-        entries = plain.known.setdefault(place, {})
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
+        entries = model.known.setdefault(owner, {})
         entries[entry.key or (self.now_ms, len(entries))] = entry.add
 
-    def has_score(self, plain: Plain, place: Place) -> bool:
-        return len(plain.known[place]) >= self.least
+    def has_score(self, model: RegionModel, owner: WindowMember) -> bool:
+        return len(model.known[owner]) >= self.min_entries
 
-    def score(self, plain: Plain, place: Place) -> int:
-        adds = plain.known[place].values()
-        return floor(Fraction(1000 * sum(adds), len(adds))) if self.has_score(plain, place) else 0
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
+        adds = model.known[owner].values()
+        return floor(Fraction(1000 * sum(adds), len(adds))) if self.has_score(model, owner) else 0
 
     def merge(self, mine: Any, theirs: Any) -> Any:
         return mine | theirs
@@ -194,42 +194,44 @@ class Mean(Rule):
 
 @dataclass
 class Results(Rule):
-    """Key -> (when it was accepted, score): the earliest stands, unless it was taken back."""
+    """Key -> (time accepted, score). The earliest result wins, and counts unless retracted."""
 
     add_up: Callable[[list[int]], int]
     sums: bool = False
 
-    def entry(self, chance: Random) -> Entry:
-        key = chance.choice(KEYS)
-        number = chance.choice([1, 2, 5]) + KEYS.index(key)
+    def entry(self, rng: Random) -> Entry:
+        key = rng.choice(KEYS)
+        number = rng.choice([1, 2, 5]) + KEYS.index(key)
         numbers = {"add": number} if self.sums else {"score": number}
         at = NOW_MS - KEYS.index(key) * DAY_MS // 3
-        return Entry(chance.choice(MEMBERS), key=key, at=at, **numbers)  # type: ignore[arg-type]
+        return Entry(rng.choice(MEMBERS), key=key, at=at, **numbers)  # type: ignore[arg-type]
 
-    def refuses(self, plain: Plain, entry: Entry) -> bool:
+    def rejects(self, model: RegionModel, entry: Entry) -> bool:
         number = entry.add if self.sums else entry.score
-        known = [plain.known.get((window, entry.member), {}) for window in ids_of(int(entry.at))]  # type: ignore[arg-type]
-        other = any(entry.key in its and its[entry.key][1] != number for its in known)
-        return other or super().refuses(plain, entry)
+        known = [model.known.get((window, entry.member), {}) for window in ids_at(int(entry.at))]  # type: ignore[arg-type]
+        conflicts = any(
+            entry.key in results and results[entry.key][1] != number for results in known
+        )
+        return conflicts or super().rejects(model, entry)
 
-    def take(self, plain: Plain, place: Place, entry: Entry) -> None:
+    def apply(self, model: RegionModel, owner: WindowMember, entry: Entry) -> None:
         number = entry.add if self.sums else entry.score
-        plain.known.setdefault(place, {}).setdefault(entry.key, (self.now_ms, number))
+        model.known.setdefault(owner, {}).setdefault(entry.key, (self.now_ms, number))
 
-    def _standing(self, plain: Plain, place: Place) -> list[int]:
-        its = plain.known.get(place, {}).items()
-        return [n for key, (_, n) in its if f"{place[1]} {key}" not in plain.gone]
+    def _live_scores(self, model: RegionModel, owner: WindowMember) -> list[int]:
+        results = model.known.get(owner, {}).items()
+        return [n for key, (_, n) in results if f"{owner[1]} {key}" not in model.retracted]
 
-    def has_score(self, plain: Plain, place: Place) -> bool:
-        return bool(self._standing(plain, place))
+    def has_score(self, model: RegionModel, owner: WindowMember) -> bool:
+        return bool(self._live_scores(model, owner))
 
-    def score(self, plain: Plain, place: Place) -> int:
-        standing = self._standing(plain, place)
-        return self.add_up(standing) if standing else 0
+    def score(self, model: RegionModel, owner: WindowMember) -> int:
+        scores = self._live_scores(model, owner)
+        return self.add_up(scores) if scores else 0
 
     def merge(self, mine: Any, theirs: Any) -> Any:
         return {
-            key: min(its[key] for its in (mine, theirs) if key in its)
+            key: min(results[key] for results in (mine, theirs) if key in results)
             for key in mine.keys() | theirs.keys()
         }
 
@@ -256,7 +258,7 @@ RULES: dict[str, tuple[Definition, Rule]] = {
         Results(sum, sums=True),
     ),
 }
-ACTS = st.lists(
+ACTIONS = st.lists(
     st.tuples(
         st.sampled_from("abc"),
         st.sampled_from(["write"] * 5 + ["pull"] * 2 + ["retract", "erase"]),
@@ -273,118 +275,118 @@ class World:
     def __init__(self, name: str) -> None:
         definition, self.rule = RULES[name]
         self.agents = {agent.name: agent for agent in three(definition)}
-        self.plain = {agent: Plain() for agent in "abc"}
+        self.model = {agent: RegionModel() for agent in "abc"}
         self.now_ms = NOW_MS
 
-    def write(self, name: str, chance: Random) -> None:
-        """A request of some entries: all or nothing, in the model too."""
+    def write(self, name: str, rng: Random) -> None:
+        """Write a batch of entries, which is atomic in both the agent and the model."""
         self.rule.now_ms = self.now_ms
-        entries = [self.rule.entry(chance) for _ in range(chance.randint(1, 4))]
-        plain, scores = deepcopy(self.plain[name]), []
-        refused = False
+        entries = [self.rule.entry(rng) for _ in range(rng.randint(1, 4))]
+        model, scores = deepcopy(self.model[name]), []
+        rejected = False
         for entry in entries:
-            refused = refused or self.rule.refuses(plain, entry)
-            if refused:
+            rejected = rejected or self.rule.rejects(model, entry)
+            if rejected:
                 break
-            windows = ids_of(int(entry.at))  # type: ignore[arg-type]
+            windows = ids_at(int(entry.at))  # type: ignore[arg-type]
             for window in windows:
-                self.rule.take(plain, (window, entry.member), entry)
+                self.rule.apply(model, (window, entry.member), entry)
             scores.append(
                 {
-                    window: self.rule.score(plain, (window, entry.member))
+                    window: self.rule.score(model, (window, entry.member))
                     for window in windows
-                    if self.rule.has_score(plain, (window, entry.member))
+                    if self.rule.has_score(model, (window, entry.member))
                 }
             )
-        (answer,) = self.agents[name].run(write("b", *entries), now_ms=self.now_ms)
-        if refused:
-            assert isinstance(answer, Refused), answer
+        (response,) = self.agents[name].run(write("b", *entries), now_ms=self.now_ms)
+        if rejected:
+            assert isinstance(response, Refused), response
             return
-        assert isinstance(answer, Written), answer
-        assert [dict(its) for its in answer.scores[0]] == scores
-        self.plain[name] = plain
+        assert isinstance(response, Written), response
+        assert [dict(by_window) for by_window in response.scores[0]] == scores
+        self.model[name] = model
 
-    def pull(self, name: str, chance: Random) -> None:
-        other = chance.choice([one for one in "abc" if one != name])
-        rows_max = chance.randint(1, 9)
+    def pull(self, name: str, rng: Random) -> None:
+        other = rng.choice([one for one in "abc" if one != name])
+        rows_max = rng.randint(1, 9)
         self.agents[name].pull(self.agents[other], rows_max, now_ms=self.now_ms)
-        self.learn(name, other)
+        self.merge_models(name, other)
 
-    def learn(self, name: str, other: str) -> None:
-        mine, theirs = self.plain[name], self.plain[other]
-        for place, value in theirs.known.items():
-            known = mine.known.get(place)
-            mine.known[place] = deepcopy(value) if known is None else self.rule.merge(known, value)
-        mine.gone |= theirs.gone
+    def merge_models(self, name: str, other: str) -> None:
+        mine, theirs = self.model[name], self.model[other]
+        for owner, value in theirs.known.items():
+            known = mine.known.get(owner)
+            mine.known[owner] = deepcopy(value) if known is None else self.rule.merge(known, value)
+        mine.retracted |= theirs.retracted
         mine.erased |= theirs.erased
 
-    def retract(self, name: str, chance: Random) -> None:
+    def retract(self, name: str, rng: Random) -> None:
         if isinstance(self.rule, Results):
-            member, key = chance.choice(MEMBERS), chance.choice(KEYS)
+            member, key = rng.choice(MEMBERS), rng.choice(KEYS)
             at_ms = NOW_MS - KEYS.index(key) * DAY_MS // 3
             changed = self.agents[name].changed(
                 Retract("b", member.encode(), key.encode(), at_ms, ()), now_ms=self.now_ms
             )
-            assert changed == (f"{member} {key}" not in self.plain[name].gone)
-            self.plain[name].gone.add(f"{member} {key}")
+            assert changed == (f"{member} {key}" not in self.model[name].retracted)
+            self.model[name].retracted.add(f"{member} {key}")
 
-    def erase(self, name: str, chance: Random) -> None:
-        """A name that no entry has yet; what it leaves is another test's."""
-        if chance.random() < 0.2:
-            erased = chance.choice(["q", "actor 7"])
+    def erase(self, name: str, rng: Random) -> None:
+        """Erase a name that entries rarely use; other tests cover erasing existing cells."""
+        if rng.random() < 0.2:
+            erased = rng.choice(["q", "actor 7"])
             self.agents[name].must(Erase(erased.encode(), bytes(16)))
-            self.plain[name].erased.add(erased)
+            self.model[name].erased.add(erased)
 
     def check(self) -> None:
         for name, agent in self.agents.items():
-            plain = self.plain[name]
-            for window, member in plain.known:
+            model = self.model[name]
+            for window, member in model.known:
                 if isinstance(self.rule, Best | Trend):
-                    continue  # registers have no totals, trends no members: see their answers
+                    continue  # registers have no totals, trends no members; `write` checks them
                 total, definition = agent.total("b", window, member), agent.board("b").definition
                 assert definition is not None
                 standing = definition.scoring.standing(total)
                 score = 0 if standing is None else standing.score
-                assert score == self.rule.score(plain, (window, member))
+                assert score == self.rule.score(model, (window, member))
             agent.check()
 
 
 @pytest.mark.parametrize("name", RULES)
 @settings(max_examples=25)
-@given(acts=ACTS)
-def test_every_answer_is_the_plain_one(name: str, acts: list[tuple[str, str, int]]) -> None:
+@given(actions=ACTIONS)
+def test_every_response_matches_the_model(name: str, actions: list[tuple[str, str, int]]) -> None:
     world = World(name)
-    for agent, act, seed in acts:
-        getattr(world, act)(agent, Random(seed))
+    for agent, action, seed in actions:
+        getattr(world, action)(agent, Random(seed))
         world.now_ms += 1
     world.check()
     everyone = list(world.agents.values())
     meet(*everyone, now_ms=world.now_ms)
     for reader in "abc":
         for writer in "abc":
-            world.learn(reader, writer)
+            world.merge_models(reader, writer)
     for writer in "ab":
-        world.learn("c", writer)
-        world.learn("a", "c")
-        world.learn("b", "c")
+        world.merge_models("c", writer)
+        world.merge_models("a", "c")
+        world.merge_models("b", "c")
     world.check()
     check_equal(everyone)
 
 
 def test_two_thousand_likes_and_unlikes_in_three_regions_and_a_partition() -> None:
-    chance, world = Random(4), World("distinct")
+    rng, world = Random(4), World("distinct")
     players = [f"p{n}" for n in range(50)]
     for step in range(2_000):
-        agent, player = chance.choice("abc"), chance.choice(players)
-        present = chance.random() < 0.55
-        taps = [Entry("m", actor=player, present=present, at=NOW_MS)] * chance.choice([1, 1, 2])
-        answer = world.agents[agent].write("b", *taps)
+        agent, player = rng.choice("abc"), rng.choice(players)
+        present = rng.random() < 0.55
+        taps = [Entry("m", actor=player, present=present, at=NOW_MS)] * rng.choice([1, 1, 2])
+        response = world.agents[agent].write("b", *taps)
         for entry in taps:
-            world.rule.take(world.plain[agent], ("day:2026-11-30", "m"), entry)
-        score = world.rule.score(world.plain[agent], ("day:2026-11-30", "m"))
-        assert answer.scores[0][-1]["day:2026-11-30"] == score >= 0
-        if step % 40 == 0 and not 800 < step < 1_600:  # a partition in between
-            world.pull(agent, chance)
+            world.rule.apply(world.model[agent], ("day:2026-11-30", "m"), entry)
+        score = world.rule.score(world.model[agent], ("day:2026-11-30", "m"))
+        assert response.scores[0][-1]["day:2026-11-30"] == score >= 0
+        if step % 40 == 0 and not 800 < step < 1_600:  # partitioned from step 800 to 1,600
+            world.pull(agent, rng)
     everyone: list[CoreAgent] = list(world.agents.values())
     meet(*everyone)
     check_equal(everyone)

@@ -1,8 +1,8 @@
 """Sequences of backups, restores, splits and start orders, against plain sets of writes.
 
-Abandoned writes never return, and every other backed-up write is restored or reported. The store,
-its records and every decision are the product's. A database is modelled by its vector and its set
-of writes; tests/integration/backups merges real ones.
+Abandoned writes never return, and every other backed-up write is restored or reported. The backup
+store's records and all decisions come from production code. A database is modelled by its vector
+and its set of writes; tests/integration/backups merges real ones.
 """
 
 from collections import Counter
@@ -112,7 +112,7 @@ class World:
         self.log.append(f"{name} writes {write}")
 
     def sync(self, names):
-        """The bridge's rows are left out, as if the counts were also partitioned."""
+        """Sync regions with equal shard counts. The bridge is not modelled, as if partitioned."""
         self.log.append(f"sync {names}")
         for name in names:
             for peer in (peer for peer in names if self.shards[peer] == self.shards[name]):
@@ -167,7 +167,7 @@ class World:
                         self.reported |= self.contents[part].writes
 
     def choose(self, name, at_ms, region=None):
-        """The backup that a restore takes, and its warnings. The operator corrects the count."""
+        """The backup that a restore picks, and its warnings. The operator fixes the shard count."""
         backups = [it for it in complete_backups(self.bucket) if it.taken_ms <= (at_ms or 2**63)]
         region, warnings = region or source_region(self.config(name), backups), []
         backup = choose_backup(self.bucket, self.bucket, "ring", region, at_ms, warnings.append)
@@ -178,7 +178,7 @@ class World:
         return [deepcopy(self.contents[part]) for part in backup.parts]
 
     def restore_to(self, name, at_ms):
-        """By the command, or by each shard at startup."""
+        """Restore a region to a time, either by the command or by each shard at startup."""
         backup, _ = self.choose(name, at_ms, name)
         databases, at_startup = self.databases_of(name, backup), self.random.random() < 0.5
         self.log.append(f"{name} is restored to {at_ms}, at startup: {at_startup}")
@@ -196,7 +196,7 @@ class World:
             self.merge(name, at_ms)
 
     def start_empty(self, name, *, from_peer):
-        """With `restore = "latest"`."""
+        """Start a region on an empty disk with `restore = "latest"`."""
         self.log.append(f"{name} starts empty, from a peer: {from_peer}")
         if from_peer:
             peer = self.random.choice(sorted(self.running))
@@ -244,7 +244,7 @@ class World:
             self.play(3)
 
     def restore_one(self):
-        """Beside a live peer, which abandons nothing once the agent has caught up and backed up."""
+        """Restore an agent with a live peer. Once it syncs and backs up, nothing is abandoned."""
         name, at_ms = self.random.choice(sorted(self.running)), self.some_time()
         peers = [it for it in self.running if it != name and self.shards[it] == self.shards[name]]
         backup, warnings = self.choose(name, at_ms, name)
@@ -303,8 +303,8 @@ def run(seed, bucket):
     world = World(seed, bucket)
     for _ in range(5):
         world.play(12, may_split=True)
-        acts = world.roll_back, world.roll_back, world.restore_one, world.lose_all_disks
-        world.random.choice(acts)()
+        actions = world.roll_back, world.roll_back, world.restore_one, world.lose_all_disks
+        world.random.choice(actions)()
     world.lose_all_disks()
     return world.seen
 

@@ -27,7 +27,7 @@ def random_bands(rng):
 
 
 def certify(definition, members, removed, base=None):
-    """The list without the removed members, and by member its places, overall first."""
+    """Return the list without the removed members, and each member's places, overall first."""
     encoding = ScoreEncoding(definition.tie_order, False, 0, 0, 1)
     board_window = SimpleNamespace(definition=definition, encoding=encoding, space=b"week")
 
@@ -83,10 +83,10 @@ def test_removals_cost_nobody_else_a_top_band_or_a_promotion(seed):
         removed.add(rng.choice(members)[2])
         database, after = certify(definition, members, removed, database)
         for name, places in after.items():
-            for its, was, now, certified in zip(
+            for place_bands, was, now, certified in zip(
                 bands, before[name], places, first[name], strict=True
             ):
-                assert now.band == expected_band(its, now.rank, certified.total)
+                assert now.band == expected_band(place_bands, now.rank, certified.total)
                 if (was.band or "").startswith("top"):  # it keeps the band, or gets an earlier one
                     assert now.band.startswith("top")
                     assert now.band[-1] <= was.band[-1]

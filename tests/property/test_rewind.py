@@ -70,7 +70,7 @@ class History:
         return score(self.a)
 
     def bad_hour(self):
-        """42, then a bad 1,000 that both agents have."""
+        """Write 42, then a bad 1,000 that both agents get; returns the backups around the 1,000."""
         self.do("play", 42)
         start = self.backup()
         self.do("play", 1_000)
@@ -192,7 +192,7 @@ def test_wider_rewind_does_not_drop_an_interval_that_the_replaced_one_included()
 
 
 @pytest.mark.parametrize("rule", ["best", "latest"])
-def test_earlier_score_returns_with_its_time_and_data(rule):
+def test_earlier_score_is_restored_with_its_time_and_data(rule):
     history = History(rule)
     history.do("play", 42, data={"car": "red"})
     start, standing = history.backup(), history.standing()
@@ -202,7 +202,7 @@ def test_earlier_score_returns_with_its_time_and_data(rule):
 
 
 @pytest.mark.parametrize("data", [None, "red"])
-def test_undated_import_returns(data):
+def test_undated_import_is_restored(data):
     history = History("best")
     history.do("import", 42, data=data)
     start, standing = history.backup(), history.standing()
@@ -212,7 +212,7 @@ def test_undated_import_returns(data):
 
 
 @pytest.mark.parametrize("when", ["during", "after"])
-def test_discount_stays_in_force(when):
+def test_rewind_preserves_a_discount(when):
     history = History("sum")
     history.do("play", 300, history.b)
     meet(*history.agents)
@@ -269,7 +269,7 @@ def check_random_history(rule, order, seed):
         agents = random.sample(history.agents, random.randint(1, 2))
         outcomes = {history.rewind(backups[first], backups[last], agent) for agent in agents}
         meet(*history.agents)
-        if "overlapping" in outcomes:  # follow the remedy
+        if "overlapping" in outcomes:  # the remedy is to rewind an interval that covers both
             assert (first, "set" in dict(history.events[ends[2] : ends[3]])) == (2, True), seed
             history.rewind(backups[first := 0], backups[last])
         removed.append(range(ends[first], ends[last]))

@@ -31,7 +31,7 @@ MEMBERS = st.sampled_from([b"C", b"a", b"b", "é".encode(), b"a\xff", b"aa"])
 
 
 def encoding_of(definition: Definition) -> ScoreEncoding:
-    """The scale of a board of the window `all`."""
+    """The score encoding of a board's `all` window."""
     window = ALL.at(0)
     assert window is not None
     return scales.encoding_of(definition, window, ALL.span_ms)
@@ -44,7 +44,7 @@ def redis_order(composites: dict[bytes, int], *, low: bool) -> list[bytes]:
     return sorted(as_doubles, key=lambda m: (as_doubles[m], m), reverse=not low)
 
 
-def plain_order(
+def reference_order(
     standings: dict[bytes, tuple[int, int]], ties: Ties, tick_ms: int, *, low: bool
 ) -> list[bytes]:
     """Best first: by score, then by who was first or last (in ticks), then as Redis sorts."""
@@ -71,14 +71,14 @@ def test_redis_ranks_as_a_plain_sort_does(
     at = {m: (score, ALL_START_MS + ms) for m, (score, ms) in standings.items()}
     composites = {m: encoding.composite(*standing) for m, standing in at.items()}
     low = order == "low"
-    assert redis_order(composites, low=low) == plain_order(at, ties, encoding.tick_ms, low=low)
+    assert redis_order(composites, low=low) == reference_order(at, ties, encoding.tick_ms, low=low)
 
 
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("ties", ALL_TIES)
 @pytest.mark.parametrize("bits", [0, 1, 7, 14, 22, 23, 28])
 @given(data=st.data())
-def test_what_is_in_range_decodes_to_itself(
+def test_values_in_range_round_trip(
     ties: Ties, order: Order, bits: int, data: st.DataObject
 ) -> None:
     limit = 2**bits - 1
@@ -102,7 +102,7 @@ def test_what_is_in_range_decodes_to_itself(
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("ties", ALL_TIES)
 @given(score=st.integers(-(2**62), 2**62), at_ms=st.integers(-(2**62), 2**62))
-def test_what_is_outside_clamps_and_stays_exact(
+def test_values_out_of_range_are_clamped_to_an_exact_double(
     ties: Ties, order: Order, score: int, at_ms: int
 ) -> None:
     encoding = encoding_of(Definition(rule="sum", ties=ties, order=order))
@@ -147,15 +147,15 @@ def test_the_finest_tick_that_fits_is_chosen(greatest: int, tick_ms: int) -> Non
 
 
 @pytest.mark.parametrize("score", [ScoreRange(0, 2**28), ScoreRange(-(2**28), 0)])
-def test_a_range_that_leaves_no_tick_is_refused_with_the_ways_out(score: ScoreRange) -> None:
+def test_range_too_wide_for_any_tick_is_rejected_with_remedies(score: ScoreRange) -> None:
     with pytest.raises(OutOfRange) as caught:
         encoding_of(Definition(rule="best", score=score))
     assert caught.value.code == "tie_budget"
-    for way_out in ("score.min", "score.max", "'shared'", "'member'"):
-        assert way_out in caught.value.hint
+    for remedy in ("score.min", "score.max", "'shared'", "'member'"):
+        assert remedy in caught.value.hint
 
 
-def test_the_window_all_spans_history() -> None:
+def test_window_all_spans_2000_to_2063() -> None:
     assert datetime.fromtimestamp(ALL_START_MS / 1000, UTC) == datetime(2000, 1, 1, tzinfo=UTC)
     assert datetime.fromtimestamp(ALL_END_MS / 1000, UTC) == datetime(2063, 1, 1, tzinfo=UTC)
 

@@ -1,4 +1,4 @@
-"""A group of entries has the effect of its entries one by one, or none."""
+"""A group of entries has the same effect as applying them one by one, or is rejected whole."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ DEFINITIONS = {
 }
 
 WINDOWS = (WindowSpec("all"), WindowSpec("day", zone="Asia/Tokyo"), WindowSpec("last:2h"))
-FOLDED = DEFINITIONS | {
+BATCH_DEFINITIONS = DEFINITIONS | {
     "sum in windows": Definition(rule="sum", score=ScoreRange(-12, 12), windows=WINDOWS),
     "best in windows": Definition(rule="best", score=ScoreRange(-12, 12), windows=WINDOWS),
     "distinct": Definition(rule="distinct", windows=WINDOWS),
@@ -65,12 +65,12 @@ def board_of(definition: Definition) -> Board:
 
 @dataclass
 class Cells:
-    """An agent's cells, which fail on what `reads` did not name."""
+    """An agent's cells. Reading one that the rule's `reads` did not declare fails the test."""
 
     values: dict[Key, Value] = field(default_factory=dict)
     totals: dict[MemberKey, Total] = field(default_factory=dict)
     hlc: int = 0
-    gone: frozenset[bytes] = frozenset()
+    erased_names: frozenset[bytes] = frozenset()
     loaded: ReadSet = field(default_factory=ReadSet)
 
     def value(self, key: Key) -> Value | None:
@@ -100,9 +100,9 @@ class Cells:
         ]
 
     def erased(self, name: bytes) -> bool:
-        return name in self.gone
+        return name in self.erased_names
 
-    def take(self, board: Board, entries: list[Entry], now_ms: int = NOW_MS) -> Effect:
+    def apply(self, board: Board, entries: list[Entry], now_ms: int = NOW_MS) -> Effect:
         group = BoardEntries("b", entries, range(len(entries)))
         writer = Writer(
             agent="eu",
@@ -133,11 +133,11 @@ NUMBERS = st.one_of(st.integers(-6, 6), st.sampled_from([0, 2.0, -3.0]))
 ATS = st.one_of(st.none(), st.integers(NOW_MS - 9, NOW_MS + 9), st.just(NOW_MS + 50_000))
 
 
-# A keyed entry's time goes with its key, as in retries; the last one is in the next bucket.
+# Each key has a fixed time, as in retries; the last key is in the next bucket.
 KEYS = {"k1": NOW_MS - 5, "k2": NOW_MS - 7_200_000 // 3, "k3": NOW_MS + 50_000}
 
 
-ADDED = ("sum", "mean")
+ADDITIVE_RULES = ("sum", "mean")
 
 
 @st.composite
@@ -146,14 +146,14 @@ def entries_for(draw: st.DrawFn, definition: Definition) -> list[Entry]:
     for _ in range(draw(st.integers(0, 8))):
         member, number, at = draw(st.sampled_from("abc")), draw(NUMBERS), draw(ATS)
         key = None
-        if definition.results or (rule in ADDED and draw(st.booleans())):
+        if definition.results or (rule in ADDITIVE_RULES and draw(st.booleans())):
             key = draw(st.sampled_from(list(KEYS)))
             at, number = KEYS[key], draw(st.sampled_from([1, 1, 5, 0, -2]))
         if rule in ("distinct", "unique"):
             present = draw(st.sampled_from([None, True, False])) if rule == "distinct" else None
             actor = draw(st.sampled_from("xyz"))
             entries.append(Entry(member, actor=actor, present=present, at=at))
-        elif rule in ADDED:
+        elif rule in ADDITIVE_RULES:
             entries.append(Entry(member, add=number, at=at, key=key))
         else:
             data = draw(st.sampled_from([None, "x", {"y": 1}]))
@@ -161,46 +161,46 @@ def entries_for(draw: st.DrawFn, definition: Definition) -> list[Entry]:
     return entries
 
 
-@pytest.mark.parametrize("name", FOLDED)
+@pytest.mark.parametrize("name", BATCH_DEFINITIONS)
 @settings(max_examples=50)
 @given(data=st.data())
 def test_a_group_equals_its_entries_one_by_one(name: str, data: st.DataObject) -> None:
-    board = board_of(FOLDED[name])
+    board = board_of(BATCH_DEFINITIONS[name])
     definition = board.definition
     assert definition is not None
     spaces = [counted.space_of(w) for counted in board.counted if (w := counted.series.at(NOW_MS))]
-    folded, singly = Cells(), Cells()
+    batched, singly = Cells(), Cells()
     # Another agent's slots, so that totals are not this agent's alone.
     by_slots = definition.rule == "sum" and not definition.results
-    for cells in (folded, singly) if by_slots else ():
+    for cells in (batched, singly) if by_slots else ():
         for space in spaces:
             value = (3, NOW_MS + 2, b"")
             cells.values[space, b"a", slot_of_replica(Kind.UP, 99)] = value
             cells.totals[space, b"a"] = contribution(Kind.UP, value)
     for entries in data.draw(st.lists(entries_for(definition), min_size=1, max_size=4)):
-        before = (dict(folded.values), dict(folded.totals), folded.hlc)
+        before = (dict(batched.values), dict(batched.totals), batched.hlc)
         singly_before = (dict(singly.values), dict(singly.totals), singly.hlc)
-        scores, refusals = [], []
+        scores, rejections = [], []
         for index, entry in enumerate(entries):
             try:
-                scores += singly.take(board, [entry]).scores
+                scores += singly.apply(board, [entry]).scores
             except Refused as error:
-                refusals.append((index, error.code))
-        if not refusals:
-            assert folded.take(board, entries).scores == scores
+                rejections.append((index, error.code))
+        if not rejections:
+            assert batched.apply(board, entries).scores == scores
         else:
             with pytest.raises(Refused) as caught:
-                folded.take(board, entries)
-            assert [(e.index, e.code) for e in caught.value.errors] == refusals
-            assert caught.value.detail.startswith(f"entries[{refusals[0][0]}].")
-            assert (folded.values, folded.totals, folded.hlc) == before, "a refusal leaves no trace"
+                batched.apply(board, entries)
+            assert [(e.index, e.code) for e in caught.value.errors] == rejections
+            assert caught.value.detail.startswith(f"entries[{rejections[0][0]}].")
+            assert (batched.values, batched.totals, batched.hlc) == before, "rejection is atomic"
             singly.values, singly.totals, singly.hlc = singly_before
-        assert folded == replace(singly, loaded=folded.loaded)
-        check_totals(board, folded)
+        assert batched == replace(singly, loaded=batched.loaded)
+        check_totals(board, batched)
 
 
 def check_totals(board: Board, cells: Cells) -> None:
-    """The kept totals are those that all slots add up to."""
+    """Assert that the stored totals equal a recount of the slots."""
     assert board.definition is not None
     for (space, member), total in cells.totals.items():
         slots = [(k[2], v) for k, v in cells.values.items() if k[:2] == (space, member)]
@@ -251,13 +251,13 @@ def check_totals(board: Board, cells: Cells) -> None:
         ("latest", Entry("a", score=0.5), "malformed", "score"),
     ],
 )
-def test_what_is_wrong_is_named_with_code_and_index(
+def test_invalid_entry_is_reported_with_code_and_index(
     name: str, entry: Entry, code: str, word: str
 ) -> None:
     board, cells = board_of(DEFINITIONS[name]), Cells()
-    fine = Entry("ok", add=1) if name in ("sum", "grow_only") else Entry("ok", score=1)
+    valid = Entry("ok", add=1) if name in ("sum", "grow_only") else Entry("ok", score=1)
     with pytest.raises(Refused) as caught:
-        cells.take(board, [fine, entry, fine])
+        cells.apply(board, [valid, entry, valid])
     (error,) = caught.value.errors
     assert (error.index, error.code, caught.value.code) == (1, code, code)
     assert word in error.detail
@@ -268,7 +268,7 @@ def test_what_is_wrong_is_named_with_code_and_index(
 def test_errors_of_a_batch_are_bounded() -> None:
     board, cells = board_of(DEFINITIONS["sum"]), Cells()
     with pytest.raises(Refused) as caught:
-        cells.take(board, [Entry("a", add=99)] * 50)
+        cells.apply(board, [Entry("a", add=99)] * 50)
     assert len(caught.value.errors) == BATCH_ERRORS_SHOWN_MAX
     assert "49 more" in caught.value.detail
 
@@ -276,33 +276,33 @@ def test_errors_of_a_batch_are_bounded() -> None:
 @pytest.mark.parametrize("name", ["best high", "latest"])
 def test_keys_on_registers_are_accepted_and_not_remembered(name: str) -> None:
     board, cells = board_of(DEFINITIONS[name]), Cells()
-    cells.take(board, [Entry("a", score=1, key="k" * 128)] * 2)
+    cells.apply(board, [Entry("a", score=1, key="k" * 128)] * 2)
     assert len(cells.values) == 1
 
 
-def test_a_total_that_regions_carried_out_of_range_may_come_back() -> None:
+def test_total_merged_out_of_range_can_move_back_toward_the_range() -> None:
     board, cells = board_of(DEFINITIONS["sum"]), Cells()
     cells.totals[board.space, b"a"] = Total(20, NOW_MS, rose=True, slots=1)
     with pytest.raises(Refused):
-        cells.take(board, [Entry("a", add=1)])
-    assert cells.take(board, [Entry("a", add=-2)]).scores == [{"all": 18}]
+        cells.apply(board, [Entry("a", add=1)])
+    assert cells.apply(board, [Entry("a", add=-2)]).scores == [{"all": 18}]
 
 
-def test_a_slot_has_a_limit_and_the_member_is_named() -> None:
+def test_slot_overflow_is_rejected_and_identifies_the_entry() -> None:
     board, cells = board_of(Definition(rule="sum", ties="member")), Cells()
     up = (board.space, b"a", slot_of_replica(Kind.UP, INC))
     cells.values[up] = (COUNTER_SLOT_MAX - 1, NOW_MS, b"")
     with pytest.raises(Refused, match="a") as caught:
-        cells.take(board, [Entry("b", add=1), Entry("a", add=2)])
+        cells.apply(board, [Entry("b", add=1), Entry("a", add=2)])
     assert [error.index for error in caught.value.errors] == [1]
     assert cells.values == {up: (COUNTER_SLOT_MAX - 1, NOW_MS, b"")}
 
 
-def test_a_member_with_an_entry_of_zero_is_known() -> None:
+def test_adding_zero_creates_the_member() -> None:
     board, cells = board_of(DEFINITIONS["sum"]), Cells()
-    assert cells.take(board, [Entry("a", add=0, at=NOW_MS - 5)]).scores == [{"all": 0}]
+    assert cells.apply(board, [Entry("a", add=0, at=NOW_MS - 5)]).scores == [{"all": 0}]
     assert cells.totals[board.space, b"a"] == Total(0, NOW_MS - 5, rose=False, slots=1)
-    assert cells.take(board, [Entry("a", add=0)]).values == {}
+    assert cells.apply(board, [Entry("a", add=0)]).values == {}
 
 
 LATEST_SLOT = slot_of_one(Kind.LATEST)
@@ -316,17 +316,17 @@ def test_a_write_without_at_wins_over_a_stamp_from_the_future_that_it_has_seen(
     key = (board.space, b"a", LATEST_SLOT)
     future = hybrid_clock.of_ms(NOW_MS + ahead_ms)
     cells.values[key] = (future, 9, b"")
-    assert cells.take(board, [Entry("a", score=1)]).scores == [{"all": 1}]
+    assert cells.apply(board, [Entry("a", score=1)]).scores == [{"all": 1}]
     assert cells.values[key] == (future + 1, 1, b"")
-    assert hybrid_clock.ms_of(cells.hlc) == NOW_MS, "the future did not move the clock"
-    cells.take(board, [Entry("b", score=1)])
+    assert hybrid_clock.ms_of(cells.hlc) == NOW_MS, "a future stamp must not advance the clock"
+    cells.apply(board, [Entry("b", score=1)])
     assert hybrid_clock.ms_of(cells.values[board.space, b"b", LATEST_SLOT][0]) == NOW_MS
 
 
-def test_an_at_has_counter_zero_and_does_not_move_the_clock() -> None:
+def test_explicit_at_has_counter_zero_and_does_not_advance_the_clock() -> None:
     board, cells = board_of(DEFINITIONS["latest"]), Cells()
-    cells.take(board, [Entry("a", score=1, at=NOW_MS + 50_000)])
+    cells.apply(board, [Entry("a", score=1, at=NOW_MS + 50_000)])
     assert cells.values[board.space, b"a", LATEST_SLOT][0] == (NOW_MS + 50_000) << 16
     assert cells.hlc == 0
-    older: list[Any] = cells.take(board, [Entry("a", score=5, at=NOW_MS)]).scores
+    older: list[Any] = cells.apply(board, [Entry("a", score=5, at=NOW_MS)]).scores
     assert older == [{"all": 1}], "an older time does not win"

@@ -34,7 +34,7 @@ pytestmark = pytest.mark.slow
 SEEDS = int(os.environ.get("TALLYRING_SIM_SEEDS", "25"))
 BLOCKS = 10
 OMISSION_SEEDS_MAX = 60
-# Few seeds that together have every kind of fault: the whole suite has to stay short.
+# A small set of seeds that together cover every kind of fault, to keep the suite fast.
 FAULT_SEEDS = (
     ("finals", 6),
     ("finals", 1),
@@ -145,7 +145,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("block", range(BLOCKS))
-def test_every_seed_ends_with_the_right_answer_everywhere(block: int) -> None:
+def test_every_seed_converges_to_the_expected_totals(block: int) -> None:
     for seed in range(block, SEEDS, BLOCKS):
         report = simulate(seed)
         assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
@@ -169,10 +169,10 @@ def test_a_removal_after_another_fault_raises_no_false_alarm(theme, seed, fault)
     assert {fault, "removed"} <= {*report.faults}
 
 
-def test_a_backup_of_commits_whose_numbers_were_used_again_is_not_restored() -> None:
-    """The known hole of docs/internals/simulator.md: both disks are rolled back unnoticed."""
+def test_backup_with_reused_sequence_numbers_is_not_restored() -> None:
+    """A known limit (docs/internals/simulator.md): both disks are rolled back undetected."""
     settings = settings_of(2817, 150, theme="means")
-    faults = [its for its in script_of(settings) if isinstance(its, ev.Start | ev.Backup)]
+    faults = [event for event in script_of(settings) if isinstance(event, ev.Start | ev.Backup)]
     world = play(settings, faults)
     assert not world.problems
     assert world.seen["set back, and not noticed by anybody"]
@@ -207,7 +207,7 @@ def first_failure(omit: str, theme: str) -> int | None:
 
 @contextmanager
 def last_row_wins() -> Iterator[None]:
-    """Join: what was received last is kept, not the greatest."""
+    """Break register merges, so that the last value received wins instead of the greatest."""
     join = Join.join
 
     def keep_theirs(joining: Join, row: Row) -> bool:
@@ -222,12 +222,12 @@ def last_row_wins() -> Iterator[None]:
         yield
 
 
-def test_a_join_that_keeps_the_last_is_noticed() -> None:
+def test_merge_that_keeps_the_last_value_is_detected() -> None:
     with last_row_wins():
         assert first_failure("", "network") is not None
 
 
-def test_a_failing_script_is_cut_down_and_still_fails() -> None:
+def test_shrunk_script_still_fails() -> None:
     seed, omit = 0, frozenset("O")
     settings = settings_of(seed, 80, theme="keyed", omit=omit)
     script = script_of(settings)
@@ -241,7 +241,7 @@ def test_a_failing_script_is_cut_down_and_still_fails() -> None:
     assert report.command == f"tallyring simulate --seed {seed} --steps 80 --theme keyed --omit O"
 
 
-def test_every_event_is_told_as_a_sentence() -> None:
+def test_every_event_has_a_description() -> None:
     kinds = set()
     for seed in range(10 * 4):
         for event in script_of(settings_of(seed, 100)):
@@ -261,15 +261,15 @@ def test_every_event_is_told_as_a_sentence() -> None:
     }
 
 
-def test_the_command_shows_what_fails_and_exits_with_1() -> None:
+def test_command_reports_failures_and_exits_with_1() -> None:
     arguments = ["--seed", "0", "--steps", "80", "--theme", "keyed", "--omit", "o", "--shrink"]
     result = CliRunner().invoke(command, [*arguments, "--json"])
     assert result.exit_code == 1
     failed = json.loads(result.output)["failed"][0]
     assert failed["command"].endswith("--theme keyed --omit O")
     assert failed["script"]
-    shown = CliRunner().invoke(command, arguments)
-    assert "the shortest script that fails:" in shown.output
+    text_result = CliRunner().invoke(command, arguments)
+    assert "the shortest script that fails:" in text_result.output
     assert CliRunner().invoke(command, ["--seed", "0", "--omit", "A,%"]).exit_code == 2
     both = ["--seed", "0", "--omit", "A", "--store", "sqlite"]
     assert "--omit requires --store memory" in CliRunner().invoke(command, both).output
@@ -277,11 +277,13 @@ def test_the_command_shows_what_fails_and_exits_with_1() -> None:
 
 
 def test_a_soak_runs_seeds_until_the_time_is_up() -> None:
-    told = []
-    found = soak(0.02, 700, lambda so_far, failed: told.append((so_far.runs, failed)), 1, steps=10)
-    assert found.runs >= len(THEMES)
-    assert found.first == 700
-    assert found.last == 700 + found.runs - 1
-    assert 0 < found.writes < found.runs * 100  # the default number of steps makes more
-    assert not found.failed
-    assert told[-1] == (found.runs, [])
+    progress = []
+    summary = soak(
+        0.02, 700, lambda so_far, failed: progress.append((so_far.runs, failed)), 1, steps=10
+    )
+    assert summary.runs >= len(THEMES)
+    assert summary.first == 700
+    assert summary.last == 700 + summary.runs - 1
+    assert 0 < summary.writes < summary.runs * 100  # the default number of steps writes more
+    assert not summary.failed
+    assert progress[-1] == (summary.runs, [])

@@ -18,7 +18,7 @@ def test_split_votes_end_with_one_certificate():
     assert {"certified by deadline", "votes split"} <= set(report.faults)
 
 
-def test_proposal_by_a_minority_is_noticed(monkeypatch):
+def test_proposal_by_a_minority_is_detected(monkeypatch):
     def without_the_others(final, space, state, now_ms, *_):
         others = tuple(state.ring.names()[1:])
         due = deadline.with_deadline(final, space, state, now_ms, others[:1])
@@ -28,7 +28,7 @@ def test_proposal_by_a_minority_is_noticed(monkeypatch):
     assert "proposes" in str(simulate(SEED, theme="deadlines").problems)
 
 
-def test_ignored_deadline_is_noticed(monkeypatch):
+def test_ignored_deadline_is_detected(monkeypatch):
     for module in (deadline, steps):
         monkeypatch.setattr(module, "deadline_ms", lambda _space, _state: 0)
     reports = (simulate(seed, theme="deadlines") for seed in range(8, 18))

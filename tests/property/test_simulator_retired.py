@@ -1,4 +1,4 @@
-"""Writes behind a chunk that retires the incarnation are written by the next one."""
+"""Writes queued after a chunk that retires the incarnation use the next incarnation."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ pytestmark = pytest.mark.slow
 NOW_MS = 1_800_000_000_000
 
 
-def test_what_waits_behind_a_retiring_chunk_is_written_by_the_next_incarnation() -> None:
-    """A file was set back and nothing told of it: its numbers above 1 are used already."""
+def test_writes_queued_after_a_retiring_chunk_use_the_next_incarnation() -> None:
+    """The database was rolled back undetected, so its sequence numbers above 1 are already used."""
     store = MemoryStore(Identity("ring", "a0", "eu", 1_000, 5))
     store.begin(7)
     committer = Committer(store, lambda _now_ms, _newest: (2_000, 6))
@@ -44,8 +44,8 @@ def test_what_waits_behind_a_retiring_chunk_is_written_by_the_next_incarnation()
     assert commit.alarms.peer_ahead
 
 
-def test_a_row_of_a_commit_that_this_file_has_lost_is_no_commit_of_its_own() -> None:
-    """The other rows of that commit may be elsewhere: to claim it would hide them for ever."""
+def test_receiving_a_row_of_a_lost_own_commit_does_not_advance_the_vector() -> None:
+    """Peers may hold that commit's other rows, which would never be sent if it were covered."""
     store = MemoryStore(Identity("ring", "a0", "eu", 1_000, 5))
     store.begin(7)
     Committer(store, lambda _now_ms, _newest: (2_000, 6)).run([Announce("eu", "x")], NOW_MS)
@@ -61,15 +61,15 @@ def test_a_row_of_a_commit_that_this_file_has_lost_is_no_commit_of_its_own() -> 
 
 
 def test_compensations_of_a_retiring_chunk_are_written_by_the_next_incarnation() -> None:
-    """The chunk brings two records of one key, and a row that shows what this file has lost."""
+    """The chunk has two records of one key, and a row that reveals this database's rollback."""
     records = []
     for name, inc in (("a1", 3_000), ("a2", 4_000)):
         store = MemoryStore(Identity("ring", name, "eu", inc, inc))
         store.begin(7)
-        its = Committer(store, lambda _now_ms, _newest: (9_000, 9))
-        its.run([Announce("eu", name)], NOW_MS)
+        peer = Committer(store, lambda _now_ms, _newest: (9_000, 9))
+        peer.run([Announce("eu", name)], NOW_MS)
         entry = Entry("ada", add=1, key="k", at=NOW_MS)
-        its.run([Write((BoardEntries("counters", [entry], [0]),))], NOW_MS)
+        peer.run([Write((BoardEntries("counters", [entry], [0]),))], NOW_MS)
         records += [
             row
             for _, row in store.snapshot().log_after(0, 100)

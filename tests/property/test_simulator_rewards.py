@@ -71,7 +71,7 @@ def percent_rounded_up(band, rank, total, contains=Band.contains):
 
 
 def resumed_by_number(db, mark, number_of=feed_cursor.number_of):
-    """A cursor of another region is taken to be at the end."""
+    """A fault that treats another region's cursor as the end of the feed."""
     return number_of(db, mark) or db.execute("SELECT count(*) FROM final_feed").fetchone()[0]
 
 
@@ -96,7 +96,7 @@ def test_fault_is_detected(monkeypatch, fault):
 
 
 def read_feeds_of_both_sides():
-    """Each agent certifies another board alone, and one job alternates between them."""
+    """Each agent certifies a different board alone, and one job alternates between them."""
     at, later = ev.START_MS, ev.START_MS + 2 * ev.HOUR_MS
     windows, names = (WindowSpec("hour", keep="2d"),), ("laps", "runs")
     bands, groups = (Band("gold", top=1),), (Grouping("country"),)
@@ -122,13 +122,13 @@ def test_foreign_cursor_repeats_items_and_skipping_them_is_detected(monkeypatch)
     assert "skipped" in str(read_feeds_of_both_sides().problems)
 
 
-def test_copy_without_groups_is_noticed(monkeypatch):
+def test_copy_without_groups_is_detected(monkeypatch):
     monkeypatch.setattr(standings, "_groups_of", lambda *_: None)
     reports = (simulate(seed, theme="finals") for seed in SEEDS)
     assert any(" copies " in str(report.problems) for report in reports)
 
 
-def test_agents_with_other_groups_or_bands_publish_other_digests():
+def test_different_groups_or_bands_give_different_digests():
     encoding, standing = ScoreEncoding("member", False, 0, 0, 1), Standing(1, 0)
     gold, silver = (Band("gold", top=1),), (Band("silver", top=1),)
     rewards = [None, Rewards(gold, {}), Rewards(silver, {}), Rewards((), {"team": gold})]

@@ -1,7 +1,8 @@
 """Each rule of the protocol is needed: without it some seed fails.
 
-The seeds are the first ones that fail, counted from 0; `FOUND_WITHIN` bounds them. Where a change
-of the simulator moves them, this prints the table anew:
+Rules are named by their `--omit` identifiers, which docs/internals/protocol.md defines. Each seed
+is the first that fails, counting from 0 up to `SEEDS_MAX`. If a change to the simulator invalidates
+the seeds, regenerate the table with:
 
     python -m tests.property.test_simulator_rules
 """
@@ -25,11 +26,11 @@ from cluster.simulator.script import settings_of
 
 pytestmark = pytest.mark.slow
 
-FOUND_WITHIN = 500
-UNCAUGHT = ("3", "4", "5")  # no seed of finals needs them: docs/internals/simulator.md says why
+SEEDS_MAX = 500
+RULES_WITHOUT_SEED = ("3", "4", "5")  # no seed fails without these; see docs/internals/simulator.md
 
 # rule: (theme, the first seed that fails without it)
-CAUGHT: dict[str, tuple[str, int]] = {
+FAILING_SEEDS: dict[str, tuple[str, int]] = {
     "A": ("disks", 1),
     "P": ("network", 0),
     "S": ("network", 9),
@@ -61,13 +62,13 @@ CAUGHT: dict[str, tuple[str, int]] = {
 
 
 def test_every_rule_has_a_seed() -> None:
-    assert CAUGHT.keys() | {"J", "6", *UNCAUGHT} == RULES.keys()
-    for rule, (_, seed) in CAUGHT.items():
-        assert seed < FOUND_WITHIN, rule
+    assert FAILING_SEEDS.keys() | {"J", "6", *RULES_WITHOUT_SEED} == RULES.keys()
+    for rule, (_, seed) in FAILING_SEEDS.items():
+        assert seed < SEEDS_MAX, rule
 
 
 MINUTE_MS = 60_000
-J_SETTINGS = replace(
+SCRIPT_SETTINGS = replace(
     settings_of(0, 1, agents=2, theme="keyed"),
     loss=0.0,
     limits=ChunkLimits(rows_max=3),
@@ -83,46 +84,48 @@ def _exchanges(at: int, caller: int, times: int = 8) -> list[ev.Event]:
     ]
 
 
-def _script_for_j() -> list[ev.Event]:
-    """a1 hears nothing while a0 sees that both counted a key, takes the duplicate out and collects.
+def _early_expiry_script() -> list[ev.Event]:
+    """A script that loses an entry if records expire before all agents acknowledge them.
 
-    Then a1 reads a part of a0's log, with the compensation and without what it is the excess of,
-    and a0's disk is lost.
+    While a1 receives nothing, a0 sees that both counted a key, compensates the duplicate and
+    collects the records. Then a1 reads a part of a0's log that has the compensation but not the
+    winning entry, and a0 loses its disk.
     """
     at = ev.START_MS
     board = Definition(rule="sum", key_retention="1m")
-    once = Figure("clicks", "ada", 1, at_ms=at, key="k")
-    more = Figure("clicks", "ada", 1)
+    keyed = Figure("clicks", "ada", 1, at_ms=at, key="k")
+    unkeyed = Figure("clicks", "ada", 1)
     later = at + 30 * MINUTE_MS
     return [
         ev.Change(at, 0, "define", "clicks", board),
         *_exchanges(at + 10, 1),
         ev.Partition(at + 200, later, frozenset({1}), deaf=True),
-        ev.Writes(at + 300, 0, ((once,),)),
-        ev.Writes(at + 301, 1, ((once,),)),
+        ev.Writes(at + 300, 0, ((keyed,),)),
+        ev.Writes(at + 301, 1, ((keyed,),)),
         *_exchanges(at + 400, 1),
         ev.Keep(at + 20 * MINUTE_MS, 1),
         *_exchanges(at + 20 * MINUTE_MS + 10, 1),
         *(ev.Keep(at + 21 * MINUTE_MS + i, 0) for i in range(3)),
-        ev.Writes(at + 22 * MINUTE_MS, 0, ((more,),)),
+        ev.Writes(at + 22 * MINUTE_MS, 0, ((unkeyed,),)),
         *_exchanges(later + 10, 1, times=1),
         ev.Start(later + 100, 0, "wipe", 5),
     ]
 
 
-J_SCRIPT = _script_for_j()
+EARLY_EXPIRY_SCRIPT = _early_expiry_script()
 
 
-def test_rule_j_is_missed_by_a_script_of_its_own() -> None:
-    """Too much bad luck for a seed: it needs a loss at the one moment that matters."""
-    without = play(replace(J_SETTINGS, omit=frozenset("J")), J_SCRIPT)
+def test_expiring_unacknowledged_records_loses_an_entry() -> None:
+    """Random seeds miss this case, because the disk must be lost at one exact moment."""
+    without_rule = play(replace(SCRIPT_SETTINGS, omit=frozenset("J")), EARLY_EXPIRY_SCRIPT)
     assert any(
-        "'ada' in 'all' has 0, not 1" in its or "has 0, not 1" in its for its in without.problems
+        "'ada' in 'all' has 0, not 1" in problem or "has 0, not 1" in problem
+        for problem in without_rule.problems
     )
-    assert not play(J_SETTINGS, J_SCRIPT).problems
+    assert not play(SCRIPT_SETTINGS, EARLY_EXPIRY_SCRIPT).problems
 
 
-def test_rule_6_keeps_a_wiped_agent_from_certifying_part_of_a_window() -> None:
+def test_wiped_agent_must_catch_up_before_certifying() -> None:
     """a0 certifies alone, loses its disk, reads part of a1's log and is overridden again."""
     at, later = ev.START_MS, ev.START_MS + 120 * MINUTE_MS
 
@@ -142,30 +145,30 @@ def test_rule_6_keeps_a_wiped_agent_from_certifying_part_of_a_window() -> None:
         *_exchanges(later + 10, 0, times=2),
         *certify_alone(later + 200),
     ]
-    settings = replace(J_SETTINGS, theme="finals")
-    without = play(replace(settings, omit=frozenset("6")), script)
-    assert any("certified different rows" in problem for problem in without.problems)
+    settings = replace(SCRIPT_SETTINGS, theme="finals")
+    without_rule = play(replace(settings, omit=frozenset("6")), script)
+    assert any("certified different rows" in problem for problem in without_rule.problems)
     assert not play(settings, script).problems
 
 
 @cache
-def right(theme: str, seed: int) -> Report:
-    """What a seed comes to with all rules; several rules share one."""
+def baseline_report(theme: str, seed: int) -> Report:
+    """A seed's report with no rule omitted; cached because several rules share a seed."""
     return simulate(seed, theme=theme)
 
 
-@pytest.mark.parametrize("rule", CAUGHT)
-def test_a_rule_that_is_left_out_is_missed(rule: str) -> None:
-    theme, seed = CAUGHT[rule]
-    without = simulate(seed, theme=theme, omit=frozenset(rule))
-    assert not without.ok, f"rule {rule} was not missed by {without.command}"
-    report = right(theme, seed)
+@pytest.mark.parametrize("rule", FAILING_SEEDS)
+def test_omitting_a_rule_fails_its_seed(rule: str) -> None:
+    theme, seed = FAILING_SEEDS[rule]
+    without_rule = simulate(seed, theme=theme, omit=frozenset(rule))
+    assert not without_rule.ok, f"rule {rule} was omitted, but this passed: {without_rule.command}"
+    report = baseline_report(theme, seed)
     assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
 
 
 def first_failure(rule: str, theme: str) -> tuple[int, str] | None:
     """The first seed that fails without a rule, and what it reports."""
-    for seed in range(FOUND_WITHIN):
+    for seed in range(SEEDS_MAX):
         report = simulate(seed, theme=theme, omit=frozenset(rule))
         if not report.ok and simulate(seed, theme=theme).ok:
             return seed, report.problems[0]
@@ -173,5 +176,5 @@ def first_failure(rule: str, theme: str) -> tuple[int, str] | None:
 
 
 if __name__ == "__main__":
-    for letter, (about, _) in CAUGHT.items():
-        print(letter, about, *(first_failure(letter, about) or ("none",)))  # noqa: T201
+    for letter, (rule_theme, _) in FAILING_SEEDS.items():
+        print(letter, rule_theme, *(first_failure(letter, rule_theme) or ("none",)))  # noqa: T201

@@ -1,4 +1,4 @@
-"""Over the files of the agents' own store, a seed is the same run as over memory."""
+"""A seed produces the same run on the SQLite store as on the in-memory store."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from cluster.simulator import simulate, sqlite_disk
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (2, 3, 6, 8, 9)  # a theme each
+SEEDS = (2, 3, 6, 8, 9)  # each has a different theme
 STEPS = 50
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_seed_is_the_same_run_whichever_store_it_runs_on(
+def test_seed_runs_identically_on_both_stores(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sqlite_disk, "IN_MEMORY", tmp_path)
@@ -31,14 +31,14 @@ def test_a_seed_is_the_same_run_whichever_store_it_runs_on(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_journal_that_is_removed_before_the_tables_have_it_is_noticed() -> None:
-    """Only a process that dies in between loses anything."""
+def test_journal_deleted_before_its_flush_is_detected() -> None:
+    """Data is lost only if the process dies between the deletion and the flush."""
     changes = Segment.changes
 
     def removed_early(segment: Segment) -> Iterator[Changes]:
-        found = [*changes(segment)]
+        journaled = [*changes(segment)]
         segment.path.unlink(missing_ok=True)
-        return iter(found)
+        return iter(journaled)
 
     with mock.patch.object(Segment, "changes", removed_early):
         reports = [simulate(seed, steps=STEPS, store="sqlite") for seed in SEEDS[:2]]

@@ -34,11 +34,11 @@ Cells = dict[Key, Value]
 def count(
     cells: Cells, entries: Sequence[Entry], inc: int, now_ms: int, half_life_ms: int | None = None
 ) -> list[int]:
-    """Count a batch in `cells`; every new value must be above the one before."""
-    values, answers = tally_trend(SPACE, entries, cells.get, inc, INCS, half_life_ms, now_ms)
+    """Count a batch into `cells`, and assert that every changed cell's value increases."""
+    values, estimates = tally_trend(SPACE, entries, cells.get, inc, INCS, half_life_ms, now_ms)
     assert all(cells[key] < value for key, value in values.items() if key in cells)
     cells.update(values)
-    return [answer for answer in answers if isinstance(answer, int)]
+    return [estimate for estimate in estimates if isinstance(estimate, int)]
 
 
 def slots(cells: Cells) -> list[tuple[bytes, Value]]:
@@ -48,7 +48,7 @@ def slots(cells: Cells) -> list[tuple[bytes, Value]]:
 def estimator(
     cells: Cells, now_ms: int = START_MS, half_life_ms: int | None = None
 ) -> Callable[[bytes], int]:
-    """Estimates of any member, made by this test: each from all the blocks of all incarnations."""
+    """An independent estimator of any member's count, from the blocks of all incarnations."""
     decay = Decay(half_life_ms)
     rows = [[0] * sketch.WIDTH for _ in range(sketch.ROWS)]
     for slot, value in slots(cells):
@@ -68,7 +68,7 @@ def estimator(
 
 
 def zipf(seed: int, adds: int, members: int) -> list[bytes]:
-    """A stream in which member number n comes with a probability in proportion to n**-1.1."""
+    """A stream in which member n occurs with probability proportional to n**-1.1."""
     weights = list(accumulate(number**-1.1 for number in range(1, members + 1)))
     numbers = Random(seed).choices(range(members), cum_weights=weights, k=adds)
     return [b"member-%d" % number for number in numbers]
@@ -81,7 +81,7 @@ def stream() -> list[bytes]:
 
 @pytest.fixture(scope="module")
 def cells(stream: list[bytes]) -> Cells:
-    """The stream as three replicas counted it that did not hear of each other, then merged."""
+    """The merged cells of three replicas that each counted a part of the stream in isolation."""
     replicas: dict[int, Cells] = {inc: {} for inc in INCS}
     for batch, start in enumerate(range(0, ADDS, BATCH)):
         inc = INCS[batch % len(INCS)]
@@ -95,24 +95,27 @@ def test_the_error_is_within_its_bounds(stream: list[bytes], cells: Cells) -> No
     estimate = estimator(cells)
     errors = [estimate(member) - number for member, number in exact.items()]
     assert min(errors) >= 0
-    beyond = sum(error > e / sketch.WIDTH * ADDS for error in errors)
-    assert beyond <= exp(-sketch.ROWS) * len(errors)
-    # Members that never came are estimated too; nothing says that these are 0.
-    strangers = [estimate(b"stranger-%d" % number) for number in range(5_000)]
-    assert sum(error > e / sketch.WIDTH * ADDS for error in strangers) <= exp(-sketch.ROWS) * 5_000
+    outliers = sum(error > e / sketch.WIDTH * ADDS for error in errors)
+    assert outliers <= exp(-sketch.ROWS) * len(errors)
+    # Members that never occurred also have estimates, which need not be 0.
+    unseen_estimates = [estimate(b"stranger-%d" % number) for number in range(5_000)]
+    assert (
+        sum(error > e / sketch.WIDTH * ADDS for error in unseen_estimates)
+        <= exp(-sketch.ROWS) * 5_000
+    )
 
 
 def test_the_heaviest_are_found_and_in_order(stream: list[bytes], cells: Cells) -> None:
     exact = Counter(stream)
-    found = read_heaviest(slots(cells), START_MS, None, 1_000)
-    assert len(found) == 1_000
-    assert [count for _, count in found] == sorted((count for _, count in found), reverse=True)
+    top = read_heaviest(slots(cells), START_MS, None, 1_000)
+    assert len(top) == 1_000
+    assert [count for _, count in top] == sorted((count for _, count in top), reverse=True)
     estimate = estimator(cells)
-    assert all(estimate(member) == count for member, count in found)
+    assert all(estimate(member) == count for member, count in top)
     heaviest_20 = {member for member, _ in exact.most_common(20)}
-    assert len(heaviest_20 & {member for member, _ in found[:20]}) >= 19
+    assert len(heaviest_20 & {member for member, _ in top[:20]}) >= 19
     heaviest_100 = {member for member, _ in exact.most_common(100)}
-    assert len(heaviest_100 & {member for member, _ in found[:100]}) >= 95
+    assert len(heaviest_100 & {member for member, _ in top[:100]}) >= 95
 
 
 def test_memory_does_not_grow_with_the_members(cells: Cells) -> None:
@@ -121,7 +124,7 @@ def test_memory_does_not_grow_with_the_members(cells: Cells) -> None:
     for start in range(0, 30_000, BATCH):
         entries = [(b"new-%d" % number, 1, START_MS) for number in range(start, start + BATCH)]
         count(flood, entries, 1, START_MS)
-    assert len(flood) == CELLS_MAX  # full, with 30,000 members as with any number
+    assert len(flood) == CELLS_MAX  # the sketch is full; more members add no cells
 
 
 def test_decay_against_an_exact_decayed_count() -> None:
@@ -145,24 +148,24 @@ def test_decay_against_an_exact_decayed_count() -> None:
             exact[member] += amount * 2 ** ((at_ms - now_ms) / half_life_ms)
         estimate = estimator(replicas, now_ms, half_life_ms)
         errors = [estimate(member) - number for member, number in exact.items()]
-        assert min(errors) >= -0.5001  # an estimate is a whole number, halves upwards
+        assert min(errors) >= -0.5001  # estimates are rounded to integers, half up
         bound = e / sketch.WIDTH * sum(exact.values()) + 0.5
         assert sum(error > bound for error in errors) <= exp(-sketch.ROWS) * len(errors)
-        found = dict(read_heaviest(slots(replicas), now_ms, half_life_ms, 25))
-        assert all(found[member] == estimate(member) for member in found)
+        top = dict(read_heaviest(slots(replicas), now_ms, half_life_ms, 25))
+        assert all(top[member] == estimate(member) for member in top)
         ranked = sorted(exact, key=lambda member: -exact[member])
-        assert len(set(ranked[:20]) & found.keys()) >= 19
+        assert len(set(ranked[:20]) & top.keys()) >= 19
         assert ranked[0].startswith(b"later-")
 
 
-def test_a_quiet_giant_falls_behind_a_busy_newcomer() -> None:
+def test_inactive_leader_decays_below_an_active_newcomer() -> None:
     cells: Cells = {}
     count(cells, [(b"giant", 1_000, START_MS)], 1, START_MS, HOUR_MS)
     for hour in range(1, 8):
         now_ms = START_MS + hour * HOUR_MS
         count(cells, [(b"newcomer", 100, now_ms)], 2, now_ms, HOUR_MS)
-    found = read_heaviest(slots(cells), START_MS + 7 * HOUR_MS, HOUR_MS, 10)
-    assert found == [(b"newcomer", 198), (b"giant", 8)]
+    top = read_heaviest(slots(cells), START_MS + 7 * HOUR_MS, HOUR_MS, 10)
+    assert top == [(b"newcomer", 198), (b"giant", 8)]
 
 
 ENTRIES = st.lists(
@@ -181,21 +184,21 @@ def sketch_of(cells: Cells) -> Cells:
 
 
 @given(ENTRIES, HALF_LIVES, st.lists(st.integers(0, 40), max_size=4))
-def test_a_batch_folds_to_what_its_entries_do_one_by_one(
+def test_splitting_a_batch_does_not_change_the_result(
     entries: list[Entry], half_life_ms: int | None, cuts: list[int]
 ) -> None:
-    """The sketch and the answers; only versions of candidates tell how many batches there were."""
+    """The sketch and estimates are equal; only the candidates' versions depend on the batching."""
     now_ms = START_MS + HOUR_MS
     whole: Cells = {}
-    answers = count(whole, entries, 1, now_ms, half_life_ms)
+    estimates = count(whole, entries, 1, now_ms, half_life_ms)
     pieces: Cells = {}
-    places = [0, *sorted(cuts), len(entries)]
+    boundaries = [0, *sorted(cuts), len(entries)]
     piecewise = [
-        answer
-        for start, end in pairwise(places)
-        for answer in count(pieces, entries[start:end], 1, now_ms, half_life_ms)
+        estimate
+        for start, end in pairwise(boundaries)
+        for estimate in count(pieces, entries[start:end], 1, now_ms, half_life_ms)
     ]
-    assert piecewise == answers
+    assert piecewise == estimates
     assert sketch_of(pieces) == sketch_of(whole)
 
 
@@ -215,7 +218,7 @@ def test_replicas_that_merge_in_any_order_read_the_same(
     exact: defaultdict[bytes, float] = defaultdict(float)
     for inc, entries in batches:
         before = dict(replicas[inc])
-        for key, value in random.sample(sent, len(sent) // 2):  # what it has heard by now
+        for key, value in random.sample(sent, len(sent) // 2):  # the cells received so far
             if incarnation_of(key[2]) != inc:
                 before[key] = join(before.get(key), value)
         values, _ = tally_trend(SPACE, entries, before.get, inc, INCS, half_life_ms, now_ms)
@@ -234,11 +237,13 @@ def test_replicas_that_merge_in_any_order_read_the_same(
         random.shuffle(cells)
         boards.append(read_heaviest(cells, now_ms, half_life_ms, 100))
     assert boards[0] == boards[1] == boards[2]
-    _is_at_least(boards[0], exact.items())
-    assert {member for member, worth in exact.items() if worth >= 0.501} <= dict(boards[0]).keys()
+    _assert_no_underestimate(boards[0], exact.items())
+    assert {member for member, weight in exact.items() if weight >= 0.501} <= dict(boards[0]).keys()
 
 
-def _is_at_least(board: list[tuple[bytes, int]], exact: Iterable[tuple[bytes, float]]) -> None:
-    found = dict(board)
-    # 40 members rarely share a counter in all rows, so the estimate is the count, but for rounding.
-    assert all(found.get(member, 0) >= worth - 0.501 for member, worth in exact)
+def _assert_no_underestimate(
+    board: list[tuple[bytes, int]], exact: Iterable[tuple[bytes, float]]
+) -> None:
+    top = dict(board)
+    # 40 members rarely share a counter in all rows, so estimates are exact apart from rounding.
+    assert all(top.get(member, 0) >= weight - 0.501 for member, weight in exact)

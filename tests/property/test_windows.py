@@ -25,7 +25,7 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 NAMES = ("hour", "day", "week", "month")
 ZONES = sorted(files("tzdata").joinpath("zones").read_text("ascii").split())
 FROM_MS, TO_MS = 31_536_000_000, 2_871_763_200_000  # 1971 to 2060
-FORMS = {
+ID_FORMATS = {
     "hour": "hour:%Y-%m-%dT%H",
     "day": "day:%Y-%m-%d",
     "week": "week:%G-W%V",
@@ -44,8 +44,8 @@ def local(zone: str, at_ms: int) -> datetime:
 
 
 @st.composite
-def places(draw: st.DrawFn) -> tuple[str, int]:
-    """A zone and a time; mostly one around a change of its clock."""
+def zoned_times(draw: st.DrawFn) -> tuple[str, int]:
+    """A time zone and a time, often near a change of the zone's UTC offset."""
     zone = draw(st.sampled_from(ZONES))
     at_ms = draw(st.integers(FROM_MS, TO_MS))
     changes = zone_of(zone).changes(at_ms - 400 * DAY_MS, at_ms)
@@ -57,24 +57,24 @@ def places(draw: st.DrawFn) -> tuple[str, int]:
 
 
 def around(series: Series, at_ms: int, count: int) -> list[Window]:
-    """The window at a time with its neighbours, in order, found one from the other."""
+    """The window at a time and `count` neighbours on each side, by `before` and `after`."""
     window = series.at(at_ms)
     for _ in range(count):
         assert window is not None
         window = series.before(window)
-    found = []
+    windows = []
     for _ in range(2 * count + 1):
         assert window is not None
-        found.append(window)
+        windows.append(window)
         window = series.after(window)
-    return found
+    return windows
 
 
 @pytest.mark.parametrize("name", NAMES)
 @settings(max_examples=50)
-@given(place=places())
-def test_windows_tile_time_and_ids_sort_as_time(name: str, place: tuple[str, int]) -> None:
-    zone, at_ms = place
+@given(zoned_time=zoned_times())
+def test_windows_tile_time_and_ids_sort_as_time(name: str, zoned_time: tuple[str, int]) -> None:
+    zone, at_ms = zoned_time
     series = series_of(WindowSpec(name, zone))
     windows = around(series, at_ms, 4)
     assert any(window.start_ms <= at_ms < window.end_ms for window in windows)
@@ -96,37 +96,39 @@ def test_windows_tile_time_and_ids_sort_as_time(name: str, place: tuple[str, int
 
 @pytest.mark.parametrize("name", NAMES)
 @settings(max_examples=50)
-@given(place=places())
-def test_a_window_is_named_as_the_clock_on_the_wall(name: str, place: tuple[str, int]) -> None:
-    zone, at_ms = place
+@given(zoned_time=zoned_times())
+def test_window_id_matches_the_wall_clock(name: str, zoned_time: tuple[str, int]) -> None:
+    zone, at_ms = zoned_time
     series = series_of(WindowSpec(name, zone))
     window = series.at(at_ms)
     assert window is not None
-    there = local(zone, at_ms).strftime(FORMS[name])
-    plain = window.id[: len(there)]
-    # Only after the clock went back may the wall show what had passed already.
-    seen = {local(zone, at_ms - back).strftime(FORMS[name]) for back in range(0, DAY_MS, 60_000)}
-    seen |= {local(zone, at_ms - back).strftime(FORMS[name]) for back in (1, 1_000)}
-    assert plain == max(seen | {there})
-    # It begins with the first instant of its name; an hour also at a new offset.
+    local_id = local(zone, at_ms).strftime(ID_FORMATS[name])
+    id_prefix = window.id[: len(local_id)]
+    # The ID follows the latest wall-clock time so far, which matters after the clock is set back.
+    seen = {
+        local(zone, at_ms - back).strftime(ID_FORMATS[name]) for back in range(0, DAY_MS, 60_000)
+    }
+    seen |= {local(zone, at_ms - back).strftime(ID_FORMATS[name]) for back in (1, 1_000)}
+    assert id_prefix == max(seen | {local_id})
+    # A window starts at the first instant with its ID; an hour also starts at an offset change.
     first, before = local(zone, window.start_ms), local(zone, window.start_ms - 1)
-    assert first.strftime(FORMS[name]) > before.strftime(FORMS[name]) or (
+    assert first.strftime(ID_FORMATS[name]) > before.strftime(ID_FORMATS[name]) or (
         name == "hour" and first.utcoffset() != before.utcoffset()
     )
 
 
-@given(place=places())
-def test_an_hour_has_one_offset(place: tuple[str, int]) -> None:
-    zone, at_ms = place
+@given(zoned_time=zoned_times())
+def test_an_hour_has_one_offset(zoned_time: tuple[str, int]) -> None:
+    zone, at_ms = zoned_time
     window = series_of(WindowSpec("hour", zone)).at(at_ms)
     assert window is not None
     inside = range(window.start_ms, window.end_ms, 30_000)
     assert len({local(zone, ms).utcoffset() for ms in (*inside, window.end_ms - 1)}) == 1
 
 
-@given(place=places())
-def test_the_offset_is_the_standard_librarys(place: tuple[str, int]) -> None:
-    zone, at_ms = place
+@given(zoned_time=zoned_times())
+def test_offset_matches_the_standard_library(zoned_time: tuple[str, int]) -> None:
+    zone, at_ms = zoned_time
     offset = local(zone, at_ms).utcoffset()
     assert timedelta(milliseconds=zone_of(zone).offset_ms(at_ms)) == offset
 
@@ -144,7 +146,7 @@ def test_any_time_has_a_window_or_none_and_no_error(name: str, zone: str, at_ms:
 
 
 @given(text=st.text(max_size=30), name=st.sampled_from(NAMES))
-def test_no_text_breaks_the_search_for_an_id(text: str, name: str) -> None:
+def test_window_lookup_handles_arbitrary_text(text: str, name: str) -> None:
     for window_id in (text, f"{name}:{text}", f"{name}:2026-10-25{text}"):
         for series in (series_of(WindowSpec(name, "Europe/Berlin")), KEYS):
             window = series.window(window_id)
@@ -152,8 +154,8 @@ def test_no_text_breaks_the_search_for_an_id(text: str, name: str) -> None:
 
 
 @pytest.mark.parametrize("zone", ZONES[:: len(ZONES) // 40])
-def test_every_change_of_a_zone_is_found(zone: str) -> None:
-    """Against a search that looks every six hours, in two years with many changes of law."""
+def test_every_offset_change_is_found(zone: str) -> None:
+    """Compare with a sample every six hours, in two years with many time zone rule changes."""
     for year in (1975, 2011):
         start_ms = (datetime(year, 1, 1, tzinfo=UTC) - EPOCH) // timedelta(milliseconds=1)
         hours = range(start_ms, start_ms + 366 * DAY_MS, 6 * HOUR_MS)

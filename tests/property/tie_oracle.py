@@ -1,7 +1,7 @@
-"""Ranks members from the plain history of a board, by the documentation alone.
+"""Ranks members from a board's entries, following only the documentation.
 
-It shares nothing with the agents' scales: a member's standing is read off the list of what was
-said, and two members are compared as the documentation words it, one pair at a time.
+It shares no code with the agent's score encoding. A member's standing is computed from its list of
+entries, and members are compared pairwise as the documentation describes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ TICKS_MS = (1, 1_000, 60_000)
 
 
 class Said(NamedTuple):
-    """One entry: a number, or what an actor does. Each has a time of its own."""
+    """One entry with an explicit time: a number, or an actor's presence."""
 
     member: str
     number: int
@@ -27,7 +27,7 @@ class Said(NamedTuple):
 
 
 class Line(NamedTuple):
-    """A member's line. reached_ms: exact; tick_ms: the start of its tick, where ties go by time."""
+    """A ranked member. `reached_ms` is exact; `tick_ms` is its tick's start if time breaks ties."""
 
     rank: int
     member: str
@@ -38,7 +38,7 @@ class Line(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """A board, in one window."""
+    """The ranking settings of one window of a board."""
 
     rule: str
     order: str = "high"
@@ -51,7 +51,7 @@ class Rules:
 
     @property
     def timed(self) -> bool:
-        """Whether ties go by time."""
+        """Whether ties are broken by time."""
         return self.ties in ("first", "last")
 
     @property
@@ -66,77 +66,81 @@ class Rules:
 
     @property
     def tick_ms(self) -> int:
-        """How finely times are told apart."""
+        """The time resolution of tie-breaking."""
         return next(tick for tick in TICKS_MS if self.span_ms // tick < 2**self.bits)
 
     def tick_start_ms(self, reached_ms: int) -> int:
-        """The start of the tick that a time counts as; what lies outside counts as the end."""
+        """The start of a time's tick, clamped to the range of ticks that can be encoded."""
         tick: int = (reached_ms - self.start_ms) // self.tick_ms
         tick = min(max(tick, 0), (1 << self.bits) - 1)
         return self.start_ms + tick * self.tick_ms
 
     def carried(self, score: int) -> int:
-        """The score that ranks: what Redis can't carry beside the time stands at the limit."""
+        """The score used for ranking, clamped to what Redis can store along with the time."""
         limit = 2**53 - 1
         if self.timed:  # up to ten bits that the time does not need are headroom
             limit >>= max((self.span_ms // self.tick_ms).bit_length(), self.bits - 10)
         return min(max(score, -limit), limit)
 
-    def document(self, **more: Any) -> dict[str, Any]:
-        """The body of the PUT that defines it."""
-        said: dict[str, Any] = {"rule": self.rule, "order": self.order, "ties": self.ties, **more}
+    def document(self, **extra: Any) -> dict[str, Any]:
+        """The body of the PUT request that defines the board."""
+        body: dict[str, Any] = {"rule": self.rule, "order": self.order, "ties": self.ties, **extra}
         if self.grow_only:
-            said["grow_only"] = True
+            body["grow_only"] = True
         if self.score is not None:
-            said["score"] = {"min": self.score[0], "max": self.score[1]}
+            body["score"] = {"min": self.score[0], "max": self.score[1]}
         if self.kept:
-            said["results"] = "keep"
-        return said
+            body["results"] = "keep"
+        return body
 
 
-def standing(rules: Rules, said: list[Said]) -> tuple[int, int | None]:
-    """A member's score and when it was reached, from all that was said of it, in any order.
+def standing(rules: Rules, entries: list[Said]) -> tuple[int, int | None]:
+    """A member's score and when it was reached, from all of its entries.
 
-    Of `distinct` boards the order counts: an actor is there if that was said of it last.
+    Their order matters only on `distinct` boards, where each actor's last entry decides.
     """
     if rules.rule in ("distinct", "unique"):
-        there = {one.actor: one.present for one in said}
-        return sum(there.values()), None
+        presence = {entry.actor: entry.present for entry in entries}
+        return sum(presence.values()), None
     if rules.rule == "sum":
-        rises = [one.at_ms for one in said if one.number > 0]
-        return sum(one.number for one in said), max(rises or [one.at_ms for one in said])
+        increment_times = [entry.at_ms for entry in entries if entry.number > 0]
+        return sum(entry.number for entry in entries), max(
+            increment_times or [entry.at_ms for entry in entries]
+        )
     if rules.rule == "latest":
-        newest = max(one.at_ms for one in said)
-        return max(one.number for one in said if one.at_ms == newest), newest
-    best = (min if rules.order == "low" else max)(one.number for one in said)
-    return best, min(one.at_ms for one in said if one.number == best)
+        newest = max(entry.at_ms for entry in entries)
+        return max(entry.number for entry in entries if entry.at_ms == newest), newest
+    best = (min if rules.order == "low" else max)(entry.number for entry in entries)
+    return best, min(entry.at_ms for entry in entries if entry.number == best)
 
 
 def lines_of(rules: Rules, history: Iterable[Said], hidden: Iterable[str] = ()) -> list[Line]:
-    """Every line of a board, best first. `hidden`: members that are banned."""
+    """A board's ranking, best first, without the banned members in `hidden`."""
     by_member: dict[str, list[Said]] = {}
-    for one in history:
-        by_member.setdefault(one.member, []).append(one)
+    for entry in history:
+        by_member.setdefault(entry.member, []).append(entry)
     for member in hidden:
         by_member.pop(member, None)
-    return ranked(rules, {who: standing(rules, said) for who, said in by_member.items()})
+    return ranked(rules, {name: standing(rules, entries) for name, entries in by_member.items()})
 
 
 def ranked(rules: Rules, standings: Mapping[str, tuple[int, int | None]]) -> list[Line]:
-    """The lines of members with these scores and times."""
+    """Rank the members with these scores and times."""
 
-    def compare(one: str, other: str) -> int:
-        """Below 0 where `one` is ahead."""
-        mine, its = (rules.carried(standings[who][0]) for who in (one, other))
-        if mine != its:
-            better = mine < its if rules.order == "low" else mine > its
+    def compare(first: str, second: str) -> int:
+        """Negative if `first` ranks ahead of `second`."""
+        first_score, second_score = (rules.carried(standings[name][0]) for name in (first, second))
+        if first_score != second_score:
+            better = (
+                first_score < second_score if rules.order == "low" else first_score > second_score
+            )
             return -1 if better else 1
         if rules.timed:
-            ticks = [rules.tick_start_ms(standings[who][1] or 0) for who in (one, other)]
+            ticks = [rules.tick_start_ms(standings[name][1] or 0) for name in (first, second)]
             if ticks[0] != ticks[1]:
                 earlier = ticks[0] < ticks[1]
                 return -1 if earlier == (rules.ties == "first") else 1
-        greater = one.encode() > other.encode()
+        greater = first.encode() > second.encode()
         return -1 if greater == (rules.order == "high") else 1
 
     lines: list[Line] = []
