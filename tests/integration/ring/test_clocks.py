@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from collections.abc import AsyncIterator
@@ -11,6 +12,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
+from agent.boards.windows.series import KEYS
 from agent.entry import time_ms
 from agent.shards import shard_of
 from cluster.local_ring.ring import LocalRing
@@ -127,6 +129,7 @@ async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset
 ) -> None:
     """Also where the shard that writes definitions has no entries, and has closed no keys."""
     settings: dict[str, dict[str, Any]] = {
+        "agent": {"log_level": "debug"},
         "keeping": {"interval_s": 0.1, "clock_settle_s": 0.001},
         "ring": {"shards": shards},
     }
@@ -141,14 +144,14 @@ async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset
         entry = {"member": member, "add": 1, "key": "k", "at": now_ms() + 2 * DAY_MS}
         assert (await one.write("a", "days", **entry))[0] == 200
 
-        async def closed() -> bool:
-            async with session.get(f"{ring['a'].urls[-1]}/metrics") as response:
-                marks = re.search(
-                    r"^tallyring_keeping_marks_total (\S+)", await response.text(), re.MULTILINE
-                )
-            return marks is not None and float(marks[1]) >= 2  # of days, and of keys
+        def closed_series():
+            """By name, because a shard sets marks for days even before it has an entry."""
+            lines = ring["a"].log.read_text().split("\n")[:-1]
+            marks = [json.loads(line) for line in lines if "retention_mark_set" in line]
+            return {mark["window"].split(":")[0] for mark in marks if mark["kind"] == "close"}
 
-        await eventually(closed)
+        # Only the member's shard closes keys, and no earlier than it closes days.
+        await eventually(closed_series, equals={"day", KEYS.name})
         assert "'days'" not in await one.alarms("a")
         await ring.stop("a")
         ring.change("a", "agent", "clock_shift_ms", 0)
