@@ -94,7 +94,7 @@ class Memory:
             event = "projection_no_room" if full else "projection_window_lost"
             log(event, board=window[0], window=window[1])
         times = int(full) if previous is None else previous.times
-        wait_s = min(WAIT_MAX_S, WAIT_MIN_S * 2 ** (times - 1)) if times else 0.0
+        wait_s = min(WAIT_MAX_S, WAIT_MIN_S * 2 ** min(times - 1, 30)) if times else 0.0
         self._losses[window] = _Loss(times + 1, now_s, now_s + wait_s)
 
     def waits(self, window: WindowId) -> bool:

@@ -55,7 +55,7 @@ class Region:
         self.failed_at = now
         self.failures += 1
         if self.failures > 1 or timed_out:
-            growing = min(BACKOFF_MIN_S * 2.0**self.failures, BACKOFF_MAX_S)
+            growing = min(BACKOFF_MIN_S * 2.0 ** min(self.failures, 30), BACKOFF_MAX_S)
             pause = BACKOFF_MAX_S if timed_out else growing  # each try there takes seconds
             self.free_at = now + pause * random.uniform(0.5, 1.0)  # noqa: S311 -- spreads load
 

@@ -130,6 +130,17 @@ def test_pauses_grow_and_are_bounded() -> None:
     assert 0 < waits[2] < waits[5] <= max(waits) <= BACKOFF_MAX_S
 
 
+def test_calls_fail_over_throughout_a_long_outage():
+    down, up = shared = [Region("eu"), Region("us")]
+    for attempt in range(2_000):
+        now = attempt * BACKOFF_MAX_S
+        call = Call(shared, now, timeout_s=60)
+        assert call.next(now) == (down, 0)
+        call.failed(down, BROKEN, now)
+        assert call.next(now) == (up if attempt else down, 0)  # the first failure is retried
+    assert BACKOFF_MAX_S / 2 <= down.free_at - now <= BACKOFF_MAX_S
+
+
 def test_a_refusal_for_now_goes_to_another_region_and_waits_as_long_as_it_says() -> None:
     shared = regions()
     call = Call(shared, 0, timeout_s=60)

@@ -239,3 +239,10 @@ def test_windows_without_room_are_one_warning_and_a_line_each() -> None:
                 memory.lost((f"b{number}", "all"), full=True)
     assert [line["log_level"] for line in lines] == ["warning", "info", "info", "info"]
     assert [line["board"] for line in lines] == ["b0", "b1", "b2", "b3"]
+
+
+def test_window_keeps_backing_off_after_weeks_without_room():
+    memory = Memory(None)
+    for _ in range(2_000):
+        memory.lost(("points", "all"), full=True)
+    assert memory.waiting() == [("points", "all")]
