@@ -54,7 +54,7 @@ from agent.store.memtable import Version, View
 from agent.store.own_spaces import intact_rows, load_bans, load_erasures
 from agent.store.recent import SHORT_ROWS
 from agent.store.stored_log import logged_cells
-from agent.store.tables import Cell, Tables, find_cell
+from agent.store.tables import UNFLUSHED, Cell, Tables, find_cell
 from agent.store.total_fold import add_up
 from agent.store.working_set import load
 
@@ -266,7 +266,7 @@ class SqliteSnapshot(Tables):
                 version = view.cell((space, member, slot))
                 if version is not None:
                     row = version.row(space)
-                    yield place, None if row is None else (*row[1:], 0, version.lsn)
+                    yield place, None if row is None else (*row[1:], UNFLUSHED, version.lsn)
 
     def members_after(
         self, space: bytes, member: bytes, cells_max: int

@@ -15,9 +15,10 @@ from agent.store.runs import Runs, stored_sums
 
 CELL_COLUMNS = "member, slot, major, minor, body, inc, seq, print, lsn"
 MERGED_RUNS_MAX = 64  # in one statement; SQLite allows 500
+UNFLUSHED = 2**64 + 1  # no fingerprint yet; SQLite cannot return this, even from a corrupt row
 
 Cell: TypeAlias = tuple[bytes, bytes, int, int, bytes, int, int, int, int]
-"""(member, slot, major, minor, body, inc, seq, fingerprint or 0 if unflushed, lsn)."""
+"""(member, slot, major, minor, body, inc, seq, fingerprint or UNFLUSHED, lsn)."""
 
 
 class Tables:
@@ -102,7 +103,10 @@ class Tables:
         before = None if upto is None else _next(upto)
         cells = self._cells(space, _next(after), before, limit)
         rows = ((row_of((space, *cell[:7])), *cell[7:]) for cell in islice(cells, limit))
-        return [Stored(row, mark or fingerprint(row), lsn) for row, mark, lsn in rows]
+        return [
+            Stored(row, fingerprint(row) if mark == UNFLUSHED else mark, lsn)
+            for row, mark, lsn in rows
+        ]
 
     def cells_after(
         self, space: bytes, member: bytes, slot: bytes, limit: int

@@ -15,7 +15,7 @@ import sqlite_utils
 
 from agent.boards.definition import COUNTERS, Definition
 from agent.boards.rules.base import BoardEntries, ReadSet
-from agent.crdt.fingerprint import fingerprint
+from agent.crdt.fingerprint import fingerprint, is_intact
 from agent.entry import Entry
 from agent.errors import DamagedCell, StoreError, Unavailable
 from agent.replica.board_changes import Define
@@ -302,6 +302,17 @@ def test_a_cell_with_a_damaged_fingerprint_is_written_anew(
     store.flush()
     (row,) = on_disk.snapshot().tables().rows_of_member(on_disk.space, b"ann", 10)
     assert row.major == 3
+
+
+@pytest.mark.parametrize("corrupt", ["0", "x''", "7"])
+def test_scan_detects_a_corrupt_fingerprint_beside_unflushed_cells(on_disk, corrupt):
+    on_disk.add("ann", 1)
+    store_of(on_disk).flush()
+    on_disk.add("bob", 2)
+    with closing(sqlite3.connect(on_disk.path)) as db, db:
+        db.execute(f"UPDATE cells SET major = 9, print = {corrupt} WHERE member = ?", (b"ann",))
+    cells = on_disk.snapshot().stored_after(on_disk.space, (b"", b""), None, 10)
+    assert [(each.row.major, is_intact(each)) for each in cells] == [(9, False), (2, True)]
 
 
 def test_the_settings_that_durability_stands_on(on_disk: SqliteBench) -> None:
