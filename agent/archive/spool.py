@@ -24,7 +24,7 @@ import structlog
 from agent.archive.coverage import Run
 from agent.config import Config
 from agent.store.disk_reserve import missing_bytes
-from agent.store.lock import make_folder, sync_file, sync_folder
+from agent.store.lock import make_folder, sync_file, sync_folder, write_all
 
 log = structlog.get_logger("tallyring.archive")
 
@@ -127,8 +127,7 @@ class Spool:
         file = self._open_segment() if self._file is None else self._file
         self._file_bytes += len(line)
         self.size_bytes += len(line)
-        while line:
-            line = line[os.write(file, line) :]
+        write_all(file, line)
         sync_file(file, data_only=True)
         if self._file_bytes >= SEGMENT_BYTES:
             self._close_segment()
@@ -163,7 +162,7 @@ class Spool:
         self._require_room()
         run = Run(self._now_ms(), secrets.token_hex(4))
         with (self._folder / "run").open("wb", buffering=0) as file:
-            file.write(msgspec.json.encode(run))
+            write_all(file.fileno(), msgspec.json.encode(run))
             sync_file(file.fileno())
         for folder in (self._folder, *self._folder.parents[:2]):
             sync_folder(folder)

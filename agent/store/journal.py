@@ -29,7 +29,7 @@ from agent.crdt.own_counter import (
 )
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Boot
-from agent.store.lock import sync_file, sync_folder
+from agent.store.lock import sync_file, sync_folder, write_all
 
 MAGIC = b"TALLYJNL"
 VERSION = 3  # older versions lack the last fields of `Changes`, and are read as they are
@@ -169,7 +169,7 @@ class Journal:
         path = self.database.with_name(name)
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
-            os.write(file, _HEADER.pack(MAGIC, VERSION, *self.boot, number))
+            write_all(file, _HEADER.pack(MAGIC, VERSION, *self.boot, number))
             sync_file(file)
             sync_folder(path.parent)
         except OSError:

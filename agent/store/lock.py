@@ -116,6 +116,12 @@ def make_folder(folder: Path) -> None:
         give(folder, folder.parent)
 
 
+def write_all(handle: int, data: bytes) -> None:
+    """Write all bytes or raise OSError. On a nearly full disk, `os.write` may write only some."""
+    while data:
+        data = data[os.write(handle, data) :]
+
+
 def sync_file(handle: int, *, data_only: bool = False) -> None:
     """Make a file durable. On macOS, fsync alone leaves the data in the drive's cache.
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from agent.store.lock import sync_file, sync_folder
+from agent.store.lock import sync_file, sync_folder, write_all
 
 FILE = "identity.token"
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -68,7 +68,7 @@ def write_token(folder: Path, token: Token) -> None:
     path, temporary = folder / FILE, folder / f"{FILE}.new"
     handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
-        os.write(handle, msgspec.json.encode(token))
+        write_all(handle, msgspec.json.encode(token))
         sync_file(handle)
     finally:
         os.close(handle)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
@@ -37,3 +38,11 @@ def test_a_copy_of_a_file_is_another_file(tmp_path: Path) -> None:
     assert file_id(one) != file_id(two)
     moved = one.rename(tmp_path / "three.db")
     assert file_id(moved) not in (file_id(two), "")
+
+
+def test_short_writes_are_completed(tmp_path, monkeypatch):
+    write, token = os.write, Token(1, 2, "ab")
+    with monkeypatch.context() as disk:
+        disk.setattr(os, "write", lambda file, data: write(file, data[:5]))
+        write_token(tmp_path, token)
+    assert read_token(tmp_path) == token

@@ -87,3 +87,14 @@ def test_a_reader_ends_at_a_write_that_a_full_disk_undid(tmp_path, rewritten_byt
     assert next(commits) == CHANGES
     os.truncate(journal.segment.path, durable_bytes + rewritten_bytes)
     assert [*commits] == []
+
+
+def test_short_writes_are_completed(tmp_path, monkeypatch):
+    write, pwrite = os.write, os.pwrite
+    journal = Journal(tmp_path / "t.db", Boot(3, 99))
+    with monkeypatch.context() as disk:
+        disk.setattr(os, "write", lambda file, data: write(file, data[:5]))
+        disk.setattr(os, "pwrite", lambda file, data, offset: pwrite(file, data[:5], offset))
+        journal.begin(7)
+        journal.append(BY_VERSION[3])
+    assert journal.segment.path.read_bytes().hex() == frozen(3)
