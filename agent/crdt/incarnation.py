@@ -1,6 +1,6 @@
 """Incarnations: the identity under which an agent writes its own slots.
 
-An incarnation is 42 bits of milliseconds since 2024-01-01 and 22 random bits: unique, ordered by
+An incarnation is 41 bits of milliseconds since 2024-01-01 and 22 random bits: unique, ordered by
 the time it began, and positive in a signed 64-bit integer until 2093. A new one begins with a new
 database and whenever a slot might otherwise go backwards. It is never shared or reused.
 """

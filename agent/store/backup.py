@@ -148,8 +148,8 @@ def adopt(
         former_ring: the backup's ring, if it differs from the new identity's.
 
     Raises:
-        StoreError: the backup can't be used, or the folder can't be written. The database is then
-            unchanged.
+        StoreError: the backup can't be used, or the folder can't be written. The previous database
+            is intact, but a failure in the last steps leaves it under its new name.
     """
     backup, _ = verify(path, progress)
     fresh, lists = _append_suffix(database, ".new"), RestoredLists(lists_folder(database))

@@ -292,7 +292,7 @@ def test_slot_overflow_is_rejected_and_identifies_the_entry() -> None:
     board, cells = board_of(Definition(rule="sum", ties="member")), Cells()
     up = (board.space, b"a", slot_of_replica(Kind.UP, INC))
     cells.values[up] = (COUNTER_SLOT_MAX - 1, NOW_MS, b"")
-    with pytest.raises(Refused, match="a") as caught:
+    with pytest.raises(Refused, match="through this agent would exceed") as caught:
         cells.apply(board, [Entry("b", add=1), Entry("a", add=2)])
     assert [error.index for error in caught.value.errors] == [1]
     assert cells.values == {up: (COUNTER_SLOT_MAX - 1, NOW_MS, b"")}
