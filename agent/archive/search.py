@@ -15,7 +15,7 @@ from agent.archive.expiry import expired_until_ms, removal_times
 from agent.archive.objects import HOUR_MS, Result, hour_folders, may_contain, read_member
 from agent.backups.bucket import Bucket
 from agent.entry import rfc3339
-from agent.store.backup_format import Progress, in_silence
+from agent.store.backup_format import Progress, no_progress
 
 DOWNLOADS = 8
 
@@ -42,7 +42,7 @@ class Search:
     from_ms: int
     to_ms: int
 
-    def results(self, board: str, member: str, progress: Progress = in_silence) -> list[Result]:
+    def results(self, board: str, member: str, progress: Progress = no_progress) -> list[Result]:
         """A member's results, oldest first. Of a keyed entry's retries, only the first is kept."""
         hours = [
             (bucket, folder)

@@ -12,7 +12,7 @@ from agent.backups.catalog import Part, Scheduled, read_manifest
 from agent.entry import time_ms
 from agent.errors import Malformed, OutOfRange, StoreError
 from agent.limits import TIME_MS_MAX
-from agent.store.backup_format import Progress, in_silence, pack, unpack, verify
+from agent.store.backup_format import Progress, no_progress, pack, unpack, verify
 from agent.store.lock import make_folder
 
 LATEST = "latest"
@@ -34,7 +34,7 @@ def download_part(
     target: Path,
     *,
     with_lists: bool = True,
-    progress: Progress = in_silence,
+    progress: Progress = no_progress,
 ) -> None:
     """Write one shard's backup file."""
     manifest = read_manifest(bucket, part)

@@ -26,7 +26,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
 from agent.errors import StoreError
 from agent.store.own_spaces import intact_rows
-from agent.store.schema import damage, open_reader
+from agent.store.schema import describe_error, open_reader
 
 FORMAT = 1
 _KEY = re.compile(r"([^/]+)/[^/]+/erasures/[^/]+")
@@ -108,7 +108,7 @@ def _erasures_in(database: Path) -> ErasureList:
             rows = intact_rows(db, ERASED_SPACE, "slot = ?", bytes([Kind.ERASURE]))
             return _list_of(keys, ((row.member, row.minor) for row in rows))
     except sqlite3.Error as error:
-        raise StoreError(f"{database}: {damage(error)}") from error
+        raise StoreError(f"{database}: {describe_error(error)}") from error
 
 
 def _list_of(keys: Iterable[bytes], entries: Iterable[tuple[bytes, int]]) -> ErasureList:

@@ -15,7 +15,7 @@ from agent.finals.steps import gets_final
 from agent.replica.final_marks import omission_cell, return_cell
 from agent.replica.state import State
 from agent.retention.due import awaits_return
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
@@ -29,7 +29,7 @@ class CertifiedWindows:
 
     def __init__(self, log: FilteringBoundLogger) -> None:
         self._log = log
-        self._current: dict[bytes, Held] = {}
+        self._current: dict[bytes, StoredList] = {}
         self._excluding: dict[bytes, int] = {}  # the versions that await a return
         self.conflicts: set[bytes] = set()
         self.in_review: set[bytes] = set()
@@ -38,7 +38,7 @@ class CertifiedWindows:
         """Record a window's certificates, given the hashes of its lists that are here."""
         current, is_kept = final.in_force, gets_final(space, state)
         if is_kept and current is not None and current.hash in held:
-            self._current[space] = Held(space, current.hash, current.members)
+            self._current[space] = StoredList(space, current.hash, current.members)
         if is_kept and final.certified_by(()) and awaits_return(final, state):
             self._excluding[space] = final.version
         else:
@@ -53,7 +53,7 @@ class CertifiedWindows:
             self.conflicts.add(space)
             self._log.error("finals_conflict", **window_fields(space))
 
-    def current_lists(self, state: State) -> list[Held]:
+    def current_lists(self, state: State) -> list[StoredList]:
         """The current lists of the windows that have not expired."""
         self._current = {s: held for s, held in self._current.items() if gets_final(s, state)}
         return [*self._current.values()]

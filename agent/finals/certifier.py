@@ -61,7 +61,7 @@ from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import SharedExpiry, series_of_all
 from agent.store.committer import Commit
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import final_in, held_in
 from agent.store.reads import Snapshot
 
@@ -153,13 +153,13 @@ class Host(Protocol):
     def lists_of(self, space: bytes) -> Mapping[bytes, int]:
         """By hash, the number of rows of a window's stored lists."""
 
-    def request(self, held: Held, need: Need) -> None:
+    def request(self, held: StoredList, need: Need) -> None:
         """Obtain a list in the background, then call `Certifier.fetched`."""
 
-    def has_failed(self, held: Held) -> bool:
+    def has_failed(self, held: StoredList) -> bool:
         """Whether a requested list is still missing after an attempt."""
 
-    def is_overdue(self, held: Held) -> bool:
+    def is_overdue(self, held: StoredList) -> bool:
         """Whether a requested list has been missing for too long."""
 
     def count_obtainable(self) -> int:
@@ -227,7 +227,7 @@ class Certifier:
         self._attend |= changed
         return bool(changed)
 
-    def fetched(self, held: Held) -> None:
+    def fetched(self, held: StoredList) -> None:
         """Have the next turn continue with a window whose list has been obtained."""
         self.counts.fetched += 1
         self._attend.add(held.space)
@@ -266,7 +266,7 @@ class Certifier:
         """The windows that have cells in another shard."""
         return {space for report in self._reports for space in report.windows}
 
-    def late_members(self, held: Held) -> int:
+    def late_members(self, held: StoredList) -> int:
         """How many members of all shards differ from a list, as of their last comparisons."""
         counts = (count for space, count in self._late_counts() if space == held.space)
         return sum(count.members for count in counts if count.hash == held.hash)
@@ -276,7 +276,7 @@ class Certifier:
         shards = self._host.late_counts(), *(report.late for report in self._reports)
         return [item for counts in shards for item in counts.items()]
 
-    def current_lists(self) -> list[Held]:
+    def current_lists(self) -> list[StoredList]:
         """The current lists of the windows that have not expired."""
         return self._certified.current_lists(self._host.state())
 
@@ -513,8 +513,8 @@ class Certifier:
         return True
 
 
-def _held(space: bytes, certificate: Certificate) -> Held:
-    return Held(space, certificate.hash, certificate.members)
+def _held(space: bytes, certificate: Certificate) -> StoredList:
+    return StoredList(space, certificate.hash, certificate.members)
 
 
 def closed_in(snapshot: Snapshot, state: State, elsewhere: set[bytes]) -> set[bytes]:

@@ -44,7 +44,7 @@ class FinalChanges:
 
     def committed(self, commit: Commit) -> None:
         """Record the certification marks that a commit has changed."""
-        if commit.mended:
+        if commit.repaired:
             self._reset()
         for mark in final_marks_in(commit):
             self._add(mark.member)

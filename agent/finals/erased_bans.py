@@ -11,7 +11,7 @@ from agent.crdt.space import holds_items
 from agent.finals.removed import alias_of
 from agent.replica.moderation import SetBan
 from agent.store.lists.folder import ListFolder
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import final_in, held_in
 from agent.store.reads import Snapshot
 
@@ -51,5 +51,8 @@ def _held_rows(
     final, scope = final_in(snapshot, space), space_scope(space)
     if (current := final.in_force) and scope and final.is_held and not holds_items(space):
         # An unreadable list must not block an erasure.
-        with suppress(ValueError), lists.open(Held(space, current.hash, current.members)) as reader:
+        with (
+            suppress(ValueError),
+            lists.open(StoredList(space, current.hash, current.members)) as reader,
+        ):
             yield from ((scope, member, row) for member, row in reader.find_all(members))

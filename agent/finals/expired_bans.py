@@ -21,7 +21,7 @@ from agent.replica.moderation import ContinueBans
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
-from agent.store.lists.list_file import Held, Paced
+from agent.store.lists.list_file import Paced, StoredList
 from agent.store.reads import Snapshot
 
 PAGE_CELLS = 64
@@ -63,7 +63,7 @@ class ExpiredBans:
                 lambda snapshot: dict(expired_bans_in(snapshot, board_window, final, job.rest))
             )
             for certificate in final.lists if expired else ():
-                held = Held(board_window.space, certificate.hash, certificate.members)
+                held = StoredList(board_window.space, certificate.hash, certificate.members)
                 try:
                     expired = await asyncio.to_thread(self._without_row, held, expired, job)
                 except ValueError:
@@ -71,7 +71,9 @@ class ExpiredBans:
                         raise self._supply.unavailable(held) from None
         return expired
 
-    def _without_row(self, held: Held, expired: dict[bytes, Ban], job: Job) -> dict[bytes, Ban]:
+    def _without_row(
+        self, held: StoredList, expired: dict[bytes, Ban], job: Job
+    ) -> dict[bytes, Ban]:
         absent = {}
         with self._lists.open(held) as reader:
             for member, ban in expired.items():

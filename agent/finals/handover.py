@@ -11,7 +11,7 @@ from collections import deque
 from agent.finals.peer_calls import FinalCalls
 from agent.gossip.peers import Peers
 from agent.replica.features import ONE_LIST
-from agent.store.lists.list_file import Held, chunk_count
+from agent.store.lists.list_file import StoredList, chunk_count
 from agent.store.lists.marks import certified_spaces, final_in
 from agent.store.snapshot import SqliteSnapshot
 
@@ -21,7 +21,7 @@ class Handover:
 
     def __init__(self, peers: Peers, calls: FinalCalls) -> None:
         self._peers, self._calls, self._lists = peers, calls, peers.async_store.store.lists
-        self._unconfirmed: dict[str, deque[Held]] = {}
+        self._unconfirmed: dict[str, deque[StoredList]] = {}
 
     async def lacking(self) -> dict[str, int]:
         """By peer, how many lists it may still lack. Raises StoreError."""
@@ -39,16 +39,16 @@ class Handover:
                 lacking[peer.name] = len(remaining)
         return lacking
 
-    async def _is_handed_over(self, peer: str, held: Held) -> bool:
+    async def _is_handed_over(self, peer: str, held: StoredList) -> bool:
         last = chunk_count(held.members) - 1
         if await self._calls.fetch_from(peer, held.space, held.hash, last) is not None:
             return True
         return await asyncio.to_thread(self._lists.chunk, held, last) is None  # corrupt here
 
-    def _certified(self, snapshot: SqliteSnapshot) -> tuple[list[Held], list[Held]]:
-        current, earlier = list[Held](), list[Held]()
+    def _certified(self, snapshot: SqliteSnapshot) -> tuple[list[StoredList], list[StoredList]]:
+        current, earlier = list[StoredList](), list[StoredList]()
         for space in certified_spaces(snapshot):
             for at, each in enumerate(final_in(snapshot, space).lists):
                 if each.hash in self._lists.of(space):
-                    (earlier if at else current).append(Held(space, each.hash, each.members))
+                    (earlier if at else current).append(StoredList(space, each.hash, each.members))
         return current, earlier

@@ -21,7 +21,7 @@ from agent.shards import shard_of
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.lists.list_file import Held, chunk_count, rows_in
+from agent.store.lists.list_file import StoredList, chunk_count, rows_in
 from agent.store.lists.marks import possibly_late
 from agent.store.snapshot import SqliteSnapshot
 
@@ -31,7 +31,7 @@ EVERY_S = 1.0  # at most
 class _Compared(NamedTuple):
     """A comparison, and the moderation that it depends on: `hidden_sum` and the erasures."""
 
-    held: Held
+    held: StoredList
     moderation: tuple[int, int]
     late: LateList
 
@@ -43,7 +43,7 @@ class LateChanges:
         self, queue: CommitQueue, scans: AsyncStore, shards: Shards, supply: Supply
     ) -> None:
         self._queue, self._scans, self._shards, self._supply = queue, scans, shards, supply
-        self._lists: set[Held] = set()
+        self._lists: set[StoredList] = set()
         self._compared: dict[bytes, _Compared] = {}
         self._moderation = Watch(queue.state, lambda its: (its.bans, its.erased, its.catalog))
         self._flushed_bans: object = None
@@ -54,19 +54,21 @@ class LateChanges:
     def committed(self, commit: Commit) -> None:
         """Schedule a comparison if the commit may need one. Call after each commit."""
         is_moderated = self._moderation.has_changed(commit.state)
-        if commit.mended:
+        if commit.repaired:
             self._compared.clear()
-        if self._lists and (is_moderated or commit.mended or any(o.late for o in commit.outcomes)):
+        if self._lists and (
+            is_moderated or commit.repaired or any(o.late for o in commit.outcomes)
+        ):
             self.loop.wake()
 
-    def expect(self, lists: Iterable[Held]) -> None:
+    def expect(self, lists: Iterable[StoredList]) -> None:
         """Set the current lists of the windows that have not expired."""
         if (current := {*lists}) != self._lists:
             self._lists = current
             self._compared = {s: each for s, each in self._compared.items() if each.held in current}
             self.loop.wake()
 
-    def of(self, held: Held) -> LateList:
+    def of(self, held: StoredList) -> LateList:
         """The differences from a list, as of the last comparison."""
         compared = self._compared.get(held.space)
         return compared.late if compared is not None and compared.held == held else NOTHING_LATE
@@ -101,7 +103,7 @@ class LateChanges:
                 retry_s = EVERY_S
         return retry_s
 
-    async def _compare(self, held: Held) -> None:
+    async def _compare(self, held: StoredList) -> None:
         state = self._queue.state
         board_window, known = state.catalog.window_of(held.space), self._compared.get(held.space)
         if board_window is None or state.marks.collects(held.space):
@@ -120,14 +122,14 @@ class LateChanges:
             if not late.members:
                 await self._queue.submit(MarkUnchanged(*held, late.lsn, state.bans))
 
-    async def _chunk_of(self, held: Held, number: int) -> bytes:
+    async def _chunk_of(self, held: StoredList, number: int) -> bytes:
         if self._shards.own:
             return await SHARD_CHUNK.ask(self._shards, 0, (held, number))
         return await self._supply.stored_chunk(held, number)
 
     def _differences(
         self,
-        held: Held,
+        held: StoredList,
         board_window: BoardWindow,
         state: State,
         job: Job,

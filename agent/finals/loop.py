@@ -31,7 +31,7 @@ from agent.replica.state import State, Watch
 from agent.retention.cutoff import Cutoff
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.repeated_read import RepeatedRead
 
 
@@ -85,11 +85,11 @@ class CertifierLoop:
         """Wake the loop if a commit has made work for it."""
         if self.certifier.committed(commit):
             self._loop.wake()
-        if self._inputs.has_changed(commit.state) or commit.mended:
+        if self._inputs.has_changed(commit.state) or commit.repaired:
             self._finds.is_requested = True
             self._loop.wake()
 
-    def fetched(self, held: Held) -> None:
+    def fetched(self, held: StoredList) -> None:
         """Wake the loop for a list that has been obtained."""
         self.certifier.fetched(held)
         self._loop.wake()

@@ -30,7 +30,7 @@ from agent.job import Job, run_job
 from agent.region.shard_client import Shards
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 
 Result = TypeVar("Result")
 
@@ -99,11 +99,11 @@ class ListMaker:
             if None not in results:
                 return [each for each in results if each is not None]
 
-    async def _write(self, copy: CopyStandings, sorting: Sorting, members: int) -> Held:
+    async def _write(self, copy: CopyStandings, sorting: Sorting, members: int) -> StoredList:
         space = sorting.space
-        base = copy.base and Held(space, copy.base.hash, copy.base.members)
+        base = copy.base and StoredList(space, copy.base.hash, copy.base.members)
 
-        def write(job: Job) -> Held:
+        def write(job: Job) -> StoredList:
             with self._lists.open(base) if base else nullcontext() as reader:
                 header, rows = merged_list(
                     copy, self._shard_members(sorting, job), reader, job.rest

@@ -18,7 +18,7 @@ from agent.gossip.frame import Call, Kind, array, integer, octets, pack, pack_se
 from agent.gossip.peer_connection import SUSPECT_S
 from agent.gossip.peers import Peers
 from agent.limits import SPACE_BYTES_MAX
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lists.old_rows import old_chunk
 
 
@@ -96,7 +96,7 @@ class FinalCalls:
         async_store = self._peers.async_store
         lists, chunk = async_store.store.lists, None
         if (members := lists.of(space).get(hash_)) is not None:
-            chunk = await asyncio.to_thread(lists.chunk, Held(space, hash_, members), number)
+            chunk = await asyncio.to_thread(lists.chunk, StoredList(space, hash_, members), number)
         return chunk or await async_store.read(
             lambda snapshot: old_chunk(snapshot.connection, space, hash_, number)
         )

@@ -27,7 +27,7 @@ from agent.job import Job
 from agent.region.shard_client import Shards
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
-from agent.store.lists.list_file import Held, Paced
+from agent.store.lists.list_file import Paced, StoredList
 
 Result = TypeVar("Result")
 
@@ -182,7 +182,9 @@ class Previews:
         expired = await self._expired_bans.find(board_window, final)
 
         def run(shards: list[Iterator[Ranked]], job: Job) -> Result:
-            with self._lists.open(Held(board_window.space, current.hash, current.members)) as base:
+            with self._lists.open(
+                StoredList(board_window.space, current.hash, current.members)
+            ) as base:
                 # This state has every erasure that the list and the sorted members reflect.
                 draft = draft_of(board_window, self._queue.state, base, current_rules=current_rules)
                 return use(draft, expired, shards, job.rest)

@@ -21,7 +21,7 @@ from agent.finals.unrevisable import moderated_after
 from agent.pace import rest_after
 from agent.region.shard_client import Shards
 from agent.store.lists.folder import ListFolder
-from agent.store.lists.list_file import Held, ListReader
+from agent.store.lists.list_file import ListReader, StoredList
 
 WAIT_S = 2.0  # of a request; `status` waits longer than this
 RETRY_S = 10.0  # an approval that is repeated within this time continues its wait
@@ -84,7 +84,9 @@ class ReviewLoop:
             self._approving.pop(space, None)
         return review
 
-    async def read_list(self, held: Held, function: Callable[[ListReader], bool]) -> bool | None:
+    async def read_list(
+        self, held: StoredList, function: Callable[[ListReader], bool]
+    ) -> bool | None:
         """See `Host`."""
 
         def read() -> bool:

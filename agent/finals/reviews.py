@@ -26,7 +26,7 @@ from agent.finals.unrevisable import may_be_outdated
 from agent.replica.final_marks import AddMarks, approval_cell
 from agent.replica.operation import Operation
 from agent.replica.state import State
-from agent.store.lists.list_file import Held, ListReader
+from agent.store.lists.list_file import ListReader, StoredList
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
@@ -43,7 +43,7 @@ class Review(NamedTuple):
 
 
 class _DryRun(NamedTuple):
-    held: Held
+    held: StoredList
     inputs: object
     number: int
     changes_prizes: bool
@@ -66,7 +66,9 @@ class Host(Protocol):
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         """Run a function over a snapshot."""
 
-    async def read_list(self, held: Held, function: Callable[[ListReader], bool]) -> bool | None:
+    async def read_list(
+        self, held: StoredList, function: Callable[[ListReader], bool]
+    ) -> bool | None:
         """Run a function over a list; None if that cannot be read."""
 
     async def submit(self, operation: Operation) -> bool:
@@ -192,9 +194,9 @@ class Reviews:
         return is_outdated
 
 
-def _list_of(space: bytes, final: Final) -> Held:
+def _list_of(space: bytes, final: Final) -> StoredList:
     assert final.in_force is not None
-    return Held(space, final.in_force.hash, final.in_force.members)
+    return StoredList(space, final.in_force.hash, final.in_force.members)
 
 
 def _inputs(space: bytes, state: State, shards: Sequence[Progress]) -> object:

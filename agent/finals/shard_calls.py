@@ -10,7 +10,7 @@ from agent.boards.finals.rows import Ranked
 from agent.finals.parts import Part
 from agent.finals.standings import Late
 from agent.region.shard_client import ShardCall, Shards
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 
 PAGE_ROWS = 1_000
 
@@ -26,7 +26,7 @@ class Survey(NamedTuple):
 
     collected: dict[bytes, str]
     pending: list[bytes]
-    lists: list[Held]
+    lists: list[StoredList]
 
 
 class LateCount(NamedTuple):
@@ -83,7 +83,7 @@ class Release(NamedTuple):
     """The end of a sort: the list made of it, if any, and its `hidden_sum` in hexadecimal."""
 
     sorting: Sorting
-    made: Held | None
+    made: StoredList | None
     hidden_sum: str
 
 
@@ -125,10 +125,10 @@ SHARD_PAGE: ShardCall[tuple[Sorting, int], list[Ranked]]
 SHARD_PAGE = ShardCall("final_page", tuple[Sorting, int], list[Ranked])
 SHARD_RELEASE: ShardCall[Release, None] = ShardCall("final_release", Release, None)
 SHARD_SEATED: ShardCall[bytes, bool] = ShardCall("final_seated", bytes, bool)
-SHARD_CHUNK: ShardCall[tuple[Held, int], bytes]
-SHARD_CHUNK = ShardCall("final_chunk", tuple[Held, int], bytes)
-SHARD_LATE: ShardCall[Held, tuple[int, list[Late]]]
-SHARD_LATE = ShardCall("final_late", Held, tuple[int, list[Late]])
+SHARD_CHUNK: ShardCall[tuple[StoredList, int], bytes]
+SHARD_CHUNK = ShardCall("final_chunk", tuple[StoredList, int], bytes)
+SHARD_LATE: ShardCall[StoredList, tuple[int, list[Late]]]
+SHARD_LATE = ShardCall("final_late", StoredList, tuple[int, list[Late]])
 
 
 async def other_parts(shards: Shards, queries: list[PartQuery]) -> list[Sequence[Part]]:

@@ -148,7 +148,7 @@ def _grouped_by(board_window: BoardWindow) -> Definition | None:
 
 def follow(pending: Mapping[bytes, PendingWindow], commit: Commit) -> None:
     """Apply a commit to the sums of closed windows."""
-    if commit.mended:
+    if commit.repaired:
         for window in pending.values():
             window.sum = None  # a repair does not report the old values, so read it again
     for outcome in commit.outcomes:

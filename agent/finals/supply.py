@@ -24,7 +24,7 @@ from agent.finals.peer_calls import ChunkMissing, FinalCalls
 from agent.job import Job, run_job
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
-from agent.store.lists.list_file import Held, chunk_count, rows_in
+from agent.store.lists.list_file import StoredList, chunk_count, rows_in
 
 logger = structlog.get_logger()
 
@@ -68,35 +68,35 @@ class Supply:
         lists: ListFolder,
         calls: FinalCalls,
         retry_s: float,
-        converted: Callable[[Held, Job], Content | None],
-        on_stored: Callable[[Held], None],
+        converted: Callable[[StoredList, Job], Content | None],
+        on_stored: Callable[[StoredList], None],
     ) -> None:
         self._queue, self._lists, self._calls, self._retry_s = queue, lists, calls, retry_s
         self._converted, self._on_stored = converted, on_stored
-        self._wanted: dict[Held, _Wanted] = {}
+        self._wanted: dict[StoredList, _Wanted] = {}
         self._are_covered = False
         self.loop = BackgroundLoop("fetching_finals", self._turn, retry_s=retry_s)
 
-    def request(self, held: Held, need: Need) -> None:
+    def request(self, held: StoredList, need: Need) -> None:
         """Have a list obtained, or replaced if it is corrupt."""
         if held not in self._wanted:
             self.loop.wake()
         wanted = self._wanted.setdefault(held, _Wanted(need))
         wanted.need = max(wanted.need, need)
 
-    def unavailable(self, held: Held) -> Unavailable:
+    def unavailable(self, held: StoredList) -> Unavailable:
         """Request a list that a revision needs, and return the error to raise meanwhile."""
         self.request(held, Need.URGENT)
         return Unavailable("busy", "the final standings are being fetched")
 
-    async def stored_chunk(self, held: Held, number: int) -> bytes:
+    async def stored_chunk(self, held: StoredList, number: int) -> bytes:
         """A chunk of a list in this shard. Raises `busy` while it is missing or corrupt."""
         if (chunk := await asyncio.to_thread(self._lists.chunk, held, number)) is None:
             self.request(held, Need.CURRENT)
             raise Unavailable("busy", "the final standings are being fetched")
         return chunk
 
-    async def wait_for(self, held: Held, timeout_s: float) -> None:
+    async def wait_for(self, held: StoredList, timeout_s: float) -> None:
         """Request a list, and wait for the end of the first attempt."""
         self.request(held, Need.URGENT)
         await is_set_within(self._wanted[held].attempted, timeout_s)
@@ -111,11 +111,11 @@ class Supply:
         """How many requested lists may still arrive."""
         return sum(not wanted.is_lost for wanted in self._wanted.values())
 
-    def has_failed(self, held: Held) -> bool:
+    def has_failed(self, held: StoredList) -> bool:
         """Whether a list is still missing after an attempt."""
         return held in self._wanted and self._wanted[held].failed_s is not None
 
-    def is_overdue(self, held: Held) -> bool:
+    def is_overdue(self, held: StoredList) -> bool:
         """Whether no agent has provided a list for too long."""
         failed_s = self._wanted[held].failed_s if held in self._wanted else None
         return failed_s is not None and time.monotonic() - failed_s >= MISSING_S
@@ -144,12 +144,12 @@ class Supply:
             wanted.due_s = now_s + max(retry_s, backoff_s, REST_TIMES * (now_s - began_s))
         return 0.0
 
-    def _order(self, held: Held) -> tuple[float, int, int]:
+    def _order(self, held: StoredList) -> tuple[float, int, int]:
         """First attempts go by need. Retries take turns, so that lost lists block no others."""
         wanted = self._wanted[held]
         return wanted.due_s, -wanted.need, held.members
 
-    async def obtain(self, held: Held) -> bool:
+    async def obtain(self, held: StoredList) -> bool:
         """Make one attempt now; returns whether the list was stored.
 
         Raises:
@@ -166,13 +166,13 @@ class Supply:
                 logger.warning("final_refused", **window_fields(held.space), error=str(error))
         return False
 
-    def _fetched(self, held: Held, job: Job) -> Content:
+    def _fetched(self, held: StoredList, job: Job) -> Content:
         return rows_in(
             job.wait(partial(self._chunk, held, number))
             for number in range(chunk_count(held.members))
         )
 
-    async def _chunk(self, held: Held, number: int) -> bytes:
+    async def _chunk(self, held: StoredList, number: int) -> bytes:
         """Once a transfer has begun, a brief outage must not discard it."""
         may_arrive = number > 0 and len(self._queue.state.ring.names()) > 1
         for _ in range(CHUNK_RETRIES if may_arrive else 0):
@@ -181,7 +181,9 @@ class Supply:
             await asyncio.sleep(self._retry_s)
         return await self._calls.chunk(held.space, held.hash, number)
 
-    def _store(self, held: Held, source: Callable[[Held, Job], Content | None], job: Job) -> bool:
+    def _store(
+        self, held: StoredList, source: Callable[[StoredList, Job], Content | None], job: Job
+    ) -> bool:
         if (content := source(held, job)) is not None:
             self._lists.add(
                 held.space,

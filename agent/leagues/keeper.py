@@ -46,7 +46,7 @@ from agent.replica.leagues import ApplyMoves, MarkSeated, OpenSeating, SeatMembe
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.store.committer import Commit
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")
@@ -188,7 +188,7 @@ class Keeper:
             self._find_leagues(state.catalog)
             self.is_due = True
         for progress in self._leagues.values():
-            if commit.mended or (state.inc, state.caught_up) != (before.inc, before.caught_up):
+            if commit.repaired or (state.inc, state.caught_up) != (before.inc, before.caught_up):
                 progress.searches, self.is_due = {}, True
             # Erasures delete cells, which changes or empties windows without any outcome.
             self.is_due |= state.erased is not before.erased or any(
@@ -287,7 +287,7 @@ class Keeper:
                 break
         return windows
 
-    async def _apply(self, progress: _Progress, decision: Decision, source: Held) -> None:
+    async def _apply(self, progress: _Progress, decision: Decision, source: StoredList) -> None:
         """Apply the remaining rows of one of a window's lists (step 1).
 
         The current list gives each member its next tier. A list that a revision replaced returns

@@ -32,7 +32,7 @@ from agent.replica.state import State
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")
@@ -79,7 +79,7 @@ class Leagues:
         self._next_turn = asyncio.Event()
         self.shard, self.shards = shards.own, shards.count
         self._lists, self._pace = async_store.store.lists, Pace(REST_TIMES_MAX)
-        self._lines: TTLCache[tuple[Held, str], DivisionLines]
+        self._lines: TTLCache[tuple[StoredList, str], DivisionLines]
         self._lines = TTLCache(CACHED_LISTS_MAX, CACHED_S)
         self._surveyed: object = None
         self._keeper = Keeper(self)

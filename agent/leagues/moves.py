@@ -11,7 +11,7 @@ from agent.boards.tiers import League
 from agent.crdt.group import tier_of_division
 from agent.crdt.slot import Kind
 from agent.shards import shard_of
-from agent.store.lists.list_file import Held, ListReader, Paced
+from agent.store.lists.list_file import ListReader, Paced, StoredList
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
@@ -30,8 +30,8 @@ class Decision(NamedTuple):
     """
 
     version: int
-    current: Held
-    replaced: list[Held]
+    current: StoredList
+    replaced: list[StoredList]
     lacks_lists: bool
     is_revising: bool
 
@@ -39,7 +39,7 @@ class Decision(NamedTuple):
 class MovesQuery(NamedTuple):
     """The members of one shard among `limit` rows of a list."""
 
-    held: Held
+    held: StoredList
     grouping: str
     offset: int
     limit: int
@@ -78,8 +78,10 @@ def decisions_in(
         if (current := final.in_force) is None:
             continue
         others = {each.hash: each.members for each in final.lists if each.hash != current.hash}
-        replaced = [Held(space, *each) for each in others.items() if each[0] in lists_of(space)]
-        held = Held(space, current.hash, current.members)
+        replaced = [
+            StoredList(space, *each) for each in others.items() if each[0] in lists_of(space)
+        ]
+        held = StoredList(space, current.hash, current.members)
         lacks_lists, is_revising = len(replaced) < len(others), not final.certified_by(())
         decisions.append(Decision(current.version, held, replaced, lacks_lists, is_revising))
     return decisions

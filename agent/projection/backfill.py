@@ -70,7 +70,7 @@ class Backfill:
         for filled in range(1 if has_more else FILL_WINDOWS_MAX):
             filling = rebuild_queue.next_filling()
             if filling is None:
-                if not self._writer.holding:
+                if not self._writer.in_full_rebuild:
                     return small + filled > 0
                 await self._swap([each for each in rebuild_queue.fillings() if each.ready])
                 break
@@ -111,7 +111,7 @@ class Backfill:
         A full rebuild instead swaps all windows together at its end.
         """
         complete = [*filter(self._is_complete, fillings)]
-        if complete and not self._writer.holding:
+        if complete and not self._writer.in_full_rebuild:
             await self._swap(complete)
         return bool(complete)
 
@@ -267,7 +267,7 @@ class Backfill:
                 change, changed = Change(), []
             self.windows.rebuild_queue.swap(self._window_of(filling), change)
             changed.append(filling)
-        if self._writer.holding:
+        if self._writer.in_full_rebuild:
             await self._writer.finish(change)
         else:
             await self._writer.write(change)

@@ -1,8 +1,8 @@
 """Conditional writer: changes Redis only if it has the expected watermark, and renews the lease.
 
 All of the projector's changes go through this writer, and each advances the watermark. The expected
-watermark is the live one or, during a full rebuild (`holding`), the one in the progress
-key. On a mismatch nothing is changed and `Moved` is raised.
+watermark is the live one or, during a full rebuild (`in_full_rebuild`), the one in the progress
+key. On a mismatch nothing is changed and `WatermarkMismatch` is raised.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ RENEWALS_PER_LEASE = 4
 RELEASE_ATTEMPTS = 3  # a delayed change may still advance the watermark
 
 
-class Moved(Exception):
+class WatermarkMismatch(Exception):
     """The watermark is not the expected one. Nothing was changed; read the watermark again."""
 
 
 class ConditionalWriter:
     """Applies changes to Redis one at a time; each renews the lease.
 
-    Raises `Moved` if Redis has a different watermark. After redis.exceptions.RedisError or OSError
+    Raises `WatermarkMismatch` if Redis has a different watermark. After RedisError or OSError
     the change may or may not have been applied, so the caller must reread the watermark.
     """
 
@@ -55,7 +55,7 @@ class ConditionalWriter:
         self._now_ms = now_ms
         self._on_move = on_move
         self._watermark: Watermark | None = None
-        self.holding = False
+        self.in_full_rebuild = False
         self.changes = 0
 
     @property
@@ -87,7 +87,7 @@ class ConditionalWriter:
 
     def adopt(self, watermark: Watermark) -> None:
         """Expect this live watermark from now on."""
-        self._watermark, self.holding = watermark, False
+        self._watermark, self.in_full_rebuild = watermark, False
 
     async def rename_log(self, log: int) -> None:
         """Write the new id of this agent's log into the watermark."""
@@ -96,7 +96,7 @@ class ConditionalWriter:
         change = Change()
         fields = {"log": str(log)} | moved.steps_of()
         change.fields(
-            self.client.keys.progress if self.holding else self.client.keys.watermark,
+            self.client.keys.progress if self.in_full_rebuild else self.client.keys.watermark,
             fields,
         )
         await self._apply(change, self._guards(), moved)
@@ -106,7 +106,7 @@ class ConditionalWriter:
         change = Change()
         change.fields(self.client.keys.watermark, watermark.fields())
         await self._apply(change, {self.client.keys.watermark: replaced.guard()}, watermark)
-        self.holding = False
+        self.in_full_rebuild = False
 
     async def begin(self, watermark: Watermark, live: Fields, progress: Fields) -> None:
         """Begin a full rebuild, if neither hash has changed since it was read."""
@@ -119,7 +119,7 @@ class ConditionalWriter:
             self.client.keys.watermark: guard_in(live),
         }
         await self._apply(change, guards, watermark)
-        self.holding = True
+        self.in_full_rebuild = True
 
     async def write(
         self, change: Change, moved: Watermark | None = None, *, head: bool = False
@@ -132,7 +132,7 @@ class ConditionalWriter:
         moved = moved or self.next()
         fields = moved.steps_of() | (moved.includes() if head else {})
         change.fields(
-            self.client.keys.progress if self.holding else self.client.keys.watermark,
+            self.client.keys.progress if self.in_full_rebuild else self.client.keys.watermark,
             fields,
         )
         await self._apply(change, self._guards(), moved)
@@ -143,7 +143,7 @@ class ConditionalWriter:
         change.unlink(self.client.keys.progress)
         change.fields(self.client.keys.watermark, moved.fields())
         await self._apply(change, self._guards(), moved)
-        self.holding = False
+        self.in_full_rebuild = False
 
     async def with_lease(
         self,
@@ -176,7 +176,7 @@ class ConditionalWriter:
                 raise each
         return cast("Result", result)
 
-    async def give_up(self, claim: Claim) -> bool:
+    async def release_lease(self, claim: Claim) -> bool:
         """Release the lease if `claim` holds it, so that another agent can take over immediately.
 
         Returns whether it was released. `batch` advances too, so that a delayed change can't renew
@@ -204,13 +204,13 @@ class ConditionalWriter:
 
     def _guards(self) -> dict[str, Guard]:
         guard = self.watermark.guard()
-        if self.holding:
+        if self.in_full_rebuild:
             return {self.client.keys.progress: guard, self.client.keys.watermark: ABSENT}
         return {self.client.keys.watermark: guard}
 
     async def _apply(self, change: Change, guards: dict[str, Guard], moved: Watermark) -> None:
         if not await change.apply(self.client, guards):
-            raise Moved
+            raise WatermarkMismatch
         self.changes += 1
         self._watermark = moved
         self._on_move()

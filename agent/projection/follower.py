@@ -164,7 +164,7 @@ class Follower:
         if change:
             await self._writer.write(change)
         await self.yesterday.update()
-        if not self._writer.holding:
+        if not self._writer.in_full_rebuild:
             self._computed_windows.begin_due(asyncio.get_running_loop().time())
         return done
 

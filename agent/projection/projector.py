@@ -20,7 +20,7 @@ from redis.exceptions import RedisError
 from agent.boards.catalog import BoardWindow
 from agent.config import Config
 from agent.projection.clamping import check_clamping
-from agent.projection.conditional_writer import ConditionalWriter, Moved
+from agent.projection.conditional_writer import ConditionalWriter, WatermarkMismatch
 from agent.projection.decision import (
     Decision,
     Follow,
@@ -354,7 +354,7 @@ class Projector:
             if self._phase not in (Phase.DOWN, Phase.REFUSED):
                 with suppress(RedisError, OSError):  # on failure, the lease expires by itself
                     async with asyncio.timeout(RELEASE_TIMEOUT_S):
-                        await self._writer.give_up(self._claim(self._parts.state()))
+                        await self._writer.release_lease(self._claim(self._parts.state()))
 
     async def _run(self) -> NoReturn:
         loop = asyncio.get_running_loop()
@@ -363,10 +363,10 @@ class Projector:
             began_s = loop.time()
             try:
                 await self._decide_and_follow()
-            except (Moved, ClockWentBack) as error:
+            except (WatermarkMismatch, ClockWentBack) as error:
                 if self._follower is not None:
                     self._follower.invalidate()
-                if isinstance(error, Moved):
+                if isinstance(error, WatermarkMismatch):
                     self._parts.counts.mismatches += 1
                     logger.info("projection_watermark_moved")
                 else:
@@ -423,7 +423,7 @@ class Projector:
             case _:
                 assert_never(decision)
         self._projected_log = claim.log
-        self._enter(Phase.REBUILDING if self._writer.holding else Phase.FOLLOWING)
+        self._enter(Phase.REBUILDING if self._writer.in_full_rebuild else Phase.FOLLOWING)
         await self._follow(self._follower)
 
     def _decide(self, live: Fields, progress: Fields, state: State) -> Decision:
@@ -456,7 +456,7 @@ class Projector:
                 )
             busy = not await follower.update_due() or busy
             busy = await follower.backfill.fill() or busy
-            if self._phase == Phase.REBUILDING and not self._writer.holding:
+            if self._phase == Phase.REBUILDING and not self._writer.in_full_rebuild:
                 self._enter(Phase.FOLLOWING)
             busy = await follower.profiles.fill() or busy
             busy = await follower.yesterday.purge() or busy

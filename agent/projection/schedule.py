@@ -33,7 +33,7 @@ def open_windows(series: Series, now_ms: int) -> list[Window]:
     return windows
 
 
-def next_look_ms(
+def next_update_ms(
     board: Board, windows: Iterable[tuple[BoardWindow, bool]], now_ms: int
 ) -> int | None:
     """The next time at which one of a board's windows must be added, moved or removed.
@@ -78,7 +78,7 @@ class Schedule(Generic[Item]):
             self._due_ms[item] = at_ms
             heappush(self._heap, (at_ms, item))
 
-    def sooner(self, item: Item, at_ms: int | None) -> None:
+    def put_if_earlier(self, item: Item, at_ms: int | None) -> None:
         """Make an item due at this time, unless it is due earlier."""
         if at_ms is not None and at_ms < self._due_ms.get(item, at_ms + 1):
             self.put(item, at_ms)

@@ -23,7 +23,7 @@ from agent.projection.memory import Memory
 from agent.projection.policy import Policy
 from agent.projection.projected import Projected
 from agent.projection.rebuild_queue import RebuildQueue
-from agent.projection.schedule import AHEAD_MS, Schedule, next_look_ms, open_windows
+from agent.projection.schedule import AHEAD_MS, Schedule, next_update_ms, open_windows
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Included, MaterialisedWindow, WindowId
 from agent.projection.window_index import window_index
@@ -171,7 +171,7 @@ class MaterialisedWindows:
 
     def _schedule(self, board: Board) -> None:
         windows = ((window.board_window, window.stored) for window in self.of(board.name))
-        self._next_updates.put(board.name, next_look_ms(board, windows, self._now_ms()))
+        self._next_updates.put(board.name, next_update_ms(board, windows, self._now_ms()))
 
     def _write_index(self, name: str, change: Change) -> None:
         """Update a board's window index, in the change that adds or removes its windows."""
@@ -452,7 +452,7 @@ class MaterialisedWindows:
             self._write_index(board_window.board.name, change)
         if not window.stored:
             window.stored = True
-            self._next_updates.sooner(window.id[0], window.board_window.expires_ms)
+            self._next_updates.put_if_earlier(window.id[0], window.board_window.expires_ms)
         return window
 
     def put(self, change: Change, members: Iterable[Projected]) -> int:

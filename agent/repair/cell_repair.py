@@ -166,9 +166,9 @@ class CellRepair:
         peers = self._peers
         erased = peers.state.erased  # read first: a tombstone may be among the lost cells
         repair = repair_of({key: cell.row for key, (cell, _, _) in corrupt.items()}, verdicts)
-        if repair.rows or repair.correction:
+        if repair.rows or repair.fix:
             await peers.queue.submit(repair)
-            if repair.correction:  # the agent's own ring entry may have been deleted
+            if repair.fix:  # the agent's own ring entry may have been deleted
                 await peers.queue.submit(peers.announcement())
             self._restored()
         for key, verdict in verdicts.items():
@@ -216,9 +216,9 @@ def _read(snapshot: SqliteSnapshot, key: Key) -> _CorruptCell | None:
         return None
     total = others = None
     if slot[:1] and slot[0] in _IN_TOTALS:
-        _, total = next(snapshot.totals_kept(space, member, member + b"\0"), (member, None))
+        _, total = next(snapshot.stored_totals(space, member, member + b"\0"), (member, None))
         if total is not None:
-            others = snapshot.added_up(space, member, without=slot)
+            others = snapshot.computed_total(space, member, without=slot)
     return Stored(*stored, 0), total, others
 
 

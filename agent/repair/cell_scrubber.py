@@ -355,7 +355,7 @@ class CellScrubber:
         if result.flips or result.missing:
             logger.error("root_or_cell_count_wrong", missing_cells=result.missing)
         if result:
-            await self._peers.queue.submit(RepairCorrupt(correction=result.correction()))
+            await self._peers.queue.submit(RepairCorrupt(fix=result.fix()))
             self.counts.sums += len(result.sums) + len(result.totals)
         await self._quarantine(result.impossible)
 

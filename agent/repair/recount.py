@@ -26,7 +26,7 @@ from agent.store.lookup import above, fetch_all
 from agent.store.runs import Sums, counted_sums, stored_sums
 from agent.store.snapshot import SqliteSnapshot, intact_total
 from agent.store.tables import CELL_COLUMNS
-from agent.store.total_fold import Adding
+from agent.store.total_fold import TotalFold
 
 PAGE_CELLS = 500  # read at a time by a recount
 MEMBERS_MAX = 10_000  # corrected at a time; the next recount finds the others
@@ -73,7 +73,7 @@ class Recount:
     def __bool__(self) -> bool:
         return bool(self.sums or self.totals or self.flips or self.missing or self.missing_records)
 
-    def correction(self) -> SumsFix:
+    def fix(self) -> SumsFix:
         """The change that corrects the sums."""
         return SumsFix(
             runs={run: counted.minus(kept) for run, kept, counted in self.sums},
@@ -130,7 +130,7 @@ class Recounting:
     ) -> tuple[int, bytes | None]:
         """Check about a page of whole members; returns the number of cells and the next member."""
         result, retracted = self.result, partial(tables.retracted, space)
-        counted: dict[bytes, Adding] = {}
+        counted: dict[bytes, TotalFold] = {}
         corrupt_members: set[bytes] = set()
         cells, last, following = 0, None, None
         for cell in _cells_from(tables.connection, run, space, self._member):
@@ -148,7 +148,7 @@ class Recounting:
                 result.impossible.append(row.key)
             if row.slot[0] in TALLIED_KINDS:
                 if row.member not in counted:
-                    counted[row.member] = Adding(row.member, retracted)
+                    counted[row.member] = TotalFold(row.member, retracted)
                 counted[row.member].add(row.slot, row.value)
         if not is_own(space) and not tables.collects(space):
             stored = _totals(tables.connection, run, self._member, following)

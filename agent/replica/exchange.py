@@ -191,7 +191,7 @@ class LogSnapshot(Protocol):
     def read_to(self, log: int) -> int | None:
         """How far a peer's log was read; None if not at all."""
 
-    def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
+    def rows_to_send_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
         """At most `limit` log entries above `lsn`, in order; None for a superseded one."""
 
 
@@ -253,7 +253,7 @@ def build_chunk(
     newest, size, unscanned = snapshot.newest_lsn, 0, limits.scanned_max
     for low, high in snapshot.stamps.uncovered(start, newest, covered, limits.scanned_max):
         to = low
-        for lsn, row in snapshot.news_after(low, min(high - low, unscanned)):
+        for lsn, row in snapshot.rows_to_send_after(low, min(high - low, unscanned)):
             if lsn > high:
                 break
             if row is not None and row.seq > covered.get(row.inc, 0) and not records.imply(row):

@@ -228,7 +228,7 @@ class RepairCorrupt(_Rows, StoreOperation):
     """
 
     rows: tuple[Row, ...] = ()
-    correction: SumsFix | None = None
+    fix: SumsFix | None = None
     lost: frozenset[int] = frozenset()
 
 

@@ -109,7 +109,7 @@ class Cutoff:
 
     def committed(self, commit: Commit) -> None:
         """Follow the changes made before the cutoff. Call after each commit."""
-        if commit.mended:
+        if commit.repaired:
             self._release()
         if self._cutoff_s is not None:
             for outcome in commit.outcomes:

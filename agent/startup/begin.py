@@ -33,7 +33,7 @@ from agent.startup.identity import (
     running_copy,
 )
 from agent.store.identity import Identity, random_id
-from agent.store.schema import damage
+from agent.store.schema import describe_error
 from agent.store.sqlite import SqliteStore
 from agent.store.token import STARTS_KEPT, Token, file_id, read_token, system_id, write_token
 
@@ -100,7 +100,7 @@ async def begin(
     try:
         store.begin(boot.nonce, *start)
     except sqlite3.Error as error:
-        raise StoreError(f"cannot write {store.path}: {damage(error)}") from error
+        raise StoreError(f"cannot write {store.path}: {describe_error(error)}") from error
     except OSError as error:
         raise StoreError(f"cannot write {store.path}: {error.strerror}") from error
     life = store.life

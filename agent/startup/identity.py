@@ -17,7 +17,7 @@ from agent.crdt.member_status import Status
 from agent.errors import ExchangeRefused
 from agent.replica.exchange import Boot
 from agent.replica.membership import Cause, Confirmation, Retirement, Ring
-from agent.store.identity import Identity, Life
+from agent.store.identity import Identity, LastProcess
 from agent.store.token import Token
 
 Answer: TypeAlias = Confirmation | ExchangeRefused
@@ -38,7 +38,7 @@ class Evidence:
     system: identifies the running operating system; empty if that is unknown.
     """
 
-    life: Life
+    life: LastProcess
     file: str
     token: Token | None
     identity_marker: tuple[int, int] | None

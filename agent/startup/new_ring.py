@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.errors import StoreError
-from agent.store.lock import give, make_folder
+from agent.store.lock import copy_owner, make_folder
 
 DECLARATION = "new-ring"
 
@@ -20,7 +20,7 @@ def declare_new_ring(folder: Path) -> None:
     try:
         make_folder(folder)
         (folder / DECLARATION).touch()
-        give(folder / DECLARATION, folder)
+        copy_owner(folder / DECLARATION, folder)
     except OSError as error:
         raise StoreError(f"{folder}: cannot be written: {error.strerror}") from error
 

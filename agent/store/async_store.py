@@ -15,7 +15,7 @@ from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError
 from agent.replica.exchange import LogSnapshot
 from agent.store.brief_reader import BriefReader
-from agent.store.schema import damage, is_damage, open_reader
+from agent.store.schema import describe_error, is_corruption, open_reader
 from agent.store.snapshot import BeyondTail, SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 
@@ -25,7 +25,7 @@ LOOKUP_CACHE_KIB = 32 * 1024  # for `read_briefly`: the inner pages of `cells`, 
 FLUSH_QUIET_S = 1.0
 # Checks (one per FLUSH_QUIET_S) between flushes under continuous writes. Much of a flush's cost is
 # fixed, and recovery time is bounded by the memtable's size instead.
-LOOKS_MAX = 240
+FLUSH_CHECKS_MAX = 240
 READS_MAX = 2 * THREADS  # reads in flight; limits the results queued for a busy event loop
 
 
@@ -94,8 +94,8 @@ class AsyncStore:
 
     def _error_of(self, error: sqlite3.Error) -> StoreError:
         """Convert a SQLite error. If the file is corrupt, also make `watch` raise."""
-        reason = f"{self.store.path}: {damage(error)}"
-        if is_damage(error):
+        reason = f"{self.store.path}: {describe_error(error)}"
+        if is_corruption(error):
             self._damage = reason
             self._damaged.set()
         return StoreError(reason)
@@ -144,11 +144,11 @@ class AsyncStore:
             raise StoreError(f"{self.store.path}: {error}") from error
 
     async def flush_when_quiet(self, every_s: float = FLUSH_QUIET_S) -> None:
-        """Flush if nothing was committed since the last check, or after LOOKS_MAX checks.
+        """Flush if nothing was committed since the last check, or after FLUSH_CHECKS_MAX checks.
 
         This keeps the tables current for operators who query the file, and the next startup short.
         """
-        checks, number = LOOKS_MAX, -1
+        checks, number = FLUSH_CHECKS_MAX, -1
 
         async def flush_if_due() -> float:
             nonlocal checks, number
@@ -156,7 +156,9 @@ class AsyncStore:
             checks, before, number = checks + 1, number, self.store.view.number
             if await self._on_tables(self.store.flush_sealed):
                 checks, number = 0, -1  # a writer that waited for that flush is not idle
-            elif (number == before or checks >= LOOKS_MAX) and not self.store.tables_are_reserved:
+            elif (
+                number == before or checks >= FLUSH_CHECKS_MAX
+            ) and not self.store.tables_are_reserved:
                 checks = 0
                 await self._on_tables(partial(self.store.flush, is_routine=True))
                 await self._on_tables(self.store.sweep)

@@ -28,7 +28,7 @@ from agent.store.backup_format import (
     Backup,
     Progress,
     begins_with,
-    in_silence,
+    no_progress,
     pack,
     unpack,
     verify,
@@ -38,14 +38,14 @@ from agent.store.gradual_files import remove_gradually, sync_step
 from agent.store.identity import Identity
 from agent.store.journal import Segment, segments
 from agent.store.lists.folder import RestoredLists, list_files, lists_folder
-from agent.store.lock import give, sync_file, sync_folder
+from agent.store.lock import copy_owner, sync_file, sync_folder
 from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep
 from agent.store.schema import (
     APPLICATION_ID,
     CORRUPTION_REMEDY,
     checkpoint,
-    damage,
+    describe_error,
     open_reader,
     open_writer,
 )
@@ -74,7 +74,7 @@ def write_backup(  # noqa: PLR0913 -- independent keyword options
     target: Path,
     taken_ms: int,
     *,
-    progress: Progress = in_silence,
+    progress: Progress = no_progress,
     overwrite: bool = False,
     with_lists: bool = True,
     gradually: bool = False,
@@ -119,7 +119,7 @@ def write_backup(  # noqa: PLR0913 -- independent keyword options
         temporary.replace(target)
         sync_folder(target.parent)
     except sqlite3.Error as error:  # for example, the copy's disk is full
-        raise StoreError(f"{target}: cannot be written: {damage(error)}") from error
+        raise StoreError(f"{target}: cannot be written: {describe_error(error)}") from error
     except OSError as error:
         raise StoreError(f"{target}: cannot be written: {error.strerror or error}") from error
     finally:
@@ -134,7 +134,7 @@ def adopt(
     path: Path,
     database: Path,
     identity_above: Callable[[int], Identity],
-    progress: Progress = in_silence,
+    progress: Progress = no_progress,
     former_ring: str = "",
 ) -> Adopted:
     """Make an agent's database from a backup; an existing one is renamed, never deleted.
@@ -162,13 +162,13 @@ def adopt(
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         with fresh.open("rb+") as file:
             sync_file(file.fileno())
-        give(fresh, database if database.exists() else database.parent)
+        copy_owner(fresh, database if database.exists() else database.parent)
         moved_to = _move_aside(database)
         fresh.replace(database)
         sync_folder(database.parent)
         lists.publish()  # last: they may hold names that the replaced database had erased
     except sqlite3.Error as error:
-        raise StoreError(f"{database}: cannot be written: {damage(error)}") from error
+        raise StoreError(f"{database}: cannot be written: {describe_error(error)}") from error
     except OSError as error:
         raise StoreError(f"{database}: cannot be written: {error.strerror or error}") from error
     finally:
@@ -178,7 +178,7 @@ def adopt(
 
 
 @contextmanager
-def opened(path: Path, progress: Progress = in_silence) -> Iterator[tuple[Backup, Tables]]:
+def opened(path: Path, progress: Progress = no_progress) -> Iterator[tuple[Backup, Tables]]:
     """Open the state in a backup or a `tallyring.db`, through a private copy.
 
     Raises:
@@ -204,7 +204,7 @@ def opened(path: Path, progress: Progress = in_silence) -> Iterator[tuple[Backup
             yield backup, Tables(connection)
 
 
-def where_aside(database: Path) -> Path:
+def before_restore_path(database: Path) -> Path:
     """The first unused `.before-restore-N` path for a database."""
     number = 1
     while (candidate := _append_suffix(database, f".before-restore-{number}")).exists():
@@ -251,7 +251,7 @@ def _copy_tables(database: Path, copy: Path, progress: Progress, remedy: str) ->
             source.execute("COMMIT")  # the agent cannot checkpoint while this is open
             is_intact = target.execute("PRAGMA quick_check(1)").fetchone()[0] == "ok"
     except sqlite3.Error as error:
-        raise StoreError(f"{database}: {damage(error, remedy)}") from error
+        raise StoreError(f"{database}: {describe_error(error, remedy)}") from error
     if not is_intact:
         # The check's output lists pages, which does not help an operator.
         raise StoreError(f"{database}: is corrupt (integrity check failed): {remedy}")
@@ -345,7 +345,7 @@ def _move_aside(database: Path) -> Path | None:
     """Keep a database under another name, after replaying its journal if possible."""
     if not database.exists():
         return None
-    moved_to = where_aside(database)
+    moved_to = before_restore_path(database)
     with suppress(sqlite3.Error, StoreError), closing(open_writer(database)) as connection:
         problem, journal = recover(connection, database)
         end_journal(journal, is_needed=bool(problem))

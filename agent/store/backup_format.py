@@ -45,7 +45,7 @@ AsOf: TypeAlias = dict[str, int | None]
 """By region, the time up to which a backup has its writes; None if that is unknown."""
 
 
-def in_silence(_stage: str, _done: int, _total: int) -> None:
+def no_progress(_stage: str, _done: int, _total: int) -> None:
     """A Progress that reports nothing."""
 
 
@@ -85,7 +85,7 @@ def begins_with(path: Path, magic: bytes) -> bool:
         return file.read(len(magic)) == magic
 
 
-def verify(path: Path, progress: Progress = in_silence) -> tuple[Backup, bytes]:
+def verify(path: Path, progress: Progress = no_progress) -> tuple[Backup, bytes]:
     """Verify a whole backup, and return its header and SHA-256.
 
     Raises:

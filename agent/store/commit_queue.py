@@ -38,7 +38,7 @@ LANE_COST_MAX = 100_000
 # Client requests up to this cost do not queue behind larger ones.
 SMALL_COST_MAX = 100
 # Writes above this cost are applied on a reader thread; the writer only commits the result.
-COUNTED_BESIDE_COST_MIN = 1_000
+OFFLOADED_COST_MIN = 1_000
 # A commit has a fixed cost, and takes the interpreter lock from reads. Under many reads, commits of
 # fewer entries than this are therefore kept apart by a gap that grows with the reads per second.
 GATHERED_COST_MAX = 16
@@ -148,7 +148,7 @@ class CommitQueue:
             wait_s = 1 + lane.cost // COST_PER_S
             hint = f"try again in {wait_s} s"
             raise Unavailable("busy", reason, hint=hint, retry_after_s=wait_s)
-        if cost > COUNTED_BESIDE_COST_MIN and isinstance(operation, Write) and self._async_store:
+        if cost > OFFLOADED_COST_MIN and isinstance(operation, Write) and self._async_store:
             lane.cost += cost
             try:
                 async with self._counting:  # the next large write must see this one's changes

@@ -42,7 +42,7 @@ class Commit(msgspec.Struct):
     failures: why transactions failed, if any did.
     damaged: cells that were found to be corrupt.
     replaced: why this batch started a new incarnation; None if it did not.
-    mended: whether corrupt cells were replaced or deleted; no outcome shows that.
+    repaired: whether corrupt cells were replaced or deleted; no outcome shows that.
     """
 
     state: State
@@ -55,7 +55,7 @@ class Commit(msgspec.Struct):
     failures: list[str] = []
     damaged: list[Key] = []
     replaced: Retirement | None = None
-    mended: bool = False
+    repaired: bool = False
 
 
 class Committer:
@@ -242,10 +242,10 @@ class Committer:
         """Replace corrupt cells, and reload the state."""
         before = self.state
         rows = [row for row in operation.rows if is_possible(row)]
-        changed = self._store.repair(rows, operation.correction)
+        changed = self._store.repair(rows, operation.fix)
         self.state = self._store.state().updated(times=before.times)
         commit.rows += self.state.lsn - before.lsn
-        commit.mended = True
+        commit.repaired = True
         return Merged(True, changed)
 
     def _failure(self, commit: Commit, error: Exception) -> Refused:
@@ -254,9 +254,11 @@ class Committer:
         Raises:
             StoreError: the file is corrupt, so a retry cannot help.
         """
-        damage = self._store.damage(error) if isinstance(error, sqlite3.Error) else None
-        if damage is not None:
-            raise damage from error
+        corruption = (
+            self._store.corruption_error(error) if isinstance(error, sqlite3.Error) else None
+        )
+        if corruption is not None:
+            raise corruption from error
         commit.failures.append(f"{type(error).__name__}: {error}")
         if isinstance(error, DamagedCell):
             commit.damaged.append(error.key)
@@ -290,7 +292,7 @@ def _transactions(operations: Sequence[Operation]) -> Iterator[Sequence[Operatio
 class Store(Protocol):
     """The contract of a store, in SQLite or in memory."""
 
-    def damage(self, error: sqlite3.Error) -> StoreError | None:
+    def corruption_error(self, error: sqlite3.Error) -> StoreError | None:
         """The error to exit with if the file is corrupt; otherwise None."""
 
     @property
@@ -323,7 +325,7 @@ class Store(Protocol):
     def drop_spaces(self, spaces: Sequence[bytes]) -> int:
         """Remove whole spaces durably, as `commit` does; returns how many cells they had."""
 
-    def repair(self, rows: Sequence[Row], correction: SumsFix | None) -> int:
+    def repair(self, rows: Sequence[Row], fix: SumsFix | None) -> int:
         """Replace corrupt cells with rows and correct sums, in one transaction."""
 
     def mark_unchanged(self, mark: MarkUnchanged) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from agent.store.backup import where_aside
+from agent.store.backup import before_restore_path
 from agent.store.lock import device_and_inode, sync_folder
 
 TEMPORARY_SUFFIX = ".written-back"
@@ -76,7 +76,7 @@ class Disk:
             return None
         target = self._database
         if device_and_inode(target) not in ("", self._ids[target]):
-            target = where_aside(target)
+            target = before_restore_path(target)
         target.parent.mkdir(parents=True, exist_ok=True)
         temporary = target.with_name(target.name + TEMPORARY_SUFFIX)
         temporary.unlink(missing_ok=True)

@@ -222,7 +222,7 @@ def end_journal(journal: Iterable[Segment], *, is_needed: bool) -> None:
     """Remove a journal, or rename it for an operator if it is needed."""
     for segment in journal:
         if is_needed and not segment.is_empty:
-            segment.set_aside()
+            segment.quarantine()
         else:
             segment.remove()
 

@@ -27,7 +27,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Life:
+class LastProcess:
     """The last process that wrote to a file, as the file records it.
 
     boot: the number of that process; 0 for a new file.

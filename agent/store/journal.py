@@ -144,7 +144,7 @@ class Segment:
         self.path.unlink(missing_ok=True)
         os.close(self.file)
 
-    def set_aside(self) -> None:
+    def quarantine(self) -> None:
         """Rename the file, so that nothing reads it again."""
         self.path.replace(self.path.with_name(self.path.name.replace(SUFFIX, UNUSED)))
         os.close(self.file)

@@ -42,7 +42,7 @@ def locked(
         is_new = not lock.exists()
         handle = os.open(lock, os.O_CREAT | os.O_RDWR, 0o600)
         if is_new:
-            give(lock, folder)
+            copy_owner(lock, folder)
     except OSError as error:
         raise StoreError(f"{folder}: cannot be used: {error.strerror}") from error
     try:
@@ -97,7 +97,7 @@ def _is_flushing(folder: Path) -> bool:
         return isinstance(error, BlockingIOError)
 
 
-def give(new: Path, like: Path) -> None:
+def copy_owner(new: Path, like: Path) -> None:
     """When running as root, give a new file or folder the same owner as `like`.
 
     Raises:
@@ -113,7 +113,7 @@ def make_folder(folder: Path) -> None:
     if not folder.is_dir():
         make_folder(folder.parent)
         folder.mkdir(exist_ok=True)
-        give(folder, folder.parent)
+        copy_owner(folder, folder.parent)
 
 
 def write_all(handle: int, data: bytes) -> None:

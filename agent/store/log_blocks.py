@@ -25,7 +25,7 @@ from zlib import crc32
 
 import msgspec
 
-from agent.store.backup_format import Progress, in_silence
+from agent.store.backup_format import Progress, no_progress
 
 BLOCK_LSNS = 1_024  # part of the file format
 _CHECKSUM_BYTES = 4
@@ -93,7 +93,7 @@ def update_log(db: sqlite3.Connection, added: Iterable[Entry], stale_lsns: Itera
     db.executemany("REPLACE INTO log_stale VALUES (?, ?)", bitmaps)
 
 
-def purge_log(db: sqlite3.Connection, progress: Progress = in_silence) -> None:
+def purge_log(db: sqlite3.Connection, progress: Progress = no_progress) -> None:
     """Leave exactly one entry for each cell, and so no name of a deleted one. In a transaction."""
     count = digest = 0
     query = f"SELECT CAST(entries AS BLOB), {_BITMAP} {_BLOCKS} WHERE number = ?"
@@ -113,7 +113,7 @@ def purge_log(db: sqlite3.Connection, progress: Progress = in_silence) -> None:
         rebuild_log(db, progress)
 
 
-def rebuild_log(db: sqlite3.Connection, progress: Progress = in_silence) -> None:
+def rebuild_log(db: sqlite3.Connection, progress: Progress = no_progress) -> None:
     """Write the whole log from `cells`. In a transaction."""
     (cells,) = db.execute("SELECT ifnull(max(cells + 0), 0) FROM state").fetchone()
     db.execute("DELETE FROM log_blocks")

@@ -22,7 +22,7 @@ class ManualClock:
     """A clock that advances only when it is set. Any thread may use it.
 
     Args:
-        file: where `keep` saves the time; None disables saving.
+        file: where `save` saves the time; None disables saving.
     """
 
     def __init__(self, start_ms: int, file: Path | None = None) -> None:
@@ -65,7 +65,7 @@ class ManualClock:
             )
         self._ms = ms
 
-    def keep(self) -> None:
+    def save(self) -> None:
         """Store the time for the next start. Blocks; may be called from any thread.
 
         A failure is logged and does not affect the clock.

@@ -13,7 +13,7 @@ from agent.shards import ShardId
 from agent.store.backup import opened
 from agent.store.journal import SUFFIX
 from agent.store.lock import DATABASE
-from agent.store.schema import damage, open_reader
+from agent.store.schema import describe_error, open_reader
 from agent.store.snapshot import view_of
 from agent.store.split import database_of, is_joining, with_shards
 from agent.store.tables import Tables
@@ -68,7 +68,9 @@ def _check_replaced(config: Config, old: Path, shard: ShardId) -> None:
                     f" {DATABASE}* from {old.parent} to a safe place and run this command again"
                 )
     except sqlite3.Error as error:
-        raise StoreError(f"{old}: cannot be compared with its shards: {damage(error)}") from error
+        raise StoreError(
+            f"{old}: cannot be compared with its shards: {describe_error(error)}"
+        ) from error
 
 
 def _lacks(database: Path, vv: Mapping[int, int]) -> bool:

@@ -87,7 +87,7 @@ class Recent(NamedTuple):
             batches.append(batch)
         return batches[::-1]
 
-    def news_after(self, lsn: int, limit: int) -> list[tuple[int, Row | None]] | None:
+    def rows_to_send_after(self, lsn: int, limit: int) -> list[tuple[int, Row | None]] | None:
         """Return up to `limit` log entries above `lsn` for a peer, or None as `since` does.
 
         Superseded rows and counters that a record implies are None. Finding the superseded ones

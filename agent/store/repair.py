@@ -63,22 +63,22 @@ def repair_cell(db: sqlite3.Connection, row: Row) -> bool:
     return True
 
 
-def correct(db: sqlite3.Connection, correction: SumsFix) -> None:
+def correct(db: sqlite3.Connection, fix: SumsFix) -> None:
     """Correct sums in the caller's transaction. Adding differences preserves concurrent writes.
 
     A member whose total is recomputed gets a new log entry, so that the projection updates it.
     """
-    for number, change in correction.runs.items():
+    for number, change in fix.runs.items():
         add_sums(db, number, change)
-    add_to_root(db, Sums(correction.flips, correction.cells, correction.records))
+    add_to_root(db, Sums(fix.flips, fix.cells, fix.records))
     runs = Runs(db)
-    for space, member in correction.members:
+    for space, member in fix.members:
         if run := runs.first(space):
             _republish_total(db, run, member)
-    for key in correction.dropped:
+    for key in fix.dropped:
         if stored := find_cell(runs, key):
             _delete_corrupt(db, *stored)
-    forget_empty(db, {key[0] for key in correction.dropped})
+    forget_empty(db, {key[0] for key in fix.dropped})
 
 
 def _delete_corrupt(db: sqlite3.Connection, run: int, row: Row, mark: int) -> None:

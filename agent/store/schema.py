@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING
 
 from agent.crdt.fingerprint import fingerprint
 from agent.errors import StoreError
-from agent.store.backup_format import Progress, in_silence
+from agent.store.backup_format import Progress, no_progress
 from agent.store.key_index import rebuild_hashes
 from agent.store.log_blocks import rebuild_log
 from agent.store.migration_room import check_room
@@ -167,7 +167,7 @@ CREATE INDEX IF NOT EXISTS final_feed_marks ON final_feed (mark)
 """
 
 
-def upgrade(db: sqlite_utils.Database, version: str, progress: Progress = in_silence) -> None:
+def upgrade(db: sqlite_utils.Database, version: str, progress: Progress = no_progress) -> None:
     """Run one migration, within a transaction."""
     connection = db.conn
     assert connection is not None
@@ -197,7 +197,7 @@ def _add_fingerprints(connection: sqlite3.Connection) -> None:
     connection.execute("UPDATE state SET root = ?, cells = (SELECT count(*) FROM cells)", (root,))
 
 
-def summarize_runs(connection: sqlite3.Connection, progress: Progress = in_silence) -> Sums:
+def summarize_runs(connection: sqlite3.Connection, progress: Progress = no_progress) -> Sums:
     """Compute and store the sums and key hashes of every run; returns the sums of all."""
     (cells,) = connection.execute("SELECT ifnull(max(cells + 0), 0) FROM state").fetchone()
     connection.execute("DELETE FROM run_keys")
@@ -214,7 +214,7 @@ def summarize_runs(connection: sqlite3.Connection, progress: Progress = in_silen
     return total
 
 
-def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connection:
+def open_writer(path: Path, progress: Progress = no_progress) -> sqlite3.Connection:
     """Open a connection that writes the tables, after creating or migrating the file.
 
     Raises:
@@ -234,7 +234,7 @@ def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connecti
             if len(versions) < len(VERSIONS):
                 if versions:
                     check_room({path: VERSIONS.keys() - versions})
-                _migrate(connection, progress if versions else in_silence)
+                _migrate(connection, progress if versions else no_progress)
             if problem := _find_wrong_type(connection):
                 raise StoreError(f"{path}: is corrupt ({problem}): {CORRUPTION_REMEDY}")
             connection.executescript(f"BEGIN; {DERIVED}; COMMIT")
@@ -242,7 +242,7 @@ def open_writer(path: Path, progress: Progress = in_silence) -> sqlite3.Connecti
             return connection
     except sqlite3.Error as error:
         raise StoreError(
-            f"{path}: cannot be opened as a Tallyring store: {damage(error)}"
+            f"{path}: cannot be opened as a Tallyring store: {describe_error(error)}"
         ) from error
 
 
@@ -332,19 +332,19 @@ REMEDIES = {
 }
 
 
-def is_damage(error: sqlite3.Error) -> bool:
+def is_corruption(error: sqlite3.Error) -> bool:
     """Whether the file itself is corrupt, so that a retry cannot help."""
     code: int = getattr(error, "sqlite_errorcode", 0)
     return code & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def damage(error: sqlite3.Error, remedy: str = CORRUPTION_REMEDY) -> str:
+def describe_error(error: sqlite3.Error, remedy: str = CORRUPTION_REMEDY) -> str:
     """Describe an error and its remedy for operators.
 
     Args:
         remedy: what to do if the file is corrupt.
     """
-    if not is_damage(error):
+    if not is_corruption(error):
         code: int = getattr(error, "sqlite_errorcode", 0)
         return f"{error}{REMEDIES.get(code & 0xFF, '')}"
     return f"is corrupt ({error}): {remedy}"

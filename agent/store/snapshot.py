@@ -132,9 +132,9 @@ class SqliteSnapshot(Tables):
         """
         return ((at, row) for at, row, _ in self._log(lsn, limit))
 
-    def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
+    def rows_to_send_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
         """As `log_after`, with None for cells that peers derive from idempotency records."""
-        if (news := self._view.recent.news_after(lsn, limit)) is not None:
+        if (news := self._view.recent.rows_to_send_after(lsn, limit)) is not None:
             yield from news
             return
         omits = not any(memtable.lacks_records for memtable in self._view.memtables)
@@ -363,7 +363,7 @@ class SqliteSnapshot(Tables):
         first = bytes([Kind.RETRACTION])
         return frozenset(cell[1][1:] for cell in self._cells_of(space, member, first, above(first)))
 
-    def added_up(self, space: bytes, member: bytes, without: bytes = b"") -> Total | None:
+    def computed_total(self, space: bytes, member: bytes, without: bytes = b"") -> Total | None:
         """Compute a member's total from its cells, excluding the slot `without`."""
         cells = (cell[1:5] for cell in self._cells_of(space, member))
         return add_up(member, cells, lambda name: self.retracted(space, name), without)
@@ -448,7 +448,7 @@ class SqliteSnapshot(Tables):
 
     # --- totals in order ------------------------------------------------------------------------
 
-    def totals_kept(
+    def stored_totals(
         self, space: bytes, first: bytes, before: bytes | None = None
     ) -> Iterator[tuple[bytes, Total]]:
         """The stored totals of the members in [first, before), in order, omitting corrupt ones.
@@ -480,7 +480,7 @@ class SqliteSnapshot(Tables):
 
     def totals_after(self, space: bytes, member: bytes, limit: int) -> list[tuple[bytes, Total]]:
         """Up to `limit` stored totals after `member`, in name order."""
-        return list(islice(self.totals_kept(space, member + b"\0"), limit))
+        return list(islice(self.stored_totals(space, member + b"\0"), limit))
 
     def count_totals(self, space: bytes, without_ms: int) -> int:
         """Count a space's stored totals, except those whose `reached_ms` is `without_ms`."""
@@ -526,10 +526,10 @@ class TailSnapshot:
         reading = self._view.state.cursors.get(log)
         return None if reading is None else reading.lsn
 
-    def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
-        """As `SqliteSnapshot.news_after`; raises BeyondTail unless `lsn` is near the head."""
+    def rows_to_send_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
+        """As in `SqliteSnapshot`; raises BeyondTail unless `lsn` is near the head."""
         is_near = self.newest_lsn - lsn <= SHORT_ROWS
-        news = self._view.recent.news_after(lsn, limit) if is_near else None
+        news = self._view.recent.rows_to_send_after(lsn, limit) if is_near else None
         if news is None:
             raise BeyondTail
         return iter(news)

@@ -32,10 +32,10 @@ from agent.store.lists.folder import ListFolder, lists_folder
 from agent.store.lists.list_file import chunk_count, rows_in, unpaced
 from agent.store.lists.marks import certified_spaces, final_in
 from agent.store.lists.old_rows import old_chunk, old_copies, old_spaces
-from agent.store.lock import DATABASE, give, make_folder, sync_folder
+from agent.store.lock import DATABASE, copy_owner, make_folder, sync_folder
 from agent.store.log_blocks import rebuild_log
 from agent.store.runs import forget_empty, sweep
-from agent.store.schema import checkpoint, damage, open_reader, open_writer, summarize_runs
+from agent.store.schema import checkpoint, describe_error, open_reader, open_writer, summarize_runs
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.tables import Tables
 
@@ -162,11 +162,11 @@ def make_shard(
         for name in (manual_clock.FILE, RESTORE_NOTE):
             with suppress(FileNotFoundError):
                 shutil.copy(former_folder / name, new)
-                give(new / name, new)
+                copy_owner(new / name, new)
         new.replace(folder)
         sync_folder(folder.parent)
     except sqlite3.Error as error:
-        raise StoreError(f"{new}: cannot be written: {damage(error)}") from error
+        raise StoreError(f"{new}: cannot be written: {describe_error(error)}") from error
     except OSError as error:
         raise StoreError(f"{new}: cannot be written: {error.strerror or error}") from error
     return cells
@@ -244,7 +244,7 @@ def convert_before_split(database: Path, shards: int, *, dry_run: bool) -> None:
                             expected=held.hash,
                         )
     except sqlite3.Error as error:
-        raise StoreError(f"{database}: {damage(error)}") from error
+        raise StoreError(f"{database}: {describe_error(error)}") from error
 
 
 def _keep_final_marks(connection: sqlite3.Connection, shard: int, *, is_first_split: bool) -> None:

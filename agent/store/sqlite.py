@@ -52,7 +52,7 @@ from agent.store.flush import (
     write,
 )
 from agent.store.flush_priority import idle_limit_s, idle_priority, lower_priority
-from agent.store.identity import Identity, Life
+from agent.store.identity import Identity, LastProcess
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
 from agent.store.lists.folder import ListFolder, lists_folder
@@ -65,9 +65,9 @@ from agent.store.repair import correct, repair_cell
 from agent.store.runs import Runs, garbage, record_counts, stored_sums, sweep
 from agent.store.schema import (
     checkpoint,
-    damage,
+    describe_error,
     force_sync,
-    is_damage,
+    is_corruption,
     open_reader,
     open_writer,
 )
@@ -161,7 +161,7 @@ class SqliteStore:
                 self._reader.execute("SELECT 1 FROM state").fetchone()
                 self._runs = Runs(self._reader)
             except sqlite3.Error as error:
-                raise StoreError(f"{path}: {damage(error)}") from error
+                raise StoreError(f"{path}: {describe_error(error)}") from error
             lacking = partial(missing_bytes, path.parent, free_min_bytes, 1)
             self.lists = ListFolder(lists_folder(path), lacking)
             on_failure.pop_all()
@@ -601,7 +601,7 @@ class SqliteStore:
         with self._exit_if_sync_fails():
             return checkpoint(self._db, "TRUNCATE")
 
-    def repair(self, rows: Sequence[Row], correction: SumsFix | None = None) -> int:
+    def repair(self, rows: Sequence[Row], fix: SumsFix | None = None) -> int:
         """Replace corrupt cells with rows and correct sums, in one transaction.
 
         The cells get new log entries, and their totals are recomputed. Returns how many changed.
@@ -612,13 +612,13 @@ class SqliteStore:
 
         def change(db: sqlite3.Connection) -> int:
             changed = sum([repair_cell(db, row) for row in rows])
-            if correction is not None:
-                correct(db, correction)
+            if fix is not None:
+                correct(db, fix)
             return changed
 
         with self._committing:
             changed = self._on_tables(change, after_flush=True)
-            keys = [*(row.key for row in rows), *(correction.dropped if correction else ())]
+            keys = [*(row.key for row in rows), *(fix.dropped if fix else ())]
             spaces, state = {key[0] for key in keys}, self.view.state
             bans = None if BANS_SPACE in spaces else state.bans
             erased = None if ERASED_SPACE in spaces else state.erased
@@ -666,7 +666,7 @@ class SqliteStore:
         try:
             return self._on_tables(job)
         except sqlite3.Error as error:
-            raise StoreError(f"{self.path}: {damage(error)}") from error
+            raise StoreError(f"{self.path}: {describe_error(error)}") from error
 
     # --- startup and shutdown -------------------------------------------------------------------
 
@@ -704,14 +704,14 @@ class SqliteStore:
                 self._stop_flusher()
 
     @property
-    def life(self) -> Life:
+    def life(self) -> LastProcess:
         """The last process that wrote to the file."""
         self.flush()
         row = self._db.execute(
             "SELECT inc, log, boot, nonce, clean, burnt, seq, lsn FROM state"
         ).fetchone()
         inc, log, boot, nonce, clean, retired, seq, lsn = row
-        return Life(inc, log, boot, nonce, bool(clean), unpack_retirement(retired), seq, lsn)
+        return LastProcess(inc, log, boot, nonce, bool(clean), unpack_retirement(retired), seq, lsn)
 
     def begin(
         self,
@@ -793,9 +793,9 @@ class SqliteStore:
             copy.execute("PRAGMA fullfsync = ON")
             self._db.backup(copy)
 
-    def damage(self, error: sqlite3.Error) -> StoreError | None:
+    def corruption_error(self, error: sqlite3.Error) -> StoreError | None:
         """The error to exit with if the file is corrupt; otherwise None."""
-        return StoreError(f"{self.path}: {damage(error)}") if is_damage(error) else None
+        return StoreError(f"{self.path}: {describe_error(error)}") if is_corruption(error) else None
 
 
 def _migration_log(path: Path) -> Progress:

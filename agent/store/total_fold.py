@@ -33,7 +33,7 @@ _COMPENSATION = int(Kind.COMPENSATION)
 _SEGMENT_AT = 9  # the offset of the segment number in a slot
 
 
-class Adding:
+class TotalFold:
     """The sum of one member's cells so far.
 
     Args:
@@ -111,7 +111,7 @@ def add_up(
     Args:
         cells: (slot, major, minor, body) tuples in slot order.
     """
-    fold = Adding(member, retracted)
+    fold = TotalFold(member, retracted)
     for slot, major, minor, body in cells:
         if slot and slot != without and type(major) is type(minor) is int and type(body) is bytes:
             fold.add(slot, (major, minor, body))

@@ -19,7 +19,7 @@ from agent.gossip.ring_secret import read_secrets
 from agent.gossip.wire import LOOK, Offer, unpack_offer
 from agent.replica.exchange import Boot, Sender, VersionVector
 from agent.replica.membership import Ring
-from agent.store.backup import opened, where_aside
+from agent.store.backup import before_restore_path, opened
 from agent.store.backup_format import Backup, verify
 from agent.store.identity import new_identity, random_id
 from agent.store.tables import Tables
@@ -101,7 +101,7 @@ def preview(config: Config, path: Path, database: Path, member_url: str | None) 
     outlook = RestorePreview(
         backup=backup,
         newest_inc=max(ring.newest_inc(config.name), mine),
-        moved_to=where_aside(database) if database.exists() else None,
+        moved_to=before_restore_path(database) if database.exists() else None,
     )
     urls = [member_url.rstrip("/")] if member_url else _urls(config, ring)
     offers = _ask(config, urls, outlook)

@@ -18,7 +18,7 @@ from agent.replica.exchange import Boot, Sender
 from agent.replica.membership import UPLOAD_SETTINGS, uploads_of
 from agent.shards import config_of
 from agent.store.identity import new_identity, random_id
-from agent.store.lock import give
+from agent.store.lock import copy_owner
 from agent.tls import tls_of
 from cluster.commands.api import Api
 from cluster.commands.peer_client import call_peer
@@ -269,7 +269,7 @@ def _write(file: Path, document: Document) -> None:
         handle = os.open(file, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
         with os.fdopen(handle, "w", encoding="utf-8") as out:
             out.write(text)
-        give(file, file.parent)
+        copy_owner(file, file.parent)
     except FileExistsError:
         raise CommandError(
             f"{file} already exists", "choose a different file with --config"

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from agent.errors import ConfigError
 from agent.gossip.ring_secret import name_of_secret, read_secrets
-from agent.store.lock import give, sync_folder
+from agent.store.lock import copy_owner, sync_folder
 from agent.text_files import encoding_of
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError, safe
@@ -207,7 +207,7 @@ def _write(path: Path, held: SecretFile) -> None:
             file.write(b"".join(secret + b"\n" for secret in held.secrets))
             file.flush()
             os.fsync(file.fileno())
-        give(Path(name), path)
+        copy_owner(Path(name), path)
         Path(name).chmod(path.stat().st_mode & 0o777)
         Path(name).replace(path)
     except OSError:

@@ -142,14 +142,14 @@ def _read_authority(folder: Path, now: datetime) -> KeyPair | None:
 
 def _write(path: Path, content: bytes, mode: int) -> None:
     """Replace a file atomically, because a running agent may be reading it."""
-    from agent.store.lock import give
+    from agent.store.lock import copy_owner
 
     temporary = path.with_name(f".{path.name}.new")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         temporary.write_bytes(content)
         temporary.chmod(mode)
-        give(temporary, path if path.exists() else path.parent)
+        copy_owner(temporary, path if path.exists() else path.parent)
         temporary.replace(path)
     except OSError as error:
         raise CommandError(f"cannot write {path}: {error.strerror}") from None

@@ -52,7 +52,7 @@ from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.cutoff import GRID_MAX_S, Cutoff
 from agent.store.committer import Commit
-from agent.store.lists.list_file import Held, ListReader, chunk_count, rows_in, unpaced
+from agent.store.lists.list_file import ListReader, StoredList, chunk_count, rows_in, unpaced
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 from cluster.simulator import lists
@@ -137,7 +137,7 @@ class Certifying:
         self._is_unconfirmed = self._is_paused = self._has_changed = False
         self._turn: Task | None = None
         self._fetch: Task | None = None
-        self._wanted: dict[Held, bool] = {}  # whether an attempt has failed
+        self._wanted: dict[StoredList, bool] = {}  # whether an attempt has failed
         self.followed = set[bytes]()
         self.changes = FinalChanges()
         self.feed_revision: Revision | None = None
@@ -219,7 +219,7 @@ class Certifying:
             elif self._wanted.get(held) is False:
                 self._wanted[held] = self._has_changed = True
 
-    def _list_at_peer(self, held: Held) -> bytes | None:
+    def _list_at_peer(self, held: StoredList) -> bytes | None:
         return next(filter(None, (peer.list_of(*held[:2]) for peer in self.around.peers)), None)
 
     def _other_shards(self) -> list[Shard]:
@@ -253,10 +253,10 @@ class Certifying:
     def is_paused(self, space: bytes) -> bool:
         return self._is_paused
 
-    def request(self, held: Held, need: Need) -> None:
+    def request(self, held: StoredList, need: Need) -> None:
         self._wanted.setdefault(held, False)
 
-    def has_failed(self, held: Held) -> bool:
+    def has_failed(self, held: StoredList) -> bool:
         return self._wanted.get(held, False)
 
     is_overdue = has_failed
@@ -328,7 +328,7 @@ class Certifying:
             if database := self._disk.list_of(placed.space, each.hash):
                 for row in lists.content_of(database)[1]:
                     expired.pop(row.member or b"", None)
-            elif not self.has_failed(Held(placed.space, each.hash, each.members)):
+            elif not self.has_failed(StoredList(placed.space, each.hash, each.members)):
                 raise Unavailable("busy", "the list is being fetched")
         return expired
 
@@ -338,7 +338,9 @@ class Certifying:
             is_continued = await self.submit(bans)
             self._seen["expired ban continued"] += is_continued
 
-    async def read_list(self, held: Held, function: Callable[[ListReader], bool]) -> bool | None:
+    async def read_list(
+        self, held: StoredList, function: Callable[[ListReader], bool]
+    ) -> bool | None:
         if not (database := self._disk.list_of(*held[:2])):
             return None
         with lists.opened(database) as reader:

@@ -29,7 +29,7 @@ from agent.replica.state import Outcome, State
 from agent.shards import shard_in, shard_of
 from agent.store.identity import Identity
 from agent.store.lists.feed import FeedEntry
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.token import Token
 from cluster.simulator import lists, plain
 from cluster.simulator.file_steps import Files
@@ -50,7 +50,7 @@ class Image:
     state: State
     clean: bool
     token: Token | None
-    lists: dict[Held, bytes]
+    lists: dict[StoredList, bytes]
     unchanged: frozenset[tuple[bytes, bytes]]
     feed: tuple[FeedEntry, ...]
     damaged: dict[Key, Row] = field(default_factory=dict)
@@ -85,7 +85,7 @@ class Disk(MemoryStore):
         self.own_rows: list[Row] = []
         self.changed: list[Row] = []
         self.damaged: dict[Key, Row] = {}
-        self.lists: dict[Held, bytes] = {}
+        self.lists: dict[StoredList, bytes] = {}
         self.feed: tuple[FeedEntry, ...] = ()
         self.last_clean: Image | None = None
         self.problems: list[str] = []
@@ -293,7 +293,7 @@ class Disk(MemoryStore):
         """The database of a list, if it is here."""
         return next((data for held, data in self.lists.items() if held[:2] == (space, hash_)), None)
 
-    def add_list(self, held: Held, database: bytes) -> None:
+    def add_list(self, held: StoredList, database: bytes) -> None:
         """Store a list."""
         self._undo.append((self.image(), False))
         self.lists[held] = database

@@ -9,7 +9,14 @@ from functools import lru_cache
 
 from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import FinalRow, ListHeader
-from agent.store.lists.list_file import Held, ListReader, chunk_count, rows_in, unpaced, write_list
+from agent.store.lists.list_file import (
+    ListReader,
+    StoredList,
+    chunk_count,
+    rows_in,
+    unpaced,
+    write_list,
+)
 
 CHUNK_ROWS = 2  # so that a list of a few rows is sent in parts
 
@@ -20,7 +27,7 @@ def _memory() -> closing[sqlite3.Connection]:
 
 def written(
     space: bytes, header: ListHeader, rows: Iterable[FinalRow], erased: Erasures
-) -> tuple[Held, bytes]:
+) -> tuple[StoredList, bytes]:
     """A new list without the erased names, and its database."""
     kept = (row.erased() if row.member and erased.closed(row.member) else row for row in rows)
     with _memory() as db:

@@ -41,7 +41,7 @@ from agent.replica.membership import Retirement, Ring
 from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.shards import shard_in
-from agent.store.identity import Identity, Life
+from agent.store.identity import Identity, LastProcess
 from agent.store.reads import Snapshot
 from agent.store.repair import flips_of
 
@@ -85,11 +85,11 @@ class MemoryStore:
         self.unchanged: set[tuple[bytes, bytes]] = set()
 
     @property
-    def life(self) -> Life:
+    def life(self) -> LastProcess:
         """The last process that wrote to the store."""
         state = self._state
         boot, nonce = state.boot
-        return Life(
+        return LastProcess(
             state.inc,
             state.log,
             boot,
@@ -129,7 +129,7 @@ class MemoryStore:
         """The state as it is durable."""
         return self._state
 
-    def damage(self, error: sqlite3.Error) -> StoreError | None:  # noqa: ARG002 -- see Store
+    def corruption_error(self, error: sqlite3.Error) -> StoreError | None:  # noqa: ARG002 -- see Store
         """Memory does not decay."""
         return None
 
@@ -276,7 +276,7 @@ class MemoryStore:
             touched_floor=self._state.lsn,
         )
 
-    def repair(self, rows: Sequence[Row], correction: SumsFix | None = None) -> int:
+    def repair(self, rows: Sequence[Row], fix: SumsFix | None = None) -> int:
         """Put rows in the place of damaged cells: see SqliteStore.repair.
 
         There are no sums to correct: the root is added up at each read.
@@ -295,10 +295,10 @@ class MemoryStore:
             total = MemoryStore.snapshot(self).totals_of([row[:2]]).get(row[:2])
             if total is not None:
                 self._totals[row[:2]] = total
-        if correction is not None:
+        if fix is not None:
             state = self._state
-            self._state = replace(state, records=state.records + correction.records)
-            for key in correction.dropped:
+            self._state = replace(state, records=state.records + fix.records)
+            for key in fix.dropped:
                 self._drop(key)
         self.reread()
         return changed
@@ -418,7 +418,7 @@ class MemorySnapshot:
                 raise DamagedCell(row[:3])
             yield at, row
 
-    def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
+    def rows_to_send_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
         """As `log_after`, without cells whose values follow from records that peers get."""
         for at, row in self.log_after(lsn, limit):
             yield at, None if row is not None and row[:3] in self._implied else row

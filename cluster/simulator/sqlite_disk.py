@@ -35,9 +35,9 @@ from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store import split
 from agent.store.backup import adopt, write_backup
-from agent.store.identity import Identity, Life
+from agent.store.identity import Identity, LastProcess
 from agent.store.lists.folder import list_files
-from agent.store.lists.list_file import Held, unpaced
+from agent.store.lists.list_file import StoredList, unpaced
 from agent.store.lists.marks import possibly_late
 from agent.store.lock import DATABASE
 from agent.store.schema import open_flusher, open_reader, open_writer
@@ -212,7 +212,7 @@ class SqliteDisk(Disk):
         return self._store
 
     @property
-    def life(self) -> Life:
+    def life(self) -> LastProcess:
         """The last process that wrote to the store."""
         return self._writing().life
 
@@ -260,17 +260,17 @@ class SqliteDisk(Disk):
         assert self._writing().drop_spaces(spaces) == cells
         return cells
 
-    def repair(self, rows: Sequence[Row], correction: SumsFix | None = None) -> int:
+    def repair(self, rows: Sequence[Row], fix: SumsFix | None = None) -> int:
         """Put rows in the place of damaged cells."""
-        changed = super().repair(rows, correction)
-        assert self._writing().repair(rows, correction) == changed
+        changed = super().repair(rows, fix)
+        assert self._writing().repair(rows, fix) == changed
         return changed
 
     def mark_unchanged(self, mark: MarkUnchanged) -> bool:
         """Record that the live standings are those of a list."""
         return super().mark_unchanged(mark) and self._writing().mark_unchanged(mark)
 
-    def add_list(self, held: Held, database: bytes) -> None:
+    def add_list(self, held: StoredList, database: bytes) -> None:
         """Store a list."""
         super().add_list(held, database)
         content, erased = lists.content_of(database), self._state.erased
@@ -365,7 +365,7 @@ class SqliteDisk(Disk):
                 told = f"the files hold other {name}: {held[name]}, not {value}"
                 self.problems.append(told[:TOLD_MAX])
 
-    def _content_of(self, held: Held) -> tuple[ListHeader, list[FinalRow]]:
+    def _content_of(self, held: StoredList) -> tuple[ListHeader, list[FinalRow]]:
         with self._store.lists.open(held) as reader:
             return reader.summary.header, [*reader.rows()]
 

@@ -17,7 +17,14 @@ from agent.boards.windows.spec import WindowSpec, series_of
 from agent.crdt import counter
 from agent.crdt.cell import Value, join
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
-from tests.property.tie_oracle import ALL_SPAN_MS, ALL_START_MS, Rules, Said, lines_of, ranked
+from tests.property.tie_oracle import (
+    ALL_SPAN_MS,
+    ALL_START_MS,
+    OracleEntry,
+    Rules,
+    lines_of,
+    ranked,
+)
 
 ALL_TIES: list[Ties] = ["first", "last", "shared", "member"]
 ORDERS: list[Order] = ["high", "low"]
@@ -33,7 +40,7 @@ TIMES = st.one_of(
     st.sampled_from([-1, 0, ALL_START_MS - 1, ALL_START_MS - 60_001]),
     st.sampled_from([1, 10**12]).map(lambda extra_ms: ALL_START_MS + 2**46 + extra_ms),
 )
-ENTRIES = st.builds(Said, st.sampled_from(NAMES), SCORES, TIMES)
+ENTRIES = st.builds(OracleEntry, st.sampled_from(NAMES), SCORES, TIMES)
 RANGES = st.sampled_from([(-127, 127), (-(2**12), 2**12), (-(2**22), 2**22), (-(2**27), 2**27 - 1)])
 Standings = dict[str, tuple[int, int]]
 
@@ -77,7 +84,7 @@ def test_redis_order_matches_pairwise_comparison(
 
 
 def cells_of(
-    rule: Rule, entries: list[tuple[int, Said]], *, low: bool
+    rule: Rule, entries: list[tuple[int, OracleEntry]], *, low: bool
 ) -> list[tuple[bytes, Value]]:
     """A member's merged cells, given its entries as (region, entry) pairs."""
     cells: dict[bytes, Value] = {}
@@ -108,7 +115,7 @@ def cells_of(
     )
 )
 def test_scoring_rules_and_redis_order_match_the_oracle(
-    rule: Rule, ties: Ties, order: Order, history: list[tuple[int, Said]]
+    rule: Rule, ties: Ties, order: Order, history: list[tuple[int, OracleEntry]]
 ) -> None:
     """Entries arrive in any order: regions write independently, and times are not monotonic."""
     low, score = order == "low", (-(2**20), 2**20)

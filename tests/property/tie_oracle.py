@@ -16,7 +16,7 @@ ALL_SPAN_MS = 1_988_150_400_000  # to 2063-01-01
 TICKS_MS = (1, 1_000, 60_000)
 
 
-class Said(NamedTuple):
+class OracleEntry(NamedTuple):
     """One entry with an explicit time: a number, or an actor's presence."""
 
     member: str
@@ -75,7 +75,7 @@ class Rules:
         tick = min(max(tick, 0), (1 << self.bits) - 1)
         return self.start_ms + tick * self.tick_ms
 
-    def carried(self, score: int) -> int:
+    def clamped_score(self, score: int) -> int:
         """The score used for ranking, clamped to what Redis can store along with the time."""
         limit = 2**53 - 1
         if self.timed:  # up to ten bits that the time does not need are headroom
@@ -94,7 +94,7 @@ class Rules:
         return body
 
 
-def standing(rules: Rules, entries: list[Said]) -> tuple[int, int | None]:
+def standing(rules: Rules, entries: list[OracleEntry]) -> tuple[int, int | None]:
     """A member's score and when it was reached, from all of its entries.
 
     Their order matters only on `distinct` boards, where each actor's last entry decides.
@@ -114,9 +114,11 @@ def standing(rules: Rules, entries: list[Said]) -> tuple[int, int | None]:
     return best, min(entry.at_ms for entry in entries if entry.number == best)
 
 
-def lines_of(rules: Rules, history: Iterable[Said], hidden: Iterable[str] = ()) -> list[Line]:
+def lines_of(
+    rules: Rules, history: Iterable[OracleEntry], hidden: Iterable[str] = ()
+) -> list[Line]:
     """A board's ranking, best first, without the banned members in `hidden`."""
-    by_member: dict[str, list[Said]] = {}
+    by_member: dict[str, list[OracleEntry]] = {}
     for entry in history:
         by_member.setdefault(entry.member, []).append(entry)
     for member in hidden:
@@ -129,7 +131,9 @@ def ranked(rules: Rules, standings: Mapping[str, tuple[int, int | None]]) -> lis
 
     def compare(first: str, second: str) -> int:
         """Negative if `first` ranks ahead of `second`."""
-        first_score, second_score = (rules.carried(standings[name][0]) for name in (first, second))
+        first_score, second_score = (
+            rules.clamped_score(standings[name][0]) for name in (first, second)
+        )
         if first_score != second_score:
             better = (
                 first_score < second_score if rules.order == "low" else first_score > second_score

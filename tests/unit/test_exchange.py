@@ -49,7 +49,7 @@ class Snapshot:
     def newest_lsn(self) -> int:
         return max(self.log, default=0) if self.newest is None else self.newest
 
-    def news_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
+    def rows_to_send_after(self, lsn: int, limit: int) -> Iterator[tuple[int, Row | None]]:
         yield from [entry for entry in sorted(self.log.items()) if entry[0] > lsn][:limit]
 
 

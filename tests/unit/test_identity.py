@@ -22,13 +22,15 @@ from agent.startup.identity import (
     was_set_back,
     why_retired,
 )
-from agent.store.identity import Identity, Life
+from agent.store.identity import Identity, LastProcess
 from agent.store.token import Token
 from tests.unit.core_agents import three
 
 KNOWN = Retirement(Cause.BEHIND, "a peer knows more of it")
 SILENT = ExchangeRefused("unreachable", "no answer")
-LIFE = Life(inc=50, log=7, boot=3, nonce=33, clean=True, retired_because=None, seq=60, lsn=90)
+LIFE = LastProcess(
+    inc=50, log=7, boot=3, nonce=33, clean=True, retired_because=None, seq=60, lsn=90
+)
 CONFIRMED = Confirmation(seen=60, boot=Boot(3, 33), newest_inc=50, read_to=90, status=Status.ACTIVE)
 GOOD = Evidence(
     life=LIFE,

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.finals.supply import Need, Supply
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from tests.waiting import eventually
 
 LISTS = SimpleNamespace(cover_all=lambda _rest: None)
@@ -15,7 +15,7 @@ LISTS = SimpleNamespace(cover_all=lambda _rest: None)
 
 @pytest.mark.parametrize("fails_at_first", [False, True])
 async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
-    attempts, available = Counter(), Held(b"available", b"hash", 1_000)
+    attempts, available = Counter(), StoredList(b"available", b"hash", 1_000)
 
     class Peers(Supply):
         async def obtain(self, held):
@@ -25,7 +25,7 @@ async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
 
     supply = Peers(None, LISTS, SimpleNamespace(has_heard_all=lambda: True), 0.001, None, None)
     for number in range(30):
-        supply.request(Held(b"lost", bytes([number]), 1), Need.URGENT)
+        supply.request(StoredList(b"lost", bytes([number]), 1), Need.URGENT)
     supply.request(available, Need.CURRENT)
     running = asyncio.create_task(supply.loop.run())
     try:
@@ -40,7 +40,10 @@ async def test_a_list_is_obtainable_until_every_peer_has_denied_it(all_respond):
         async def obtain(self, _held):
             return False
 
-    held, calls = Held(b"window", b"hash", 1), SimpleNamespace(has_heard_all=lambda: all_respond)
+    held, calls = (
+        StoredList(b"window", b"hash", 1),
+        SimpleNamespace(has_heard_all=lambda: all_respond),
+    )
     supply = Peers(None, LISTS, calls, 0.001, None, None)
     supply.request(held, Need.EARLIER)
     assert supply.count_obtainable() == 1

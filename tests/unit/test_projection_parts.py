@@ -21,7 +21,7 @@ from agent.crdt.total import NEVER_MS, Total
 from agent.projection.expected import changes_of
 from agent.projection.memory import EVERYTHING, Memory
 from agent.projection.policy import Policy
-from agent.projection.schedule import AHEAD_MS, Schedule, next_look_ms, open_windows
+from agent.projection.schedule import AHEAD_MS, Schedule, next_update_ms, open_windows
 from agent.projection.window import EXPIRY_MARGIN_MS, Clock, MaterialisedWindow
 from agent.ranks.keys import Keys
 
@@ -86,7 +86,7 @@ def test_a_board_is_looked_at_whenever_its_windows_change_and_no_sooner(zone: st
             for counted in mine.counted
             for window in open_windows(counted.series, now_ms + AHEAD_MS)
         ]
-        found = next_look_ms(mine, held, now_ms)
+        found = next_update_ms(mine, held, now_ms)
         assert found is not None
         now_ms = found
         looks.append(now_ms)
@@ -96,7 +96,7 @@ def test_a_board_is_looked_at_whenever_its_windows_change_and_no_sooner(zone: st
             assert not ahead, (before, at_ms)
             assert set(places(before)) <= set(places(at_ms)) | set(places(at_ms + AHEAD_MS))
     assert len(looks) < 24 * 2 + 2 + 8
-    assert next_look_ms(board(), [], NOW_MS) is None
+    assert next_update_ms(board(), [], NOW_MS) is None
 
 
 def test_an_agenda_has_each_thing_once() -> None:
@@ -104,8 +104,8 @@ def test_an_agenda_has_each_thing_once() -> None:
     agenda.put("a", 10)
     agenda.put("b", 5)
     agenda.put("a", 7)
-    agenda.sooner("b", 9)
-    agenda.sooner("c", 3)
+    agenda.put_if_earlier("b", 9)
+    agenda.put_if_earlier("c", 3)
     agenda.put("d", 4)
     agenda.put("d", None)
     assert agenda.due(2, 9) == []

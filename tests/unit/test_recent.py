@@ -26,7 +26,9 @@ def test_the_tail_equals_the_log_from_every_position():
     agent, tail = written()
     for lsn in range(tail.batches[0].start, agent.state.lsn + 1):
         for limit in (1, 5, 1000):
-            assert tail.news_after(lsn, limit) == [*agent.store.snapshot().news_after(lsn, limit)]
+            assert tail.rows_to_send_after(lsn, limit) == [
+                *agent.store.snapshot().rows_to_send_after(lsn, limit)
+            ]
 
 
 def test_a_reader_behind_the_tail_is_sent_to_the_store(monkeypatch):

@@ -17,7 +17,7 @@ from agent.boards.windows.spec import name_of_id
 from agent.entry import Entry, time_ms
 from agent.errors import Conflict, Malformed, NotFound
 from agent.limits import TIME_MS_MAX, TIME_MS_MIN
-from agent.projection.schedule import next_look_ms, open_windows
+from agent.projection.schedule import next_update_ms, open_windows
 from agent.projection.window_index import window_index
 from agent.replica.board_changes import Define, Reset
 from agent.replica.features import FEATURES, SEASON_ENDS
@@ -224,7 +224,7 @@ def test_occurrence_stays_in_redis_through_its_grace_period_and_the_next_is_sche
     assert [each.id for each in open_windows(series, monday)] == ["season:cup:2027-03-06"]
     assert open_windows(series, monday + 10 * MINUTE_MS) == []
     for now_ms in (monday - DAY_MS, monday + DAY_MS):
-        assert next_look_ms(board, [], now_ms) == monday + 5 * DAY_MS - 5_000
+        assert next_update_ms(board, [], now_ms) == monday + 5 * DAY_MS - 5_000
 
 
 @pytest.mark.parametrize("name", ["all", "last:7d", "season:once", "day", "week:2027-W09", ""])
@@ -276,7 +276,7 @@ def test_index_resolves_names_like_the_agent_until_its_next_update(window):
     written_ms = ms(CUP["start"]) - 9_000
     for _ in range(6):
         index = index_of(board, written_ms)
-        next_ms = next_look_ms(board, [], written_ms) or written_ms + 9 * DAY_MS
+        next_ms = next_update_ms(board, [], written_ms) or written_ms + 9 * DAY_MS
         last_ms = next_ms + 4_999  # the update is due 5 s before it is needed
         for now_ms in (written_ms, last_ms, *random.choices(range(written_ms, last_ms), k=30)):
             for name in (window["name"], f"previous:{window['name']}"):

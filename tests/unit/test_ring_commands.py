@@ -27,7 +27,7 @@ from agent.replica.membership import (
     unpack_retirement,
 )
 from agent.startup.identity import Evidence, why_retired
-from agent.store.identity import Life
+from agent.store.identity import LastProcess
 from agent.store.token import Token
 from cluster.commands.api import _problem
 from cluster.commands.ring import ring
@@ -36,7 +36,7 @@ from cluster.commands.simulate import simulate
 OLD = b"the secret of old, long enough"
 NEW = b"the new secret, long enough too"
 MARK = b"# new: " + name_of_secret(NEW).encode()
-LIFE = Life(inc=9, log=5, boot=3, nonce=8, clean=True, retired_because=None, seq=10, lsn=20)
+LIFE = LastProcess(inc=9, log=5, boot=3, nonce=8, clean=True, retired_because=None, seq=10, lsn=20)
 GOOD = Confirmation(10, Boot(3, 8), 9, 20, Status.ACTIVE)
 
 

@@ -41,7 +41,7 @@ from agent.replica.final_marks import AddMarks
 from agent.replica.state import State
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import final_in
 from agent.store.lists.old_rows import delete_chunks, old_chunk, old_copies, old_spaces
 from agent.store.snapshot import SqliteSnapshot
@@ -99,7 +99,7 @@ class Converter:
         self._unconverted: set[bytes] = set()  # windows whose certificates are not whole yet
         self._unfinished: set[bytes] = set()  # those that an older agent may still certify
         self._uses: dict[bytes, Use] | None = None  # of the windows with old rows in this shard
-        self._lost: set[Held] = set()  # lists that this region's old rows cannot make
+        self._lost: set[StoredList] = set()  # lists that this region's old rows cannot make
         self._are_frozen_kept = self._is_sharded
         self.loop = BackgroundLoop("converting_finals", self._turn, retry_s=BUSY_S)
 
@@ -191,7 +191,7 @@ class Converter:
         ]
         return [[*map(OldShard, windows)] for windows in zip(*by_shard, strict=True)]
 
-    def list_of(self, held: Held, job: Job) -> Content | None:
+    def list_of(self, held: StoredList, job: Job) -> Content | None:
         """A list merged from the shards' old rows; None if it is not one of those."""
         if not self._is_sharded:
             return None
@@ -224,7 +224,9 @@ class Converter:
         uses = []
         for space, final, is_unknown in zip(spaces, finals, is_converting, strict=True):
             held = lists.of(space)
-            missing = [Held(space, *each[1:3]) for each in final.lists if each.hash not in held]
+            missing = [
+                StoredList(space, *each[1:3]) for each in final.lists if each.hash not in held
+            ]
             may_follow = is_mixed and not final.certified_by(())
             if not self._is_sharded:
                 uses.append(Use.ROWS if missing or not self._are_frozen_kept else Use.NOTHING)
@@ -295,7 +297,7 @@ class Converter:
             logger.info("finals_converted")
 
 
-def _uncertified_copies(snapshot: SqliteSnapshot) -> list[Held]:
+def _uncertified_copies(snapshot: SqliteSnapshot) -> list[StoredList]:
     return [
         held
         for space in old_spaces(snapshot.connection)

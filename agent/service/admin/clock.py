@@ -50,7 +50,7 @@ async def set_clock(context: Context, request: SetClock) -> ClockAnswer:
     for present_ms in (clock.now_ms(), context.services.now_ms()):
         check_not_seconds(now, present_ms, "now")
     clock.set_ms(time_ms(now, TIME_MS_MAX, "now"))
-    await asyncio.to_thread(clock.keep)
+    await asyncio.to_thread(clock.save)
     context.services.projector.wake()  # windows begin and end by it
     await context.services.projector.wait_for_copies(COPIES_WAIT_S)  # before the new day's writes
     return ClockAnswer(rfc3339(clock.now_ms()), clock.now_ms())

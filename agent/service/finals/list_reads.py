@@ -10,7 +10,7 @@ from agent.boards.finals.protocol import Certificate
 from agent.errors import NotFound, Unavailable
 from agent.service.finals.lookup import RequestedFinal
 from agent.service.services import Services
-from agent.store.lists.list_file import Held, ListReader
+from agent.store.lists.list_file import ListReader, StoredList
 
 Result = TypeVar("Result")
 FETCH_WAIT_S = 5.0  # below the timeout of calls between shards
@@ -51,7 +51,7 @@ async def read_list(
     )
 
 
-def _read(services: Services, held: Held, read: Callable[[ListReader], Result]) -> Result:
+def _read(services: Services, held: StoredList, read: Callable[[ListReader], Result]) -> Result:
     with services.async_store.store.lists.open(
         held, services.queue.state.erased.in_space(held.space).closed
     ) as reader:

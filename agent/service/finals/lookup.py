@@ -24,7 +24,7 @@ from agent.replica.state import State
 from agent.service.dispatch import Request
 from agent.service.finals.names import SEPARATOR, certified_as, prefix_of, suffix_of
 from agent.service.services import Services
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import final_in
 from agent.store.snapshot import SqliteSnapshot
 
@@ -68,9 +68,9 @@ class RequestedFinal:
         board = board_scope(self.board.name, items=holds_items(self.space))
         return window_scope(board, self.generation, self.window.partition(SEPARATOR)[0])
 
-    def held(self, certificate: Certificate) -> Held:
+    def held(self, certificate: Certificate) -> StoredList:
         """The list of one of its certificates."""
-        return Held(self.space, certificate.hash, certificate.members)
+        return StoredList(self.space, certificate.hash, certificate.members)
 
 
 class FinalName(NamedTuple):

@@ -35,7 +35,7 @@ from agent.service.finals.lookup import (
     name_of_final,
 )
 from agent.service.services import Services
-from agent.store.lists.list_file import Held, ListReader
+from agent.store.lists.list_file import ListReader, StoredList
 
 FINALS_CACHED = 1_024
 LOOKUPS_MAX = 64  # that share one read of a list
@@ -107,7 +107,7 @@ class _Found(NamedTuple):
 _Lookup = tuple[Services, _Version, bytes]
 
 
-async def _find_all(_: Held, lookups: Sequence[_Lookup]) -> list[_Found]:
+async def _find_all(_: StoredList, lookups: Sequence[_Lookup]) -> list[_Found]:
     def find(reader: ListReader, member: bytes) -> _Found:
         rewards, row = reader.summary.header.rewards, reader.find(member)
         return _Found(rewards, row, reader.places(row, rewards) if row and rewards else {})
@@ -123,7 +123,7 @@ class _State:
     versions: LRUCache[tuple[FinalName, int | None], _Version] = field(
         default_factory=lambda: LRUCache(FINALS_CACHED)
     )
-    lookups: Coalescer[Held, _Lookup, _Found] = field(
+    lookups: Coalescer[StoredList, _Lookup, _Found] = field(
         default_factory=lambda: Coalescer(_find_all, LOOKUPS_MAX)
     )
 

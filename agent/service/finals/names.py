@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from agent.boards.finals.protocol import Final
 from agent.crdt.space import NO_SHAPE, Space, encode_space, shape_prefix
-from agent.store.lists.marks import final_in, shapes_said
+from agent.store.lists.marks import final_in, marked_shape_prefixes
 from agent.store.snapshot import SqliteSnapshot
 
 SEPARATOR = "~"  # never part of a window ID
@@ -22,7 +22,7 @@ def prefix_of(board: str, generation: int) -> bytes:
 def certified_as(snapshot: SqliteSnapshot, prefix: bytes, id_: bytes) -> dict[bytes, Final]:
     """By space, a generation's certified windows with this ID, in the order of certification."""
     certified = []
-    for shape in shapes_said(snapshot, prefix):
+    for shape in marked_shape_prefixes(snapshot, prefix):
         final = final_in(snapshot, shape + id_)
         if final.certificates:
             certified.append((min(ms for ms, _ in final.certificates.values()), shape + id_, final))

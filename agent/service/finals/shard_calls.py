@@ -13,7 +13,7 @@ from agent.finals.reviews import progress_of
 from agent.finals.standings import Late
 from agent.finals.unrevisable import moderated_after
 from agent.service.services import Services
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 
 
 @calls.SHARD_SURVEY
@@ -60,12 +60,12 @@ async def _seated(services: Services, space: bytes) -> bool:
 
 
 @calls.SHARD_CHUNK
-async def _chunk(services: Services, request: tuple[Held, int]) -> bytes:
+async def _chunk(services: Services, request: tuple[StoredList, int]) -> bytes:
     return await services.supply.stored_chunk(*request)
 
 
 @calls.SHARD_LATE
-async def _late(services: Services, held: Held) -> tuple[int, list[Late]]:
+async def _late(services: Services, held: StoredList) -> tuple[int, list[Late]]:
     late = services.late_changes.of(held)
     return late.members, [*late.shown]
 

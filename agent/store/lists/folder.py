@@ -25,9 +25,9 @@ from agent.boards.finals.rows import FinalRow, ListHeader, split_chunk
 from agent.crdt.space import holds_items
 from agent.errors import StoreError, words_of
 from agent.store.lists.connections import OpenLists
-from agent.store.lists.list_file import Held, IsErased, ListReader, Paced, write_list
+from agent.store.lists.list_file import IsErased, ListReader, Paced, StoredList, write_list
 from agent.store.lists.members import ListedMembers
-from agent.store.lock import give, make_folder, sync_file, sync_folder
+from agent.store.lock import copy_owner, make_folder, sync_file, sync_folder
 
 FOLDER = "finals"
 UNFINISHED = "*.part"
@@ -60,7 +60,7 @@ def _members_in(name: str) -> int:
 def _publish(part: Path, path: Path) -> None:
     with part.open("rb+") as file:
         sync_file(file.fileno())
-    give(part, path.parent)
+    copy_owner(part, path.parent)
     part.replace(path)
     sync_folder(path.parent)
 
@@ -125,7 +125,7 @@ class ListFolder:
         """By hash, the number of rows in each of a window's lists."""
         return self._windows.get(_tag(space), {})
 
-    def path(self, held: Held) -> Path:
+    def path(self, held: StoredList) -> Path:
         """The file of a list."""
         return self.folder / f"{_tag(held.space)}.{held.hash.hex()}.{held.members}.list"
 
@@ -137,12 +137,14 @@ class ListFolder:
         }
 
     @contextmanager
-    def open(self, held: Held, is_erased: IsErased = lambda _name: False) -> Iterator[ListReader]:
+    def open(
+        self, held: StoredList, is_erased: IsErased = lambda _name: False
+    ) -> Iterator[ListReader]:
         """Read a list."""
         with self._open(self.path(held).name, held.members, is_erased) as reader:
             yield reader
 
-    def chunk(self, held: Held, number: int) -> bytes | None:
+    def chunk(self, held: StoredList, number: int) -> bytes | None:
         """One chunk of a list; None if it is missing or corrupt."""
         with suppress(ValueError), self.open(held) as reader:
             split_chunk(chunk := reader.chunk(number))
@@ -185,7 +187,7 @@ class ListFolder:
         *,
         members: int,
         expected: bytes | None = None,
-    ) -> Held:
+    ) -> StoredList:
         """Store a list durably, without the names that have been erased by the time it appears.
 
         Args:
@@ -242,7 +244,7 @@ class ListFolder:
             for hash_, members in self.of(space).items():
                 if hash_ not in hashes:
                     try:
-                        self.path(Held(space, hash_, members)).unlink(missing_ok=True)
+                        self.path(StoredList(space, hash_, members)).unlink(missing_ok=True)
                     except OSError as error:
                         raise StoreError(f"{self.folder}: {words_of(error)}") from error
             self._connections.release()

@@ -26,7 +26,7 @@ import msgspec
 
 from agent.boards.finals.rewards import Group
 from agent.boards.finals.rows import FinalRow
-from agent.store.schema import is_damage
+from agent.store.schema import is_corruption
 
 BUCKET_MEMBERS = 256  # on average, so that a bucket fits one SQLite page
 GROUP_PAGE_ROWS = 500
@@ -60,7 +60,7 @@ def fetch_row(db: sqlite3.Connection, query: str, key: bytes | int) -> Any:
     try:
         return db.execute(query, (key,)).fetchone()
     except sqlite3.Error as error:
-        if is_damage(error) or getattr(error, "sqlite_errorname", "") == "SQLITE_ERROR":
+        if is_corruption(error) or getattr(error, "sqlite_errorname", "") == "SQLITE_ERROR":
             raise ValueError(f"cannot read the final standings: {error}") from error
         raise
 

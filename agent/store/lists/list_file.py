@@ -32,7 +32,7 @@ from agent.boards.finals.rows import (
     without_names,
 )
 from agent.store.lists.index import Index, IndexBuilder, content_of, entry_of, fetch_row
-from agent.store.schema import is_damage
+from agent.store.schema import is_corruption
 
 FORMAT = 1  # the database's `user_version`
 CHUNKS_KEPT = 16  # unpacked, about 100 KB each
@@ -48,7 +48,7 @@ def unpaced() -> None:
     """A `Paced` that never pauses."""
 
 
-class Held(NamedTuple):
+class StoredList(NamedTuple):
     """A complete list: its window, its hash and the number of its rows."""
 
     space: bytes
@@ -89,7 +89,7 @@ def write_list(
     rows: Iterable[FinalRow],
     pace: Paced = unpaced,
     chunk_rows: int = CHUNK_ROWS,
-) -> Held:
+) -> StoredList:
     """Write rows, best first, into an empty database that is in autocommit mode."""
     _create(db)
     hash_, index, remaining, members = ListHash(space, header), IndexBuilder(db), iter(rows), 0
@@ -114,7 +114,7 @@ def write_list(
     summary = msgspec.msgpack.encode(Summary(members, chunk_rows, header, hash_.of_parts()))
     db.execute("INSERT INTO entries VALUES (?, ?)", entry_of(_SUMMARY, summary))
     db.execute("COMMIT")
-    return Held(space, hash_.digest(), members)
+    return StoredList(space, hash_.digest(), members)
 
 
 def rows_in(chunks: Iterable[bytes]) -> tuple[ListHeader, Iterator[FinalRow]]:
@@ -278,7 +278,7 @@ class ListReader:
                 ((key, changed.get(key, body)) for key, body in entries),
             )
         except (ValueError, sqlite3.Error) as error:
-            if isinstance(error, sqlite3.Error) and not is_damage(error):
+            if isinstance(error, sqlite3.Error) and not is_corruption(error):
                 raise
             target.execute("DELETE FROM entries")
         target.execute("COMMIT")

@@ -13,7 +13,7 @@ from agent.boards.finals.protocol import Final, final_of, kind_in
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, NO_SHAPE
 from agent.replica.final_marks import MarkUnchanged
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lookup import above
 from agent.store.reads import Snapshot
 from agent.store.snapshot import SqliteSnapshot
@@ -25,7 +25,7 @@ def mark_unchanged(db: sqlite3.Connection, mark: MarkUnchanged) -> bool:
     return True
 
 
-def possibly_late(snapshot: SqliteSnapshot, lists: Iterable[Held]) -> list[Held]:
+def possibly_late(snapshot: SqliteSnapshot, lists: Iterable[StoredList]) -> list[StoredList]:
     """The lists from which the live standings may differ. Lifted bans must have been flushed."""
     changed, query = snapshot.late(), "SELECT late FROM finals WHERE (space, hash) = (?, ?)"
     return [
@@ -56,7 +56,7 @@ def released_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tuple
     return first_ms
 
 
-def shapes_said(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:
+def marked_shape_prefixes(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:
     """The space prefixes of a generation, one per shape that has certification marks.
 
     Shapes are few but may have many windows, so this does one lookup per shape.

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from agent.store.lists.index import name_hash
 from agent.store.lists.list_file import Paced
-from agent.store.schema import is_damage
+from agent.store.schema import is_corruption
 
 BUCKETS_PER_STEP = 8
 STEPS_PER_COMMIT = 256
@@ -52,8 +52,8 @@ class ListedMembers:
                 yield self._db
             except sqlite3.Error as error:
                 self._disconnect()
-                self.covered = set() if is_damage(error) else {*self.covered}
-                for suffix in ("-wal", "-shm", "") if is_damage(error) else ():
+                self.covered = set() if is_corruption(error) else {*self.covered}
+                for suffix in ("-wal", "-shm", "") if is_corruption(error) else ():
                     self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
                 raise
 

@@ -13,7 +13,7 @@ import msgspec
 import zstandard
 
 from agent.boards.finals.rows import CHUNK_BYTES_MAX, split_chunk, without_names
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 
 DELETED_CHUNKS_MAX = 200  # in one transaction
 _ORIGINS_MARKER = b"origins1"
@@ -36,14 +36,14 @@ def old_spaces(db: sqlite3.Connection) -> list[bytes]:
     return spaces[1:]
 
 
-def old_copies(db: sqlite3.Connection, space: bytes) -> list[Held]:
+def old_copies(db: sqlite3.Connection, space: bytes) -> list[StoredList]:
     """The complete copies of a window."""
     rows = db.execute(
         "SELECT space, hash, members FROM finals AS f WHERE space = ?"
         " AND EXISTS (SELECT 1 FROM final_chunks WHERE (space, hash) = (f.space, f.hash))",
         (space,),
     )
-    return [Held(*row) for row in rows]
+    return [StoredList(*row) for row in rows]
 
 
 def old_chunk(db: sqlite3.Connection, space: bytes, hash_: bytes, number: int) -> bytes | None:

@@ -28,7 +28,7 @@ from redis.asyncio import Redis
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import answer, send, serves
-from tests.property.tie_oracle import Line, Rules, Said, lines_of
+from tests.property.tie_oracle import Line, OracleEntry, Rules, lines_of
 from tests.unit.documents import ROOT, page
 from tests.waiting import eventually
 
@@ -53,13 +53,13 @@ RULES = [
 ]
 # Two that tie in the same minute and in another one, below zero and above, and names of many bytes.
 SAID = [
-    Said("ann", -3, NOW_MS - 600_000),
-    Said("bob", -3, NOW_MS - 599_999),
-    Said("é", -3, NOW_MS - 300_000),
-    Said("日本", 7, NOW_MS - 600_000),
-    Said("a b", 7, NOW_MS - 500_000),
-    Said(BANNED, 7, NOW_MS - 400_000),
-    Said("zero", 0, NOW_MS),
+    OracleEntry("ann", -3, NOW_MS - 600_000),
+    OracleEntry("bob", -3, NOW_MS - 599_999),
+    OracleEntry("é", -3, NOW_MS - 300_000),
+    OracleEntry("日本", 7, NOW_MS - 600_000),
+    OracleEntry("a b", 7, NOW_MS - 500_000),
+    OracleEntry(BANNED, 7, NOW_MS - 400_000),
+    OracleEntry("zero", 0, NOW_MS),
 ]
 
 
@@ -70,7 +70,7 @@ class Served:
     ring: LocalRing
     session: aiohttp.ClientSession
     boards: dict[str, Rules] = field(default_factory=dict)
-    said: dict[str, list[Said]] = field(default_factory=dict)
+    said: dict[str, list[OracleEntry]] = field(default_factory=dict)
 
     @property
     def port(self) -> str:
@@ -85,7 +85,7 @@ class Served:
         """What a board must show."""
         return lines_of(self.boards[board], self.said[board], [BANNED])
 
-    async def fill(self, board: str, rules: Rules, said: list[Said]) -> None:
+    async def fill(self, board: str, rules: Rules, said: list[OracleEntry]) -> None:
         """Define a board, write its entries, and wait until they rank as they must."""
         self.boards[board], self.said[board] = rules, said
         await self.ask("PUT", f"/v1/boards/{board}", rules.document())
@@ -118,8 +118,8 @@ async def served() -> AsyncIterator[Served]:
         await made.ask("POST", "/v1/clock", {"now": "2026-11-30T12:00:00Z"})
         await made.ask("PUT", f"/v1/bans/{BANNED}", {"reason": "test"})
         for number, rules in enumerate(RULES):
-            limit = [Said("least", rules.score[0], NOW_MS)] if rules.score else []
-            most = [Said("most", rules.score[1], NOW_MS)] if rules.score else []
+            limit = [OracleEntry("least", rules.score[0], NOW_MS)] if rules.score else []
+            most = [OracleEntry("most", rules.score[1], NOW_MS)] if rules.score else []
             name = f"board-{number}-{rules.order}-{rules.ties}"
             await made.fill(name, rules, [*SAID, *limit, *most])
         await made.ask("PUT", "/v1/boards/empty", {"rule": "best"})
@@ -251,7 +251,7 @@ async def test_a_reader_knows_empty_boards_counters_and_what_is_not_there(
 async def test_times_outside_a_window_count_as_its_end(served: Served) -> None:
     command = [*python(READERS), served.port]
     rules = Rules("best", score=(0, 4_095))
-    early = [Said("C", 7, 0), Said("a", 7, -1_000), Said("b", 7, NOW_MS)]
+    early = [OracleEntry("C", 7, 0), OracleEntry("a", 7, -1_000), OracleEntry("b", 7, NOW_MS)]
     await served.fill("early", rules, early)
     found = await says(command, "page", "early", "all", "0", "10")
     start_ms = rules.start_ms

@@ -15,7 +15,7 @@ from agent.replica.board_changes import Reset
 from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.retention.due import find_due
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import possibly_late
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
@@ -71,7 +71,7 @@ async def test_a_ban_that_is_lifted_later_is_listed_by_itself(tmp_path: Path, bo
         await a.do(LiftBan(b"x", board, "", "op"))
         await a.async_store.flush()
         assert a.services.late_changes.scans == 0
-        held = [Held(space_of(a), told.hash, told.members)]
+        held = [StoredList(space_of(a), told.hash, told.members)]
         assert not await a.async_store.read(partial(possibly_late, lists=held))
         await a.do(LiftBan(b"p", board, "it was its brother", "op"))
 

@@ -25,7 +25,7 @@ from agent.entry import Entry
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
 from agent.replica.operation import Written
-from agent.store.lists.list_file import Held
+from agent.store.lists.list_file import StoredList
 from tests.integration.fixtures.gossip_rig import Agent, Options, running
 from tests.waiting import eventually
 
@@ -92,7 +92,7 @@ class Week:
         certificate, lists = final.in_force, agent.async_store.store.lists
         if certificate is None or certificate.hash not in lists.of(space):
             return final, []
-        with lists.open(Held(space, certificate.hash, certificate.members)) as reader:
+        with lists.open(StoredList(space, certificate.hash, certificate.members)) as reader:
             return final, list(reader.rows())
 
 

@@ -12,7 +12,7 @@ from agent.boards.definition import ScoreRange
 from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.projection import follower
-from agent.projection.conditional_writer import ConditionalWriter, Moved
+from agent.projection.conditional_writer import ConditionalWriter, WatermarkMismatch
 from agent.projection.status import Phase
 from agent.ranks.keys import Keys
 from agent.ranks.scripts import Change
@@ -137,12 +137,12 @@ async def test_a_late_duplicate_of_a_batch_is_refused(agent: Rig) -> None:
         return made
 
     await link().write(change(b"10"))
-    with pytest.raises(Moved):
+    with pytest.raises(WatermarkMismatch):
         await link().write(change(b"5"))
     assert await agent.redis.zscore(KEYS.board("points", "all"), "a") == 10
     # After a flush nothing fits any more, even where the numbers would begin again.
     await agent.redis.flushall()
-    with pytest.raises(Moved):
+    with pytest.raises(WatermarkMismatch):
         await link().write(change(b"5"))
     assert await agent.redis.dbsize() == 0
 

@@ -139,7 +139,7 @@ def test_whatever_is_wrong_is_found_and_put_right(
     assert (found.missing, found.missing_records, len(found.sums)) == (1, -7, 1)
 
     lsn = bench.store.state().lsn
-    bench.store.repair([], found.correction())
+    bench.store.repair([], found.fix())
     assert not look(bench)
     told = {row[:2] for _, row in bench.snapshot().log_after(lsn, 1000) if row is not None}
     assert told == wrong
@@ -192,7 +192,7 @@ def test_adding_one_by_one_comes_to_what_all_at_once_do(seed: int) -> None:
         asked.append(member)
         return retracted
 
-    added = adding.Adding(b"m", ask)
+    added = adding.TotalFold(b"m", ask)
     for row in rows:
         added.add(row.slot, row.value)
     assert added.total() == total_of((row.slot, row.value) for row in rows)
@@ -200,6 +200,6 @@ def test_adding_one_by_one_comes_to_what_all_at_once_do(seed: int) -> None:
 
 
 def test_nothing_counted_is_no_total() -> None:
-    added = adding.Adding(b"m", lambda _member: set())
+    added = adding.TotalFold(b"m", lambda _member: set())
     added.add(b"M", (1, 1, b""))
     assert added.total() is total_of([(b"M", (1, 1, b""))]) is None

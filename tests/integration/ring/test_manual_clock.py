@@ -64,16 +64,16 @@ def test_a_clock_begins_at_the_latest_time_that_is_known(tmp_path: Path) -> None
     assert ManualClock.open(tmp_path, 5).now_ms() == 5
     clock = ManualClock.open(tmp_path, 0)
     clock.set_ms(time_ms(LATE, TIME_MS_MAX, "now"))
-    clock.keep()
+    clock.save()
     assert ManualClock.open(tmp_path, 5).now_ms() == clock.now_ms()
     assert ManualClock.open(tmp_path, clock.now_ms() + 1).now_ms() == clock.now_ms() + 1
     (tmp_path / FILE).write_text("noon")
     assert ManualClock.open(tmp_path, 5).now_ms() == 5
-    ManualClock(7).keep()  # of no folder: nothing is written
+    ManualClock(7).save()  # of no folder: nothing is written
 
 
 def test_a_clock_that_can_not_be_kept_goes_on(tmp_path: Path) -> None:
     clock = ManualClock.open(tmp_path / "gone", 0)
     clock.set_ms(9)
-    clock.keep()
+    clock.save()
     assert clock.now_ms() == 9

@@ -20,7 +20,7 @@ from tests.integration.fixtures.ties_rig import (
     shows,
     write_all,
 )
-from tests.property.tie_oracle import ALL_START_MS, Rules, Said
+from tests.property.tie_oracle import ALL_START_MS, OracleEntry, Rules
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(300)]
@@ -67,28 +67,28 @@ def all_rules() -> list[tuple[str, Rules]]:
     return [(f"{kind}-{rules.order}-{rules.ties}", rules) for kind, rules in found]
 
 
-def history_of(name: str, rules: Rules) -> dict[str, list[Said]]:
+def history_of(name: str, rules: Rules) -> dict[str, list[OracleEntry]]:
     """By region: P and Q, the one in A and the other in B, and some that tie by chance."""
     chance = random.Random(name)
-    said: dict[str, list[Said]] = {region: [] for region in REGIONS}
+    said: dict[str, list[OracleEntry]] = {region: [] for region in REGIONS}
     numbers = [1, 2, 3] if rules.grow_only or rules.rule == "best" else [-2, -1, 1, 2, 3]
     for member in MEMBERS:
         for _ in range(chance.randint(1, 4)):
             region, number = chance.choice(REGIONS), chance.choice(numbers)
             at_ms = NOON_MS + chance.choice(STEPS_MS)
             actor = f"actor-{chance.randint(1, 4)}"
-            said[region].append(Said(member, number, at_ms, actor))
+            said[region].append(OracleEntry(member, number, at_ms, actor))
     for region, member, at in (("a", "P", 1), ("b", "Q", 2)):
-        said[region] += [Said(member, 100, minute(at), f"actor-{n}") for n in range(5)][
+        said[region] += [OracleEntry(member, 100, minute(at), f"actor-{n}") for n in range(5)][
             : 5 if rules.rule in ("distinct", "unique") else 1
         ]
     if rules.rule == "best":  # worse ones, and one's own best again, elsewhere too
         worse = 101 if rules.order == "low" else 99
-        said["a"] += [Said("P", worse, minute(0.5)), Said("P", 100, minute(9))]
-        said["c"] += [Said("P", 100, minute(3)), Said("Q", worse, minute(0.5))]
+        said["a"] += [OracleEntry("P", worse, minute(0.5)), OracleEntry("P", 100, minute(9))]
+        said["c"] += [OracleEntry("P", 100, minute(3)), OracleEntry("Q", worse, minute(0.5))]
     if rules.rule == "sum" and not rules.grow_only:  # a fall does not move the time
-        said["a"] += [Said("P", 5, minute(0.5)), Said("P", -5, minute(9))]
-        said["c"] += [Said("Q", 5, minute(0.5)), Said("Q", -5, minute(0.6))]
+        said["a"] += [OracleEntry("P", 5, minute(0.5)), OracleEntry("P", -5, minute(9))]
+        said["c"] += [OracleEntry("Q", 5, minute(0.5)), OracleEntry("Q", -5, minute(0.6))]
     return said
 
 
@@ -175,11 +175,11 @@ async def test_ticks_of_all_sizes_and_names_within_one(regions: Regions) -> None
     early = {"long ago": -ALL_START_MS - 1, "in 1999": -1, "in 2000": 0}
     boards = []
     for name, rules in ranges():
-        said: dict[str, list[Said]] = {region: [] for region in REGIONS}
+        said: dict[str, list[OracleEntry]] = {region: [] for region in REGIONS}
         for place, (member, step_ms) in enumerate(steps.items()):
-            said[REGIONS[place % 3]].append(Said(member, 7, NOON_MS + step_ms))
+            said[REGIONS[place % 3]].append(OracleEntry(member, 7, NOON_MS + step_ms))
         for member, step_ms in early.items():
-            said["b"].append(Said(member, 7, ALL_START_MS + step_ms))
+            said["b"].append(OracleEntry(member, 7, ALL_START_MS + step_ms))
         boards.append(Board(name, rules, "all", said))
     for board in boards:
         await define(regions, board)
@@ -200,9 +200,13 @@ async def test_ticks_of_all_sizes_and_names_within_one(regions: Regions) -> None
 async def test_a_total_is_as_old_as_its_last_rise(regions: Regions, order: str, ties: str) -> None:
     """All three end at 100: one fell and rose again, one was corrected by another region."""
     said = {
-        "a": [Said("ann", 100, minute(1)), Said("ann", -10, minute(3)), Said("ann", 10, minute(6))],
-        "b": [Said("bob", 100, minute(2)), Said("zoe", -10, minute(8))],
-        "c": [Said("zoe", 110, minute(0))],
+        "a": [
+            OracleEntry("ann", 100, minute(1)),
+            OracleEntry("ann", -10, minute(3)),
+            OracleEntry("ann", 10, minute(6)),
+        ],
+        "b": [OracleEntry("bob", 100, minute(2)), OracleEntry("zoe", -10, minute(8))],
+        "c": [OracleEntry("zoe", 110, minute(0))],
     }
     board = Board(f"rises-{order}-{ties}", Rules("sum", order, ties), "all", said)
     await define(regions, board)
@@ -219,9 +223,13 @@ async def test_totals_beyond_the_score_range(regions: Regions, order: str) -> No
     """Partitioned regions push totals beyond the range; headroom keeps their true order."""
     rules = Rules("sum", order, "first", score=(-100, 100))
     said = {
-        "a": [Said("x", 100, minute(1)), Said("y", 90, minute(3)), Said("z", 50, minute(9))],
-        "b": [Said("x", 100, minute(2)), Said("y", 95, minute(1))],
-        "c": [Said("w", 100, minute(1)), Said("v", -100, minute(1))],
+        "a": [
+            OracleEntry("x", 100, minute(1)),
+            OracleEntry("y", 90, minute(3)),
+            OracleEntry("z", 50, minute(9)),
+        ],
+        "b": [OracleEntry("x", 100, minute(2)), OracleEntry("y", 95, minute(1))],
+        "c": [OracleEntry("w", 100, minute(1)), OracleEntry("v", -100, minute(1))],
     }
     board = Board(f"beyond-{order}", rules, "all", said)
     await define(regions, board)
@@ -232,16 +240,16 @@ async def test_totals_beyond_the_score_range(regions: Regions, order: str) -> No
     await regions.flush()
     await everywhere(regions, [board])
     exact = {line.member: line.score for line in board.lines()}
-    assert (exact["x"], exact["y"], rules.carried(exact["x"])) == (200, 185, 200)
+    assert (exact["x"], exact["y"], rules.clamped_score(exact["x"])) == (200, 185, 200)
 
 
 async def test_shared_ranks_are_1_2_2_4_in_every_view(regions: Regions) -> None:
     for order in ORDERS:
         best, worst = (9, 1) if order == "high" else (1, 9)
         said = {
-            "a": [Said("b", 5, minute(1)), Said("top", best, minute(4))],
-            "b": [Said("é", 5, minute(2))],
-            "c": [Said("last", worst, minute(3)), Said(CHEAT, 5, minute(0))],
+            "a": [OracleEntry("b", 5, minute(1)), OracleEntry("top", best, minute(4))],
+            "b": [OracleEntry("é", 5, minute(2))],
+            "c": [OracleEntry("last", worst, minute(3)), OracleEntry(CHEAT, 5, minute(0))],
         }
         board = Board(f"shared-{order}", Rules("best", order, "shared"), "all", said)
         await define(regions, board)
@@ -255,12 +263,12 @@ async def test_a_time_ahead_of_the_clock_counts_up_to_its_limit(regions: Regions
     """Later is better with `last`: nobody can promise a time that is far ahead."""
     rules = Rules("best", "high", "last", score=(0, 4_095))
     now_ms = minute(30)
-    board = Board("ahead", rules, "all", {"a": [Said("now", 7, now_ms)]})
-    board.said["b"] = [Said("ahead", 7, now_ms + MINUTE_MS)]
+    board = Board("ahead", rules, "all", {"a": [OracleEntry("now", 7, now_ms)]})
+    board.said["b"] = [OracleEntry("ahead", 7, now_ms + MINUTE_MS)]
     await define(regions, board)
     for name in ("a", "b"):
         await write_all(regions, name, [board])
-    too_far = entry_of(rules, Said("liar", 7, now_ms + MINUTE_MS + 1), "")
+    too_far = entry_of(rules, OracleEntry("liar", 7, now_ms + MINUTE_MS + 1), "")
     assert await regions.refuses("c", "ahead", **too_far) == (422, "out_of_range")
     await everywhere(regions, [board])
     assert [line.member for line in board.lines()] == ["ahead", "now"]
@@ -272,9 +280,9 @@ async def test_times_after_the_last_tick_count_as_it(regions: Regions) -> None:
     rules = Rules("best", "high", "first", score=(0, 4_095))
     # The tick of 1 ms has 41 bits beside 12 of scores: they end in 2069.
     said = {
-        "a": [Said("C", 7, later_ms + 5), Said("now", 7, NOON_MS)],
-        "b": [Said("a", 7, later_ms + 9)],
-        "c": [Said("é", 7, later_ms)],
+        "a": [OracleEntry("C", 7, later_ms + 5), OracleEntry("now", 7, NOON_MS)],
+        "b": [OracleEntry("a", 7, later_ms + 9)],
+        "c": [OracleEntry("é", 7, later_ms)],
     }
     board = Board("late", rules, "all", said)
     await define(regions, board)

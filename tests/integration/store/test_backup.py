@@ -115,7 +115,7 @@ def test_nothing_of_the_identity_is_in_a_backup(bench: Bench, tmp_path: Path) ->
     bench.write(1)
     file, database = tmp_path / "a.backup", tmp_path / "content.db"
     done = write_backup(bench.database, file, 1_700_000_000_000)
-    backup_format.unpack(file, done, database, backup_format.in_silence)
+    backup_format.unpack(file, done, database, backup_format.no_progress)
     said = state_of(database)
     assert {said[name] for name in ("inc", "log", "boot", "nonce", "clean", "seq")} == {0}
     assert (said["ring"], said["lsn"], said["complete"]) == ("demo", done.lsn, 0)

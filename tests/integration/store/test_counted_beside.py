@@ -23,7 +23,7 @@ from agent.replica.entries import CountedWrite, Write
 from agent.replica.moderation import Erase
 from agent.replica.operation import Answer, Written
 from agent.store.async_store import AsyncStore
-from agent.store.commit_queue import COUNTED_BESIDE_COST_MIN, CommitQueue, Receipt
+from agent.store.commit_queue import OFFLOADED_COST_MIN, CommitQueue, Receipt
 from agent.store.schema import open_reader
 from agent.store.sqlite import SqliteStore
 from tests.integration.fixtures.store_rig import NOW_MS, SqliteBench, log_of
@@ -219,7 +219,7 @@ async def test_large_and_small_writes_add_up_also_while_the_queue_ends(tmp_path:
         async_store = AsyncStore(bench.store)
         queue = CommitQueue(bench.committer, lambda: NOW_MS, lambda _: None, async_store)
         queue.start()
-        names = [f"n{number}" for number in range(COUNTED_BESIDE_COST_MIN + 1)]
+        names = [f"n{number}" for number in range(OFFLOADED_COST_MIN + 1)]
         wrong = [*(Entry(name, add=1) for name in names), Entry("n", add=None)]
 
         def adding(members: Sequence[str]) -> Write:

@@ -362,7 +362,7 @@ async def test_a_full_disk_ends_no_agent_and_a_damaged_table_does(
 async def test_the_tables_follow_also_where_it_is_never_quiet(
     on_disk: SqliteBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(async_store_module, "LOOKS_MAX", 3)
+    monkeypatch.setattr(async_store_module, "FLUSH_CHECKS_MAX", 3)
     assert isinstance(on_disk.store, SqliteStore)
     async_store = AsyncStore(on_disk.store)
     async with asyncio.TaskGroup() as group:

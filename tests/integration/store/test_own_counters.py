@@ -80,7 +80,7 @@ def test_every_reader_sees_the_plain_sums(on_disk, seed):
         changes = changes_in(store.view.recent.since(lsn), state.lsn, {}, state.catalog)
         ranks |= {each.member.decode(): each.score for each in changes.members}
         assert ranks == dict(history.scores)
-        peer.merge(*(row for _, row in snapshot.news_after(lsn, 1000) if row))
+        peer.merge(*(row for _, row in snapshot.rows_to_send_after(lsn, 1000) if row))
         owners = [(on_disk.space, member.encode()) for member in history.scores]
         totals = {owner: total_of(snapshot.slots_of(*owner)) for owner in owners}
         assert [total.score for total in totals.values()] == [*history.scores.values()]

@@ -246,7 +246,7 @@ def test_a_recount_finishes_and_corrects_while_runs_come_and_go(bench):
         bench.store.flush()
     assert counting.done
     assert [wrong.run for wrong in counting.result.sums] == [1, 7]
-    bench.store.repair([], counting.result.correction())
+    bench.store.repair([], counting.result.fix())
     assert not recount(bench.snapshot())
 
 
