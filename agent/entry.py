@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import msgspec
 
+from agent.durations import duration_text
 from agent.errors import Malformed, OutOfRange
 from agent.limits import (
     AHEAD_MS_MAX,
@@ -254,7 +255,8 @@ def time_ms(at: int | float | str, now_ms: int, field: str = "at") -> int:
     if ms > now_ms + AHEAD_MS_MAX:
         raise OutOfRange(
             "out_of_range",
-            f"{ms - now_ms:,} ms ahead of this agent's clock; the limit is {AHEAD_MS_MAX:,} ms",
+            f"{rfc3339(ms)} is more than {duration_text(AHEAD_MS_MAX)} ahead of this agent's clock,"
+            f" which shows {rfc3339(now_ms)}",
             field=field,
             hint="check the client's clock",
         )

@@ -73,11 +73,27 @@ COMMANDS = {
         "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },
 }
+SUGGESTIONS = {
+    "boards": "board list",
+    "list": "board list",
+    "create": "board define BOARD --rule RULE",
+    "define": "board define BOARD --rule RULE",
+    "show": "board show BOARD",
+    "update": "board update BOARD",
+    "reset": "board reset BOARD",
+    "retire": "board retire BOARD",
+    "rewind": "board rewind",
+    "export": "board export BOARD --output FILE",
+    "revise": "certify BOARD WINDOW --revise",
+    "help": "--help",
+    "version": "--version",
+}
 
 
 @click.group(
     cls=LazyGroup,
     lazy=COMMANDS,
+    suggestions=SUGGESTIONS,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog="Run 'tallyring try' to get started, or 'tallyring status' to troubleshoot.",
 )

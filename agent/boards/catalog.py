@@ -210,7 +210,10 @@ class Board(CountedBoard):
                     hint=f"{name} becomes available when the first occurrence ends",
                 )
         hint = f"its windows: {', '.join(names)}"
-        if name.startswith(PREVIOUS):
+        ended = [PREVIOUS + c.series.name for c in self.counted if c.shown and c.series.repeats]
+        if ended and name.lower().startswith(("yesterday", "last", "prev")):
+            hint = f"for the latest window that has ended, use {' or '.join(ended)}; {hint}"
+        elif name.startswith(PREVIOUS):
             hint = f"`previous:` needs the name of a window that repeats; {hint}"
         raise NotFound(
             "unknown_window", f"window: board {self.name!r} has no window {name[:80]!r}", hint=hint

@@ -25,8 +25,26 @@ if TYPE_CHECKING:
     from cluster.commands.cell_import import Comparison, Difference
 
 
+class _Command(click.Command):
+    """Points to `board import`, which is what most people who type `import` want."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments, and explain the command if `--quarantine` is missing."""
+        has_file = any(argument.startswith("--quarantine") for argument in args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError:
+            if has_file:
+                raise
+            ctx.fail(
+                "To import scores, run 'tallyring board import BOARD FILE'.\n"
+                "This command recovers a removed agent's database, and requires '--quarantine'."
+            )
+
+
 @click.command(
     "import",
+    cls=_Command,
     short_help="Import unreplicated data from a removed agent.",
     epilog="Example: tallyring import --quarantine old.db --dry-run",
 )

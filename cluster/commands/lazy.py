@@ -17,12 +17,18 @@ class LazyGroup(click.Group):
     Args:
         lazy: by section of the group's help and by name, where each such command is in this
             package, as `module.name`, and its line in the help.
+        suggestions: the command line to suggest for each plausible name that is not a command.
     """
 
     def __init__(
-        self, *arguments: Any, lazy: Mapping[str, Mapping[str, tuple[str, str]]], **settings: Any
+        self,
+        *arguments: Any,
+        lazy: Mapping[str, Mapping[str, tuple[str, str]]],
+        suggestions: Mapping[str, str] | None = None,
+        **settings: Any,
     ) -> None:
         super().__init__(*arguments, **settings)
+        self._suggestions = suggestions or {}
         self._sections = lazy
         self._lazy = {name: its for section in lazy.values() for name, its in section.items()}
 
@@ -37,6 +43,20 @@ class LazyGroup(click.Group):
         module, _, name = self._lazy[cmd_name][0].partition(".")
         command: click.Command = getattr(import_module(f"{__package__}.{module}"), name)
         return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find a command, or suggest one. Click alone would suggest only imported commands."""
+        try:
+            return super().resolve_command(ctx, args)
+        except click.NoSuchCommand as error:
+            name = error.command_name
+            if line := self._suggestions.get(name):
+                ctx.fail(f"{error.message} Did you mean '{ctx.command_path} {line}'?")
+            raise click.NoSuchCommand(
+                name, possibilities=self.list_commands(ctx), ctx=ctx
+            ) from None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands into the help text, without importing any."""

@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 from agent.boards.definition import Order, Rule, Ties
 from agent.service.tokens import Scope, read_tokens
 from cluster.chaos import run
-from cluster.cli import main
+from cluster.cli import SUGGESTIONS, main
 from cluster.commands import board, chaos, simulate
 from cluster.local_ring.agent import free_port
 from cluster.simulator import report, themes
@@ -52,6 +52,31 @@ def test_without_an_agent_the_error_says_what_to_do(arguments: list[str]) -> Non
     assert result.stderr.startswith(f"error: cannot connect to {url}")
     assert "with 'tallyring agent --config FILE'" in result.stderr
     assert "Traceback" not in result.output
+
+
+@pytest.mark.parametrize(
+    ("typed", "suggested"),
+    [
+        ("import scores.csv", "board import BOARD FILE"),
+        ("import xp scores.csv --window week", "board import BOARD FILE"),
+        ("import --quarantine missing.db", "does not exist"),
+        ("boards", "board list"),
+        ("export xp", "board export BOARD"),
+        ("revise xp previous:week", "certify BOARD WINDOW --revise"),
+        ("stauts", "'status'"),
+        ("ring spilt", "'split'"),
+    ],
+)
+def test_a_plausible_mistake_gets_a_suggestion(typed, suggested):
+    result = invoke(*typed.split())
+    assert result.exit_code == 2
+    assert suggested in result.stderr
+
+
+def test_suggested_commands_and_options_exist():
+    for name, line in SUGGESTIONS.items():
+        assert line in invoke(name).stderr
+        assert invoke(*line.split(), "--help").exit_code == 0, line
 
 
 def test_an_error_is_json_with_json() -> None:

@@ -95,7 +95,7 @@ def test_what_is_no_time_is_malformed(at: Any) -> None:
 @pytest.mark.parametrize("at", [NOW_MS + 60_001, "2026-11-30T13:01:00.001Z"])
 def test_more_than_a_minute_ahead_is_refused(at: Any) -> None:
     assert time_ms(NOW_MS + 60_000, NOW_MS) == NOW_MS + 60_000
-    with pytest.raises(OutOfRange, match="60,000 ms"):
+    with pytest.raises(OutOfRange, match="more than 1m ahead"):
         time_ms(at, NOW_MS)
 
 

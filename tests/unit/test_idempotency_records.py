@@ -295,7 +295,7 @@ def test_after_key_retention_a_key_has_expired(retention: str | None) -> None:
     for key in ("k", "new"):
         error = agent.refused("b", keyed(key, at=NOW_MS), now_ms=NOW_MS + ms)
         assert (type(error), error.code) == (Gone, "key_expired")
-        assert str(ms) in error.detail
+        assert f"keys for {retention or '1h'}" in error.detail
     agent.write("b", Entry("m", add=1, at=NOW_MS), now_ms=NOW_MS + ms)
 
 

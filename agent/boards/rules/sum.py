@@ -47,6 +47,7 @@ from agent.crdt.own_counter import (
 )
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, prefix_of_key, slot_of_replica
 from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated
+from agent.durations import duration_text
 from agent.entry import (
     Entry,
     Score,
@@ -526,8 +527,9 @@ class SumCounting:
         if at_ms <= writer.now_ms - self._retention_ms:
             raise Gone(
                 "key_expired",
-                f"{writer.now_ms - at_ms} ms ago; this board retains idempotency keys for"
-                f" {self._retention_ms} ms",
+                f"{rfc3339(at_ms)} is too old; this board retains idempotency keys for"
+                f" {duration_text(self._retention_ms)} (`key_retention`), and the agent's clock"
+                f" shows {rfc3339(writer.now_ms)}",
                 field="at",
                 hint="the entry may already be counted; omit the key to skip deduplication."
                 " If the agent has a manual clock, send that clock's time as `at`",

@@ -56,7 +56,7 @@ async def test_profile_is_accepted_as_msgpack(api):
         ({"name": 5}, "malformed", ["name"]),
         ({"name": "A", "avatar": "x"}, "malformed", ["avatar"]),
         ({"name": "A", "data": "d" * 1022}, "too_large", ["data", "1024"]),
-        ({"name": "A", "at": "2090-01-01T00:00:00Z"}, "out_of_range", ["at", "60,000"]),
+        ({"name": "A", "at": "2090-01-01T00:00:00Z"}, "out_of_range", ["at", "1m ahead"]),
     ],
 )
 async def test_invalid_profile_names_the_field_and_changes_nothing(api, content, code, words):

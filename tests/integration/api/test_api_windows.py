@@ -168,6 +168,10 @@ async def test_unknown_windows(api: Api) -> None:
         if answer.status == 404:
             assert answer.code == "unknown_window"
             assert answer.body["hint"] == "its windows: day, week, all"
+    for text in ("yesterday", "Last-Week", "previous", "previous:all"):
+        answer = await api.get(f"/v1/boards/b/entries?window={text}")
+        assert (answer.status, answer.code) == (404, "unknown_window")
+        assert "use previous:day or previous:week;" in answer.body["hint"]
     rank = await api.post("/v1/boards/b/entries?rank=true&window=month", {"member": "m", "add": 1})
     assert (rank.status, rank.code) == (404, "unknown_window")
     assert await scores(api, "b", "all") == {}
