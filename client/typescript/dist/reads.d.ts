@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8dbfe08e53fa97f6
+// Made by `make typescript` from 6ac1c2aeadda84e6
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithIds } from "./ids.js";
@@ -10,6 +10,24 @@ export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 /** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
 export type ReadRequest = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
+/** The result of each read, by its fields. A read of unknown kind has any `ReadResult`. */
+export type ReadResults<R, S = number> = {
+    [K in keyof R]: ResultOf<R[K], S> | Refused;
+};
+type ResultOf<R, S> = R extends {
+    final: true;
+} ? FinalRank<S> : R extends {
+    members: Id[];
+} ? Among<S> : R extends {
+    member: Id;
+} & Without<"final"> ? Rank<S> : R extends Without<"member" | "members" | "final"> ? Page<S> : ReadResult<S>;
+type Without<Field extends string> = {
+    board: string;
+} & {
+    [F in Field]?: false | null;
+};
+/** Rejects misspelled fields, which TypeScript would accept in an inferred type. */
+type KnownFields<R> = R & Record<Exclude<keyof R, keyof ReadRequest>, never>;
 export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
 export type GroupSize = Schemas["GroupSize"];
 export type StoredResult<S = number> = Scored<Schemas["ResultAnswer"], S>;
@@ -67,6 +85,10 @@ export declare class ReadMethods extends WriteMethods {
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
     among<S = number>(board: string, members: Id[], given?: ReadingRows & Comparing): Promise<Among<S>>;
     /** Send up to 100 reads in one request. A read that fails is returned as its error. */
+    read<S = number, R extends ReadRequest[] = ReadRequest[]>(reads: [...{
+        [K in keyof R]: KnownFields<R[K]>;
+    }], given?: Omit<ReadingRows, "window">): Promise<ReadResults<R, S> & ReadResult<S>[]>;
+    /** The same, for reads whose kinds are not known at compile time. */
     read<S = number>(reads: ReadRequest[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
     /** A counter's value; 0 if it was never written. */
     counter(name: Id, given?: After): Promise<number>;
@@ -77,3 +99,4 @@ export declare class ReadMethods extends WriteMethods {
     /** Yield a member's results on a board with `results: "keep"`, in key order. */
     results<S = number>(board: string, member: Id, given?: Reading): AsyncGenerator<StoredResult<S>>;
 }
+export {};

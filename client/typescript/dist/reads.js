@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8dbfe08e53fa97f6
+// Made by `make typescript` from 6ac1c2aeadda84e6
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";
@@ -56,7 +56,6 @@ export class ReadMethods extends WriteMethods {
         const options = { body: withIds({ members }), query: rowOptions(given) };
         return this.transport.read(given, "POST", path("boards", board, "among"), options);
     }
-    /** Send up to 100 reads in one request. A read that fails is returned as its error. */
     async read(reads, given = {}) {
         const body = { reads: reads.map(withIds) };
         const options = { body, query: { profiles: given.profiles || undefined } };

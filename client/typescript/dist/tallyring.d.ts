@@ -1,4 +1,4 @@
-// Made by `make typescript` from a59ba129886d8bf6
+// Made by `make typescript` from c96adca8416e3aa8
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -26,7 +26,7 @@ export type { Ban, BanWritten, Disqualified, Erasure, Explanation, Jumps, Listed
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
 export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
-export type { Comparing, RankReading, ReadRequest, ReadResult, ReadingGroup, ReadingRows, } from "./reads.js";
+export type { Comparing, RankReading, ReadRequest, ReadResult, ReadResults, ReadingGroup, ReadingRows, } from "./reads.js";
 export type { WrittenEntries } from "./sender.js";
 export type { Reading, Score, Written } from "./types.js";
 export type { Writing } from "./writes.js";

@@ -13,6 +13,20 @@ export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 /** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
 export type ReadRequest = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
+/** The result of each read, by its fields. A read of unknown kind has any `ReadResult`. */
+export type ReadResults<R, S = number> = { [K in keyof R]: ResultOf<R[K], S> | Refused };
+type ResultOf<R, S> = R extends { final: true }
+  ? FinalRank<S>
+  : R extends { members: Id[] }
+    ? Among<S>
+    : R extends { member: Id } & Without<"final">
+      ? Rank<S>
+      : R extends Without<"member" | "members" | "final">
+        ? Page<S>
+        : ReadResult<S>;
+type Without<Field extends string> = { board: string } & { [F in Field]?: false | null };
+/** Rejects misspelled fields, which TypeScript would accept in an inferred type. */
+type KnownFields<R> = R & Record<Exclude<keyof R, keyof ReadRequest>, never>;
 export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
 export type GroupSize = Schemas["GroupSize"];
 export type StoredResult<S = number> = Scored<Schemas["ResultAnswer"], S>;
@@ -119,10 +133,13 @@ export class ReadMethods extends WriteMethods {
   }
 
   /** Send up to 100 reads in one request. A read that fails is returned as its error. */
-  async read<S = number>(
-    reads: ReadRequest[],
-    given: Omit<ReadingRows, "window"> = {},
-  ): Promise<ReadResult<S>[]> {
+  read<S = number, R extends ReadRequest[] = ReadRequest[]>(
+    reads: [...{ [K in keyof R]: KnownFields<R[K]> }],
+    given?: Omit<ReadingRows, "window">,
+  ): Promise<ReadResults<R, S> & ReadResult<S>[]>;
+  /** The same, for reads whose kinds are not known at compile time. */
+  read<S = number>(reads: ReadRequest[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
+  async read(reads: ReadRequest[], given: Omit<ReadingRows, "window"> = {}): Promise<unknown[]> {
     const body = { reads: reads.map(withIds) };
     const options = { body, query: { profiles: given.profiles || undefined } };
     const batch = await this.transport.read(given, "POST", READS_PATH, options);

@@ -40,6 +40,7 @@ export type {
   RankReading,
   ReadRequest,
   ReadResult,
+  ReadResults,
   ReadingGroup,
   ReadingRows,
 } from "./reads.js";

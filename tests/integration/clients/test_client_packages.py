@@ -37,6 +37,42 @@ await game.write({ board: "xp", add: 1 });
 // @ts-expect-error: a rank is a number
 const wrong: string = me.rank;
 """
+READ_TYPES = """
+import { Client, Refused } from "tallyring-client";
+import type { Among, FinalRank, Page, Rank, ReadRequest, ReadResult } from "tallyring-client";
+
+const game = new Client("http://127.0.0.1:7401");
+const ann = { board: "xp", member: "ann" };
+const [top, me, friends, reward, either] = await game.read([
+  { board: "xp", group: "league", group_of: "ann" },
+  ann,
+  { board: "xp", members: ["ann", 7] },
+  { ...ann, final: true },
+  { ...ann, final: Date.now() > 0 },
+]);
+top satisfies Page | Refused;
+me satisfies Rank | Refused;
+friends satisfies Among | Refused;
+reward satisfies FinalRank | Refused;
+if (!(me instanceof Refused)) me.score satisfies number;
+// @ts-expect-error: the read may have failed
+me.rank;
+// @ts-expect-error: it may be a certified rank
+either satisfies Rank | Refused;
+// @ts-expect-error: a misspelled field
+await game.read([ann, { board: "xp", membre: "ann" }]);
+
+// These compiled with 0.5.0.
+type Columns = { points: number };
+const explicit: ReadResult<Columns>[] = await game.read<Columns>([ann]);
+const inferred: ReadResult<Columns>[] = await game.read([ann]);
+const [cast] = (await game.read([ann, { board: "xp" }])) as [Rank, Page];
+const casts = (await game.read([ann, ann])) as Rank[];
+const generic = <R extends ReadRequest>(reads: R[]): Promise<ReadResult[]> => game.read(reads);
+const appended = await game.read([ann]);
+appended.push(...(await game.read([{ board: "xp" }])));
+for (const read of await game.read([ann] as ReadRequest[])) if ("missing" in read) read.missing[0];
+"""
 
 
 def examples(readme, language, url=""):
@@ -129,5 +165,8 @@ async def test_the_archive_has_complete_types(node_project):
     others = 'export { FileOutbox } from "tallyring-client/file-outbox";\n'
     others += 'export { withCaFile } from "tallyring-client/tls";\n'
     (node_project / "uses.ts").write_text(USES_TYPES + others)
+    (node_project / "reads.ts").write_text(READ_TYPES)
+    example = examples("client/typescript/README.md", "js")
+    (node_project / "readme.ts").write_text(f"declare const process: any;\n{example}")
     options = "--strict --noEmit --target es2022 --module nodenext"
-    await shell(f"'{TSC}' {options} uses.ts", node_project)
+    await shell(f"'{TSC}' {options} uses.ts reads.ts readme.ts", node_project)
