@@ -145,7 +145,7 @@ class Report:
         sentences = [*self.problems, *self.judgement.shown, *self.ledger.shown]
         sentences += self.wrong_finals[:SHOWN_MAX]
         if self.converged_s is None:
-            sentences += self.verdict.shown
+            sentences += self.verdict.shown + self.verdict.timeouts
         return sentences
 
 

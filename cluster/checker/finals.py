@@ -26,7 +26,7 @@ from cluster.expected_windows import Window
 from cluster.local_ring.agent import LocalAgent
 
 FINALS = "certified months"
-CERTIFIED_S = 90.0  # within which a month that is over is certified everywhere
+CERTIFIED_S = 600.0  # for all months together, because the agents certify them in any order
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +52,7 @@ async def check_finals(
         aiohttp.ClientError: a region can't be read.
     """
     verdict, shown, places = Verdict(), list[ShownFinal](), list(regions)
+    deadline_s = time.monotonic() + CERTIFIED_S
     async with aiohttp.ClientSession() as session:
         for name, spec in expectation.boards.items():
             if spec.rule in ACTED or now_ms is None:
@@ -59,7 +60,9 @@ async def check_finals(
             for window in expectation.windows(name):
                 if window.name == "month" and window.closes_ms <= now_ms:
                     final_verdict = Verdict()
-                    final = await _check(session, places, spec, window, expectation, final_verdict)
+                    final = await _check(
+                        session, places, spec, window, expectation, final_verdict, deadline_s
+                    )
                     shown += [] if final is None else [final]
                     verdict.add(final_verdict, FINALS)
                     verdict.parts[FINALS].things += 1
@@ -73,6 +76,7 @@ async def _check(
     window: Window,
     expectation: Expectation,
     verdict: Verdict,
+    deadline_s: float,
 ) -> ShownFinal | None:
     expected = expectation.places(spec.name, window)
     where = f"{spec.name} {window.id}"
@@ -80,10 +84,13 @@ async def _check(
     path = f"/v1/boards/{quote(spec.name, safe='')}/windows/{quote(window.id)}/final"
     for region in regions:
         base = region.url + path
-        first = await _certified(session, base)
+        first = await _certified(session, base, deadline_s)
         if first is None:
+            verdict.timeouts.append(f"{region.name} {where}: not certified in {CERTIFIED_S:.0f} s")
+            return None
+        if "certificate" not in first:
             verdict.compared += 1
-            verdict.differ(f"{region.name} {where}: not certified in {CERTIFIED_S:.0f} s")
+            verdict.differ(f"{region.name} {where}: {first.get('code')}: {first.get('detail')}")
             return None
         hashes.append(first["certificate"]["hash"])
         entries = first["entries"]
@@ -116,16 +123,17 @@ def _compare(
         verdict.differ(f"{where}: row {at + 1} is {got[at : at + 1]}, expected {want[at : at + 1]}")
 
 
-async def _certified(session: aiohttp.ClientSession, base: str) -> dict[str, Any] | None:
-    """Wait for the first page of a final; None if it is not certified in time."""
-    end = time.monotonic() + CERTIFIED_S
+async def _certified(
+    session: aiohttp.ClientSession, base: str, deadline_s: float
+) -> dict[str, Any] | None:
+    """Wait for the first page of final standings or a permanent error; None after the deadline."""
     while True:
         async with session.get(f"{base}?limit={PAGE}") as response:
-            if response.status == 200:
+            if response.status not in (404, 503):
                 document: dict[str, Any] = await response.json()
                 return document
-            if response.status not in (404, 503) or time.monotonic() > end:
-                return None
+        if time.monotonic() > deadline_s:
+            return None
         await asyncio.sleep(0.1)
 
 

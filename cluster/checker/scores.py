@@ -56,17 +56,19 @@ class Verdict:
     """The result of a check: how many values were compared, and how many differ.
 
     parts: the same by subject, for checks that have one.
+    timeouts: what did not happen in time, and so could not be compared.
     """
 
     compared: int = 0
     differences: int = 0
     shown: list[str] = field(default_factory=list)
     parts: dict[str, Part] = field(default_factory=dict)
+    timeouts: list[str] = field(default_factory=list)
 
     @property
     def equal(self) -> bool:
-        """Whether something was compared and nothing differed."""
-        return self.compared > 0 and not self.differences
+        """Whether something was compared, and nothing differed or timed out."""
+        return self.compared > 0 and not self.differences and not self.timeouts
 
     def differ(self, text: str) -> None:
         """Record a difference."""
@@ -79,6 +81,7 @@ class Verdict:
         self.compared += other.compared
         self.differences += other.differences
         self.shown = (self.shown + other.shown)[:SHOWN_MAX]
+        self.timeouts += other.timeouts
         parts = dict(other.parts)
         if subject is not None:
             parts[subject] = Part(0, other.compared, other.differences)
@@ -255,9 +258,11 @@ class _RegionCheck:
                 if not await self._redis.exists(*keys, *(f"{key}:meta" for key in keys)):
                     left.discard(window)
             await asyncio.sleep(0.05 if left else 0)
-        verdict.compared += len(windows)
-        for window in sorted(left):
-            verdict.differ(f"{self._region.name} redis {board} {window.id}: should be gone")
+        verdict.compared += len(windows) - len(left)
+        verdict.timeouts += (
+            f"{self._region.name} redis {board} {window.id}: not removed within {GONE_S:.0f} s"
+            for window in sorted(left)
+        )
         return verdict
 
     async def counters(self) -> Verdict:
@@ -370,15 +375,17 @@ async def fetch(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
 
     Raises:
         aiohttp.ClientError: the agent can't be reached, or refuses to answer.
+        TimeoutError: the window is still being filled.
     """
     until = asyncio.get_running_loop().time() + FILLED_S
     while True:
         async with session.get(url) as response:
             document: dict[str, Any] = await response.json()
-            filling = response.status == 503 and document.get("code") == "rebuilding"
-            if not filling or asyncio.get_running_loop().time() > until:
+            if response.status != 503 or document.get("code") != "rebuilding":
                 response.raise_for_status()
                 return document
+        if asyncio.get_running_loop().time() > until:
+            raise TimeoutError(f"{url}: still rebuilding after {FILLED_S:.0f} s")
         await asyncio.sleep(FILLING_POLL_S)
 
 

@@ -44,7 +44,10 @@ from cluster.commands.table_options import date_order_option, decimal_mark_optio
     help="Keep the agents' files and logs here. Default: a temporary folder.",
 )
 @click.option(
-    "--json", "as_json", is_flag=True, help="Print JSON, with progress on standard error."
+    "--json",
+    "as_json",
+    is_flag=True,
+    help="Print all measurements as JSON, with progress on standard error.",
 )
 def demo(
     whole_year: bool,

@@ -7,10 +7,7 @@ import json
 import signal
 import sys
 from contextlib import suppress
-from dataclasses import asdict
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 import aiohttp
@@ -20,18 +17,14 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from agent import event_loop
-from cluster.checker.actors import LIKES, SIGMA, SIGMAS, UNIQUES
-from cluster.checker.finals import FINALS
-from cluster.checker.groups import GROUPS
-from cluster.checker.scores import COUNTERS, GONE, SUBJECTS, Verdict
-from cluster.commands.terminal import CommandError, Table, lag_text, plural, safe, show_table
+from cluster.commands.demo_report import TIMEOUT_HINT, day, document, summary
+from cluster.commands.terminal import CommandError, lag_text, plural
 from cluster.demo import replay
 from cluster.demo import run as story
 from cluster.demo.departures import EVERY, Departures
 from cluster.demo.replay import ClockError
 from cluster.demo.run import Options, Result
 from cluster.demo.workload import OwnInput, Workload
-from cluster.local_ring.latency import Latencies
 from cluster.local_ring.ring import LocalRing, RingError
 from cluster.tables.records import InputError
 
@@ -60,9 +53,7 @@ def run_demo(
     except (RingError, replay.ReplayError, ClockError, aiohttp.ClientError, RedisError) as error:
         raise CommandError(str(error)) from None
     except TimeoutError:
-        raise CommandError(
-            "timed out waiting for the ring; check the agent logs (--folder DIR)"
-        ) from None
+        raise CommandError("timed out waiting for the ring", TIMEOUT_HINT) from None
     except asyncio.CancelledError:
         raise CommandError("stopped by SIGTERM") from None
     if as_json:
@@ -143,7 +134,7 @@ def run(options: Options, console: Console, *, keep: bool = False) -> Result:
 
     async def linger(ring: LocalRing, result: Result) -> None:
         bar.stop()
-        show(result, console)
+        console.print("", *summary(result), sep="\n", markup=False, highlight=False, emoji=False)
         if keep:
             await _stay(ring, options, console)
 
@@ -203,202 +194,3 @@ async def _stay(ring: LocalRing, options: Options, console: Console) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop.set)
     await stop.wait()
-
-
-ORDER = (*SUBJECTS.values(), GROUPS, GONE, FINALS, COUNTERS, LIKES, UNIQUES)
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-
-
-def document(result: Result) -> dict[str, Any]:
-    """The result for `--json`. Units are in the names; sizes are in bytes."""
-    cut = result.cut
-    return {
-        "ok": result.good,
-        "proven": result.proven,
-        "regions": list(result.regions),
-        "rows": result.rows,
-        "entries": result.entries,
-        "replay_s": round(result.replay_s, 3),
-        "entries_per_s": round(result.entries / max(result.replay_s, 1e-9)),
-        "cut": {
-            "region": cut.region,
-            "seconds": round(cut.seconds, 3),
-            "rows_written": cut.rows_written,
-            "lag_ms": cut.lag_ms,
-            "refused_connections": cut.refused_connections,
-            "refused_bytes": cut.refused_bytes,
-            "caught_up_s": cut.caught_up_s,
-        },
-        "converged_s": result.converged_s,
-        "visible_ms": {"replaying": _quantiles(result.loaded), "calm": _quantiles(result.calm)},
-        "wire_bytes": result.wire_bytes,
-        "wire_bytes_per_entry": round(result.wire_bytes_per_entry, 2),
-        "cells": result.cells,
-        "resident_bytes": result.resident_bytes,
-        "keyed": {
-            "keys": result.keyed.keys,
-            "resent": result.keyed.resent,
-            "answered_duplicate": result.keyed.answered,
-            "taken_back": result.keyed.taken_back,
-            "late": result.keyed.late,
-            "remembered": result.keyed.records,
-        },
-        "board_times": [_time(ms) for ms in result.times] if result.times else None,
-        "likes": asdict(result.taps) if result.taps else None,
-        "finals": [asdict(final) for final in result.finals],
-        "groups": [asdict(group) for group in result.groups],
-        "uniques": {**asdict(result.estimates), "allowed": SIGMAS * SIGMA},
-        "check": {
-            "equal": result.verdict.equal,
-            "seconds": round(result.check_s, 3),
-            "parts": {name: asdict(part) for name, part in result.verdict.parts.items()},
-            "compared": result.verdict.compared,
-            "differences": result.verdict.differences,
-            "first": result.verdict.shown,
-        },
-    }
-
-
-def _quantiles(latencies: Latencies) -> dict[str, Any]:
-    return {
-        "probes": len(latencies.ms),
-        "lost": latencies.lost,
-        "p50": latencies.quantile(0.5),
-        "p99": latencies.quantile(0.99),
-    }
-
-
-def show(result: Result, console: Console) -> None:
-    """Print the result as tables, with everything that was wrong."""
-    tables = [_happened(result), _compared(result.verdict)]
-    if result.groups:
-        tables.append(_groups(result))
-    if result.finals:
-        tables.append(_finals(result))
-    for shown in tables:
-        console.print()
-        show_table(shown, err=console.stderr)
-    verdict = result.verdict
-    for line in verdict.shown:
-        console.print(f"  {line}", markup=False, highlight=False)
-    if not result.proven:
-        console.print(
-            "The partition blocked no traffic, so this run did not test partition tolerance."
-        )
-    if result.good:
-        console.print("PASSED", style="green")
-    else:
-        console.print("FAILED (--folder DIR keeps the agents' files and logs)", style="red")
-
-
-def _happened(result: Result) -> Table:
-    cut, made = result.cut, Table("", "", title="summary")
-    made.add_row(
-        "replayed",
-        f"{plural(result.rows, 'row')}, {result.entries:,} entries in {result.replay_s:.1f} s"
-        f" = {result.entries / max(result.replay_s, 1e-9):,.0f} entries/s",
-    )
-    if result.times is not None:
-        first, last = (day(ms) for ms in result.times)
-        made.add_row("board clocks", f"advanced from {first} to {last}")
-    if cut.region:
-        made.add_row(
-            f"{cut.region} was partitioned",
-            f"for {cut.seconds:.1f} s; accepted {plural(cut.rows_written, 'row')}; blocked:"
-            f" {plural(cut.refused_connections, 'connection')}, {cut.refused_bytes:,} bytes",
-        )
-        made.add_row("caught up after the partition", _seconds(cut.caught_up_s))
-    made.add_row("converged after the last write", _seconds(result.converged_s))
-    _add_members(result, made)
-    for name, latencies in (
-        ("at full load", result.loaded),
-        ("without load", result.calm),
-    ):
-        if latencies.ms or latencies.lost:
-            p50, p99 = latencies.quantile(0.5) or 0, latencies.quantile(0.99) or 0
-            made.add_row(
-                f"cross-region latency, {name}",
-                f"p50 {p50:.0f} ms, p99 {p99:.0f} ms after acknowledgement"
-                f" ({plural(len(latencies.ms), 'probe')}, {latencies.lost} lost)",
-            )
-    made.add_row(
-        "replication traffic",
-        f"{result.wire_bytes_per_entry:.1f} bytes per entry per peer, including HTTP",
-    )
-    made.add_row("cells", ", ".join(f"{name} {n:,}" for name, n in result.cells.items()))
-    made.add_row(
-        "memory",
-        ", ".join(f"{name} {n / 2**20:.0f} MiB" for name, n in result.resident_bytes.items()),
-    )
-    return made
-
-
-def _add_members(result: Result, made: Table) -> None:
-    """Add rows about retries, likes and estimates."""
-    keyed, taps, estimates = result.keyed, result.taps, result.estimates
-    if keyed.keys:
-        made.add_row(
-            "keyed entries",
-            f"{keyed.keys:,}, sent {keyed.keys + keyed.resent:,} times, to up to"
-            f" {len(result.regions)} regions: {keyed.answered:,} reported as duplicates,"
-            f" {keyed.taken_back:,} counted twice until the regions reconnected",
-        )
-    if taps is not None:
-        made.add_row(
-            "likes",
-            f"{taps.taps:,} taps, {taps.doubled:,} of them repeated, {taps.unlikes:,} unlikes;"
-            f" {taps.across:,} likes tapped on both sides of the partition",
-        )
-    if estimates.counted:
-        made.add_row(
-            "uniques",
-            f"{plural(estimates.counted, 'estimate')}, up to {estimates.greatest:,}: maximum"
-            f" error {estimates.worst:.2%} (standard error: {SIGMA:.2%}, allowed: {SIGMAS} times"
-            " that)",
-        )
-
-
-def _compared(verdict: Verdict) -> Table:
-    """A table of what was compared with plain Python in every region."""
-    made = Table("in every region", ">count", ">compared", "result")
-    made.title = "HTTP and Redis results compared with the reference model"
-    for name in sorted(verdict.parts, key=ORDER.index):
-        part = verdict.parts[name]
-        right = "within tolerance" if name == UNIQUES else "equal"
-        result = f"{part.differences:,} DIFFERENCES" if part.differences else right
-        made.add_row(name, f"{part.things:,}", f"{part.compared:,}", result)
-    result = "all correct" if verdict.equal else f"{verdict.differences:,} DIFFERENCES"
-    made.add_row("", "", f"{verdict.compared:,}", result)
-    return made
-
-
-def _groups(result: Result) -> Table:
-    """A table of the groups whose ranks were compared, with the leader of each."""
-    made = Table("board", "group", ">members", "first", ">score", title="ranks within groups")
-    for each in result.groups:
-        cells = (each.board, safe(each.group), f"{each.members:,}", safe(each.first))
-        made.add_row(*cells, f"{each.score:,}")
-    return made
-
-
-def _finals(result: Result) -> Table:
-    """A table of the certified finals, which are equal in every region."""
-    made = Table("board", "month", ">members", "first", "hash, equal in every region")
-    made.title = "certified final standings"
-    for final in result.finals:
-        cells = (final.board, final.window, f"{final.members:,}", safe(final.winner))
-        made.add_row(*cells, f"{final.hash[:16]}...")
-    return made
-
-
-def day(ms: int | None) -> str:
-    """The day of a time in ms since 1970, in UTC."""
-    return "" if ms is None else _time(ms)[:10]
-
-
-def _time(ms: int) -> str:
-    return (_EPOCH + timedelta(milliseconds=ms)).isoformat().replace("+00:00", "Z")
-
-
-def _seconds(value: float | None) -> str:
-    return "timed out" if value is None else f"{value:.2f} s"

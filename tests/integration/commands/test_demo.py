@@ -8,14 +8,17 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
+from cluster.checker import finals
 from cluster.checker.actors import LIKES, UNIQUES
 from cluster.checker.groups import GROUPS
 from cluster.checker.scores import GONE
 from cluster.cli import main
+from cluster.commands.demo_report import summary
 from cluster.demo import run as demo
 from cluster.demo.departures import Departures
 from cluster.demo.replay import Progress
 from cluster.demo.run import Options, Result
+from cluster.expected import Expectation
 from cluster.expected_windows import DAY_MS
 from cluster.local_ring.ring import LocalRing
 
@@ -51,6 +54,23 @@ async def test_three_regions_count_lose_a_link_and_end_equal(tmp_path: Path) -> 
     assert result.calm.lost == 0
     assert result.calm.ms
     assert any("partitioning ewr" in line for line in said)
+    lines = summary(result)
+    assert (len(lines), lines[-1]) == (10, "PASSED")
+    assert max(map(len, lines)) <= 80
+
+
+async def test_a_month_that_is_not_certified_in_time_is_a_timeout(monkeypatch):
+    monkeypatch.setattr(finals, "CERTIFIED_S", 0.2)
+    departures = Departures(every=300, rows_max=8)
+    expectation = Expectation(departures.boards)
+    for entry in next(iter(departures.rows())).entries:
+        expectation.count(entry)
+    async with LocalRing(("eu",), settings=demo.MANUAL) as ring:  # its clock never advances
+        await ring.define(list(departures.boards.values()))
+        now_ms = departures.pace.starts_ms + 100 * DAY_MS
+        verdict, certified = await finals.check_finals([ring["eu"]], expectation, now_ms)
+    assert (verdict.differences, certified) == (0, [])
+    assert "month:2013-01: not certified" in verdict.timeouts[0]
 
 
 def _check_keys_likes_and_windows(result: Result) -> None:
