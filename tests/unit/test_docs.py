@@ -263,3 +263,8 @@ def test_definite_is_as_documented() -> None:
     assert problem_of(Unavailable("busy", "")).definite
     assert not problem_of(Indefinite("")).definite
     assert not problem_of(ValueError()).definite
+
+
+def test_commands_avoid_options_that_macos_lacks():
+    gnu_only = re.compile(r"\b(sed -i |date (-u )?-d|stat -c|grep -P|base64 -w)")
+    assert [path.name for path in pages() if gnu_only.search(path.read_text())] == []

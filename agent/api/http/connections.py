@@ -75,7 +75,8 @@ class BoundedServer(web.Server):
         super().connection_made(handler, transport)
         transport.set_write_buffer_limits(UNREAD_FREE_BYTES)
         connected: socket.socket = transport.get_extra_info("socket")
-        connected.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, UNSENT_BYTES)
+        with suppress(OSError):  # another system may lack the option, which only saves memory
+            connected.setsockopt(socket.IPPROTO_TCP, _UNSENT_OPTION, UNSENT_BYTES)
         self._silent[handler] = None
         if len(self._silent) > self.connections_max:
             oldest = next(iter(self._silent))
