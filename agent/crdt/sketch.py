@@ -25,8 +25,8 @@ one incarnation, under the pseudo-member SKETCH_MEMBER of a window's space:
     slot   S | incarnation | row: 1 byte | block: 1 byte
     value  (sum of the counters, 0, body), with decay (landmark, sum of the counters, body)
     body   | bytes per counter: 1, 2, 4 or 8, the smallest that fits: 1 byte |
-           | bitmap of stored counters, counter 0 as the highest bit: 8 bytes | counters, big-endian
-           |
+           | bitmap of stored counters, counter 0 as the highest bit: 8 bytes |
+           | counters, big-endian |
 
 Only nonzero counters are stored, unless there are at least DENSE of them; then all are.
 
