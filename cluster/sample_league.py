@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
 from typing import Any
@@ -24,6 +24,7 @@ COUNTRIES = ("DE", "BR", "JP", "NG", "US")
 TROPHIES = (20, 40)  # for one win
 EARLIER_TROPHIES = (900, 2_200)  # won per earlier day; too close together for a sudden jump
 CHEATED_TROPHIES = 25_000  # by yesterday's winner
+LEAD_TROPHIES = 500  # after overtaking; the random matches take many minutes to undo that
 BANDS = ({"name": "gold", "top": 3}, {"name": "silver", "top_percent": 25})
 TIERS = (
     {"name": "minor", "promote": 3},
@@ -83,13 +84,9 @@ async def until_complete(url: str, players: Sequence[str], yesterday: str) -> No
     today = f"day:{day + timedelta(days=1)}"
     paths = [f"entries/{player}?window={today}&group=league&profiles=true" for player in players]
     paths += [f"windows/{yesterday}/final/{players[0]}?profiles=true"]
-    deadline_s = time.monotonic() + COMPLETE_S
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(COMPLETE_S)) as session:
         for path in paths:
-            while not await _has_named_row(session, f"{url}/v1/boards/trophies/{path}"):
-                if time.monotonic() > deadline_s:
-                    raise RingError(f"{url} lacks sample data after {COMPLETE_S:.0f} s: {path}")
-                await asyncio.sleep(POLL_S)
+            await _poll(session, f"{url}/v1/boards/trophies/{path}", lambda row: row.get("profile"))
         earlier = f"{url}/v1/boards/trophies/windows/day:{day - timedelta(days=1)}"
         async with session.get(f"{earlier}/final?limit=1") as response:
             certificate = (await response.json()).get("certificate")
@@ -97,8 +94,37 @@ async def until_complete(url: str, players: Sequence[str], yesterday: str) -> No
             await session.post(f"{earlier}/approve", json={"hash": certificate["hash"]})
 
 
-async def _has_named_row(session: aiohttp.ClientSession, url: str) -> bool:
-    with suppress(aiohttp.ClientError, TimeoutError):
-        async with session.get(url, raise_for_status=True) as response:
-            return bool((await response.json()).get("profile"))
-    return False
+async def overtake(urls: Sequence[str]) -> None:
+    """Let the third player pass the second, so that the top rows have arrows in every region.
+
+    Raises:
+        RingError: a region has not copied yesterday's ranks, or lacks the write, after COMPLETE_S.
+    """
+    path = "/v1/boards/trophies/entries"
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(COMPLETE_S)) as session:
+        top = f"{path}?limit=3&compare=yesterday"
+        pages = [await _poll(session, url + top, _has_earlier_ranks) for url in urls]
+        _, second, third = pages[0]["entries"]
+        entry = {"member": third["member"], "add": second["score"] - third["score"] + LEAD_TROPHIES}
+        async with session.post(urls[0] + path, json=entry, raise_for_status=True) as response:
+            position = (await response.json())["position"]
+        for url in urls:
+            await _poll(session, f"{url}{path}?after={position}", bool)
+
+
+def _has_earlier_ranks(page: dict[str, Any]) -> bool:
+    return page["compared"]["state"] in ("taken", "late")
+
+
+async def _poll(
+    session: aiohttp.ClientSession, url: str, is_complete: Callable[[dict[str, Any]], object]
+) -> dict[str, Any]:
+    deadline_s = time.monotonic() + COMPLETE_S
+    while time.monotonic() < deadline_s:
+        with suppress(aiohttp.ClientError, TimeoutError):
+            async with session.get(url, raise_for_status=True) as response:
+                document: dict[str, Any] = await response.json()
+            if is_complete(document):
+                return document
+        await asyncio.sleep(POLL_S)
+    raise RingError(f"{url} lacks sample data after {COMPLETE_S:.0f} s")

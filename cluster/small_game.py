@@ -19,7 +19,7 @@ import aiohttp
 from agent.errors import first_error
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
-from cluster.sample_league import TROPHY_BOARD, start_league, until_complete, win
+from cluster.sample_league import TROPHY_BOARD, overtake, start_league, until_complete, win
 from cluster.sample_profiles import add_profiles
 from cluster.sample_puzzles import PUZZLES, add_puzzles, like
 
@@ -74,6 +74,7 @@ async def run(
             # Matches start afterwards, so one region seats everyone and divisions are full.
             for agent in regions:
                 await until_complete(agent.url, PLAYERS, finished)
+            await overtake([agent.url for agent in regions])
             show(ring, finished)
             parts.create_task(_play(regions))
             for name in PORTS:

@@ -76,6 +76,13 @@ def _first_steps(ring: LocalRing, folder: Path | None, finished: str) -> str:
     process = ring["us"].process
     tallyring = typed("tallyring")
     python = typed("python")
+    activate, setup = Path(tallyring).with_name("activate"), ""
+    if tallyring != "tallyring" and activate.exists():
+        setup = (
+            "\nIn another terminal, put `tallyring` on the PATH, as the guides expect:\n\n"
+            f"  . {shlex.quote(str(activate))}\n"
+        )
+        tallyring, python = "tallyring", "python"
     install = (
         ""
         if find_spec("tallyring")
@@ -90,7 +97,7 @@ def _first_steps(ring: LocalRing, folder: Path | None, finished: str) -> str:
 Open the console:
 
   {eu}/
-
+{setup}
 Write in one region, read in the other, write with the Python client:
 
   {tallyring} add trophies ann 30 --url {eu}

@@ -6,13 +6,16 @@ import asyncio
 import os
 import re
 import shlex
+import shutil
+import signal
 import socket
 import subprocess
 import sys
 import time
+from contextlib import contextmanager
 from pathlib import Path
 from select import select
-from tempfile import mkdtemp
+from tempfile import TemporaryFile, mkdtemp
 from typing import Self
 from urllib.parse import urlsplit
 
@@ -22,6 +25,7 @@ from click.testing import CliRunner
 from cluster import small_game
 from cluster.cli import main
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.clean_shell import checkout_in, paste
 from tests.unit.documents import ROOT, fences, page, sections
 
 WAIT_S = 60.0
@@ -48,7 +52,7 @@ class Terminal:
             "SCREEN": os.ttyname(self._screen),
             "COLUMNS": "80",
             "DISPLAY": ":0",
-            "PATH": f"{folder}:{os.environ['PATH']}",
+            "PATH": f"{folder}:{os.defpath}",
             "TMPDIR": str(self.temporary),
         }
         self.process = subprocess.Popen(
@@ -106,14 +110,13 @@ def check_readme(eu: str, us: str, folder: Path) -> None:
     """The README's first write and read print what it shows, by curl and by the client."""
     text = sections(page("README.md"), 2)["First write and read"]
     text = text.replace("http://127.0.0.1:7401", eu).replace("http://127.0.0.1:7402", us)
-    curl, client = (block.body for block in fences(text))
-    write, written, read, ranked = (line.removeprefix("$ ") for line in curl.splitlines())
-    # Only the read is repeated, until the write has replicated.
-    for shown, output in ((written, shell(write, "")), (ranked, shell(read, '"rank":'))):
-        assert re.fullmatch(".+".join(map(re.escape, shown.split("…"))), output.strip()), output
-    command = [sys.executable, "-c", client]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    assert done.stdout == client.rpartition("# ")[2], done.stderr
+    setup, curl, shown, client = (block.body for block in fences(text))
+    output = paste(setup + curl, folder)
+    assert re.fullmatch(".+".join(map(re.escape, shown.strip().split("…"))), output.strip()), output
+    assert paste(f"{setup}python -c {shlex.quote(client)}", folder) == client.rpartition("# ")[2]
+    # The guides need nothing more than that terminal.
+    define, read, _ = (block.body for block in fences(page("docs/guides/rank-change.md")))
+    assert '"board":"weekly"' in paste(setup + define + read, folder)
 
 
 def check_readme_screen(first: str, second: str, folder: Path) -> None:
@@ -124,7 +127,8 @@ def check_readme_screen(first: str, second: str, folder: Path) -> None:
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     for output in (done.stdout.replace(" \n", "\n"), shown.body):
         assert re.fullmatch(
-            r"(\d \w+ \S+ \d+ gold( [▲▼]+)?\n){3}friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
+            r"1 \w+ \S+ \d+ gold\n2 \w+ \S+ \d+ gold ▲+\n3 \w+ \S+ \d+ gold [▲▼]+\n"
+            r"friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
             r"division: \d of 6 minor\nyesterday: \d+ of 24 silver\n",
             output,
         ), output + done.stderr
@@ -135,7 +139,9 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         text = terminal.until("Ctrl-C stops both regions and removes their files.")
         assert max(map(len, text.splitlines())) <= 80
         assert re.search(r"region us.*kill -9 \d+$", text, re.MULTILINE)
-        console, commands, league, puzzles = re.findall(r"(?:^  .*\n)+", text, re.MULTILINE)
+        console, activate, commands, league, puzzles = re.findall(
+            r"(?:^  .*\n)+", text, re.MULTILINE
+        )
         write, read, client = commands.split("\n", 2)
         eu, us = console.strip().rstrip("/"), read.rpartition(" ")[2].strip()
         # These are not repeated: the banner means that both regions have all sample data.
@@ -143,8 +149,9 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         check_readme_screen(eu, us, tmp_path)
         shell(f"cat {shlex.quote(str(tmp_path / 'opened'))}", console.strip())
 
-        check_readme(eu, us, tmp_path)
-        assert "ann: 90" in shell(write, "ann")
+        check_readme(eu, us, checkout_in(tmp_path))
+        assert "ann: 90" in paste(activate + write, ROOT)
+        read, client, league = (f"{activate.strip()}; {each}" for each in (read, client, league))
         shell(read, "ann is 25 of 25")
         assert eu in client
         shell(f"{client.strip()}; {read}", " 120 ")
@@ -172,7 +179,16 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
     assert not any(map(answers, re.findall(r"http://[\w.:]+", text)))
 
 
-def test_what_is_kept_goes_on(tmp_path: Path) -> None:
+@pytest.fixture(params=["linux", "darwin"])
+def platform(request, monkeypatch):
+    """Run child processes with and without Linux's own interfaces."""
+    if request.param != "linux":
+        monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/other_platform"), prepend=os.pathsep)
+    shell(f"{sys.executable} -c 'import sys; print(sys.platform)'", request.param)
+
+
+@pytest.mark.usefixtures("platform")
+def test_kept_data_survives_a_restart_a_crash_and_a_restore(tmp_path: Path) -> None:
     kept = tmp_path / "game"
     with Terminal(tmp_path, "--no-browser", "--keep", kept) as terminal:
         terminal.until("Ctrl-C stops both regions and keeps their files.")
@@ -188,13 +204,30 @@ def test_what_is_kept_goes_on(tmp_path: Path) -> None:
     again = CliRunner().invoke(main, ["try", "--keep", str(kept)])
     assert again.exit_code == 1
     assert start in again.stderr.splitlines()
-    agent = subprocess.Popen(shlex.split(start), cwd=ROOT, stderr=subprocess.DEVNULL)
-    try:
-        url = re.findall(r"http://[\w.:]+", text)[0]
-        shell(f"{sys.executable} -m cluster.cli top trophies --url {url}", "24 members")
-    finally:
-        agent.terminate()
-        assert agent.wait(WAIT_S) == 0
+    tallyring, url = f"{sys.executable} -m cluster.cli", re.findall(r"http://[\w.:]+", text)[0]
+    files = f"{tmp_path}/eu.backup --config {kept}/eu/agent.toml"
+
+    @contextmanager
+    def serving(stop: signal.Signals):
+        with TemporaryFile() as log:
+            agent = subprocess.Popen(shlex.split(start), cwd=ROOT, stderr=log)
+            try:
+                shell(f"{tallyring} top trophies --url {url}", "24 members")
+                yield
+            finally:
+                agent.send_signal(stop)
+                assert agent.wait(WAIT_S) == (0 if stop == signal.SIGTERM else -stop)
+            log.seek(0)
+            assert b"Traceback" not in log.read()
+
+    with serving(signal.SIGKILL):
+        subprocess.run(shlex.split(f"{tallyring} backup {files}"), cwd=ROOT, check=True)
+    with serving(signal.SIGTERM):  # without Linux, it must first stop the orphaned Valkey
+        pass
+    shutil.rmtree(kept / "eu/data")
+    subprocess.run(shlex.split(f"{tallyring} restore {files}"), cwd=ROOT, check=True)
+    with serving(signal.SIGTERM):
+        pass
 
 
 async def test_a_region_that_dies_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,23 +5,18 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import shlex
-import shutil
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator, Callable
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 import aiohttp
 import msgpack
 import pytest
 
-from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
-from tests.unit.documents import ROOT, differences, fences, page, rows, sections, ticked
+from tests.unit.documents import differences, fences, page, rows, sections, ticked
 
 WAIT_S = 60.0
 POLL_S = 0.05
@@ -201,79 +196,3 @@ def _line(entry: dict[str, Any], tick_ms: int | None) -> str:
         reached_ms = exact_ms // tick_ms * tick_ms
     at_limit = " clamped" if abs(entry["score"]) == 2**53 - 1 else ""
     return f"{entry['rank']} {entry['member']} {entry['score']} {reached_ms}{at_limit}\n"
-
-
-@pytest.mark.timeout(300)  # a dozen of commands, each a process of its own
-@pytest.mark.skipif(shutil.which("curl") is None, reason="the page's lines need curl")
-def test_the_quick_start_runs(tmp_path: Path) -> None:
-    text = page("docs/quickstart.md")
-    for name in ("7401", "7402"):
-        text = text.replace(name, str(free_port()))
-    blocks = fences(_here(text, tmp_path))
-    running: list[subprocess.Popen[bytes]] = []
-    addresses: list[str] = []
-    exports = ""  # the reader stays in one shell
-    try:
-        for block, following in zip(blocks, [*blocks[1:], None], strict=True):
-            if block.info != "sh":
-                continue
-            if "agent --config" in block.body:
-                running.append(subprocess.Popen(shlex.split(block.body), cwd=ROOT))
-                config = Path(shlex.split(block.body)[-1]).read_text()
-                addresses += re.findall(r'listen = "(.*)"', config)
-                (seed,) = re.findall(r'seeds = \["http://(.*)"', config)
-                reasons = f'"writes: joining","seeds: waiting for {seed}"'
-                alone = f'{{"ready":false,"reasons":[{reasons}]}}'
-                expected = alone if len(addresses) == 1 else '{"ready":true,"reasons":[]}'
-                for address in addresses:
-                    _says(f"curl -s {address}/readyz || true", "text", expected)
-            elif following is not None and following.info != "sh":
-                _says(exports + block.body, following.info, following.body)
-            else:
-                assert '"status":' not in _shell(exports + block.body)
-                exports += "".join(re.findall(r"^export .*\n", block.body, re.MULTILINE))
-        runbook = sections(page("docs/operations/runbook.md"), 2)
-        query = _here(fences(runbook["Inspect the database"])[1].body, tmp_path)
-    finally:
-        for process in running:
-            process.terminate()
-        codes = [process.wait(WAIT_S) for process in running]
-    assert codes == [0, 0]
-    assert re.search(r"\bpoints +all +ann +\+ +3 ", _shell(query))
-
-
-def _here(text: str, folder: Path) -> str:
-    """A page's commands, for this folder and the environment that the tests run in."""
-    text = text.replace("/tmp/tallyring", shlex.quote(str(folder)))  # noqa: S108 -- the page's
-    text = text.replace("$PWD/.venv/bin", str(Path(sys.executable).parent))
-    text = text.replace(".venv/bin/python", sys.executable)
-    text = text.replace(".venv/bin/tallyring", f"{sys.executable} -m cluster.cli")
-    return text.replace("sqlite-utils ", f"{sys.executable} -m sqlite_utils ")
-
-
-def _shell(script: str) -> str:
-    done = subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", script],  # noqa: S607 -- the page is for a shell
-        check=False,
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert done.returncode == 0, f"{script}\n{done.stdout}\n{done.stderr}"
-    return done.stdout
-
-
-def _says(script: str, form: str, shown: str) -> None:
-    """Run a command that only reads until it says what the page shows."""
-    wrong: list[str] = []
-    for _ in range(100):
-        real = _shell(script)
-        if form == "json":
-            wrong = differences(json.loads(shown), json.loads(real))
-        else:
-            wrong = [] if real == shown else [f"{script}: {real!r}, the page shows {shown!r}"]
-        if not wrong:
-            return
-        time.sleep(POLL_S)
-    pytest.fail(str(wrong))

@@ -61,7 +61,7 @@ async def score(game, board):
 async def test_undo_a_reset(ring, game, tmp_path):
     port, terminal = str(free_port()), Terminal(tmp_path, ring["eu"].url)
     recipe = scripts("docs/guides/corrections.md", "Undo a reset")
-    restore, start, copy = (script.replace("7501", port) for script in recipe)
+    restore, start, copy = (script.replace("7901", port) for script in recipe)
     await game.define("cup", rule="sum")
     await game.add("cup", "ann", 40)
     await terminal.run(f"tallyring backup eu.backup --config {ring['eu'].config}")
@@ -99,7 +99,7 @@ async def test_opening_examples(ring, game, tmp_path):
         fences(page(f"docs/guides/{name}.md"))[0].body
         for name in ("boards", "retries", "corrections", "export")
     )
-    await terminal.run(f"AT={datetime.now(UTC).isoformat()}\n{define}{retry}")
+    await terminal.run(define + retry)
     await eventually(lambda: score(game, "points"), equals=33)
     await terminal.run(correct)
     await eventually(lambda: score(game, "points"), equals=120)

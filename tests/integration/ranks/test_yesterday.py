@@ -225,14 +225,14 @@ async def test_the_guide_and_the_command_line(region, tmp_path):
     define, read, response = (each.body for each in fences(page("docs/guides/rank-change.md")))
     terminal, cli = Terminal(tmp_path, region.urls[0]), Cli(region.ring["a"])
     await terminal.run(define)
-    await region.knows("a", "points", 1)
-    await region.enter("points", MONDAY)
+    await region.knows("a", "weekly", 1)
+    await region.enter("weekly", MONDAY)
     await region.next_day()
-    await region.enter("points", {"cy": 60, "zoe": 5})
+    await region.enter("weekly", {"cy": 60, "zoe": 5})
     await terminal.run(f"exec > page.json\n{read}")
     assert differences(json.loads(response), json.loads((tmp_path / "page.json").read_text())) == []
     for command in (["top"], ["rank", "cy"], ["among", "ann", "bob", "cy", "zoe"]):
-        output = await cli.says(command[0], "points", *command[1:])
+        output = await cli.says(command[0], "weekly", *command[1:])
         rows = [" ".join(line.split()[:-1]) for line in output.splitlines()[-4:]]
         assert rows == ["1 ann 100", "2 ▲1 cy 70", "3 ▼1 bob 50", "4 new zoe 5"], output
 
