@@ -222,7 +222,7 @@ CHECKS = [
     ("docs/guides/boards.md", window_kinds, "`season:NAME`", "`year`"),
     ("docs/reference/boards.md", tie_budget, "4,095", "4,094"),
     ("docs/guides/boards.md", board_names, "`latest`", "`newest`"),
-    ("docs/performance.md", groups, "`background`", "`backdrop`"),
+    ("bench/README.md", groups, "`background`", "`backdrop`"),
     ("CONTRIBUTING.md", places, "`SetBan`", "`MakeBan`"),
 ]
 

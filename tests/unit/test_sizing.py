@@ -53,6 +53,7 @@ def test_the_published_rates_are_those_of_the_plan():
     costs, text = measured_costs(), page("docs/performance.md")
     assert f"| {costs.game_reader_per_s:,} | {costs.game_per_s:,} |" in text
     assert f"hold {costs.game_reader_per_s:,} results" in page("README.md")
+    text = page("docs/reference/unit-costs.md")
     for name, rate in (("agent", costs.game_per_s), ("reader", costs.game_reader_per_s)):
         assert f"--systems {name}={int(sizing.BUSY_MAX * rate)}`" in text, "run the planned rate"
 
