@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6ac1c2aeadda84e6
+// Made by `make typescript` from f68f0dba848520b3
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithIds } from "./ids.js";
@@ -11,7 +11,7 @@ export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 export type ReadRequest = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
 /** The result of each read, by its fields. A read of unknown kind has any `ReadResult`. */
-export type ReadResults<R, S = number> = {
+export type ReadResults<R extends ReadRequest[], S = number> = {
     [K in keyof R]: ResultOf<R[K], S> | Refused;
 };
 type ResultOf<R, S> = R extends {

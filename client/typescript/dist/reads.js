@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6ac1c2aeadda84e6
+// Made by `make typescript` from f68f0dba848520b3
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";

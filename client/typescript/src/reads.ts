@@ -14,7 +14,9 @@ export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 export type ReadRequest = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
 /** The result of each read, by its fields. A read of unknown kind has any `ReadResult`. */
-export type ReadResults<R, S = number> = { [K in keyof R]: ResultOf<R[K], S> | Refused };
+export type ReadResults<R extends ReadRequest[], S = number> = {
+  [K in keyof R]: ResultOf<R[K], S> | Refused;
+};
 type ResultOf<R, S> = R extends { final: true }
   ? FinalRank<S>
   : R extends { members: Id[] }

@@ -69,6 +69,9 @@ const inferred: ReadResult<Columns>[] = await game.read([ann]);
 const [cast] = (await game.read([ann, { board: "xp" }])) as [Rank, Page];
 const casts = (await game.read([ann, ann])) as Rank[];
 const generic = <R extends ReadRequest>(reads: R[]): Promise<ReadResult[]> => game.read(reads);
+class Logged extends Client {
+  read<S = number>(reads: ReadRequest[]): Promise<ReadResult<S>[]> { return super.read<S>(reads); }
+}
 const appended = await game.read([ann]);
 appended.push(...(await game.read([{ board: "xp" }])));
 for (const read of await game.read([ann] as ReadRequest[])) if ("missing" in read) read.missing[0];
