@@ -21,6 +21,7 @@ from cluster.local_ring.agent import AgentProcess, free_port
 
 ROOT = Path(__file__).parents[2]
 RELEASES = Path(__file__).with_name("releases")
+INTERFACE = Path(__file__).with_name("interface.txt")
 FINALS = Path(__file__).with_name("finals")
 
 

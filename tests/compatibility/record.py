@@ -13,18 +13,21 @@ from tests.compatibility import (
     interface,
     outboxes,
     record_archive,
+    record_counters,
     record_prizes,
 )
-from tests.compatibility.agent_process import RELEASES, Agent, archive, wait_for
+from tests.compatibility.agent_process import INTERFACE, RELEASES, Agent, archive, wait_for
 
 
-def record_interface(agent, target):
+def record_interface(agent):
+    """Add the release's interface to that of all earlier ones."""
     with agent.python(interface.__file__, stdout=subprocess.PIPE, text=True) as process:
         lines = set(process.stdout.read().splitlines())
     assert process.returncode == 0
     lines.update(interface.http_api(agent.api.get("/openapi.json")))
     lines.update(interface.metrics(agent.metrics()))
-    target.write_text("".join(f"{line}\n" for line in sorted(lines)))
+    lines.update(INTERFACE.read_text().splitlines())
+    INTERFACE.write_text("".join(f"{line}\n" for line in sorted(lines)))
 
 
 def record(eu, us, target):
@@ -44,10 +47,15 @@ def record(eu, us, target):
     (target / "responses.json").write_text(json.dumps(history.read_all(eu), indent=1) + "\n")
     with (target / "final.jsonl").open("wb") as file:
         eu.api.download(history.FINAL, {"format": "jsonl"}, {}, file.write)
-    record_interface(eu, target / "interface.txt")
+    record_interface(eu)
     eu.stop()
     archive(eu.data_dir, target / "stopped.tar.xz")
     eu.command("backup", target / "eu.backup")
+
+
+def has_exchanged(agent, peer):
+    members = agent.api.get("/v1/ring")["members"]
+    return any(each["name"] == peer and each["cursor"] for each in members)
 
 
 def main(name, source_tree):
@@ -59,6 +67,8 @@ def main(name, source_tree):
         record_prizes.record(tree, target)
     if (tree / "agent/archive").exists():
         record_archive.record(tree, target)
+    if (tree / "agent/backups/timelines.py").exists():
+        record_counters.record(tree, target)
     with (
         tempfile.TemporaryDirectory() as folder,
         Agent(Path(folder), "eu", history.TUESDAY, tree) as eu,
@@ -70,6 +80,7 @@ def main(name, source_tree):
             ap.start()
             wait_for(lambda: ap.scores("points"), history.SCORES["points", "all"])
             wait_for(lambda: eu.api.get("/v1/ring")["identity"]["complete"])
+            wait_for(lambda: has_exchanged(eu, "ap"))  # otherwise the audit skips that peer
             cli_session.record(eu, ap, target / "cli.jsonl")
 
 

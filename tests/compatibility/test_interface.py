@@ -3,7 +3,7 @@
 import pytest
 
 from tests.compatibility import history, interface
-from tests.compatibility.agent_process import RELEASES, ROOT, Agent
+from tests.compatibility.agent_process import INTERFACE, ROOT, Agent
 
 pytestmark = pytest.mark.smoke
 
@@ -19,8 +19,7 @@ def current(tmp_path_factory):
         }
 
 
-@pytest.mark.parametrize("release", sorted(path.name for path in RELEASES.iterdir()))
-def test_nothing_is_removed(release, current):
-    released = set((RELEASES / release / "interface.txt").read_text().splitlines())
+def test_nothing_is_removed(current):
+    released = set(INTERFACE.read_text().splitlines())
     removed = sorted(released - current)
     assert not removed, "\n".join(removed)

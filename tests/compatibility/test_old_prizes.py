@@ -3,6 +3,7 @@
 import json
 import lzma
 import shutil
+from itertools import product
 
 import pytest
 
@@ -84,15 +85,17 @@ def test_league_opens_whole_and_continues(recording, source, tmp_path):
         wait_for(lambda: agent.scores("xp"), history.SCORES[WEDNESDAY])
 
 
-@pytest.mark.parametrize("client", ["python", pytest.param("node", marks=needs_node)])
-def test_interrupted_job_pays_each_prize_once(recording, client, tmp_path):
+@needs_node
+def test_interrupted_job_pays_each_prize_once(recording, tmp_path):
     """Both clients use one format, so each continues from both stores."""
-    jobs = [tmp_path / f"{writer}-job.json" for writer in payout_jobs.COMMANDS]
+    jobs = [
+        (client, shutil.copy(recording / f"{writer}-job.json", tmp_path / f"{writer}-{client}"))
+        for writer, client in product(payout_jobs.COMMANDS, repeat=2)
+    ]
     with Agent(tmp_path, "eu", noon(WEDNESDAY), shards=SHARDS[recording.name]) as agent:
         upgrade(agent, recording, "stopped")
         tuesday = without(TUESDAY, SUSPENDED, ERASED)
-        for job in jobs:
-            shutil.copy(recording / job.name, job)
+        for client, job in jobs:
             assert payout_jobs.balances(job) == totals(
                 MONDAY_ROWS, {name: tuesday[name] for name in (BOB, ANN)}
             )
@@ -102,7 +105,7 @@ def test_interrupted_job_pays_each_prize_once(recording, client, tmp_path):
 
         certify(agent, "xp", TUESDAY, 1, revise=True)
         del tuesday[BOB]
-        for job in jobs:
+        for client, job in jobs:
             payout_jobs.run(client, agent, job)
             assert payout_jobs.balances(job) == totals(MONDAY_ROWS, tuesday)
             assert payout_jobs.run(client, agent, job) == []

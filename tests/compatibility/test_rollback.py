@@ -72,11 +72,12 @@ def listed(agent, store):
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("release", "shards"), [("b6e4c489", 2), ("91e760db", 1), ("91e760db", 2), ("3387e5b", 1)]
+    ("release", "shards"),
+    [("1380ced5", 1), ("b6e4c489", 2), ("91e760db", 2), ("3387e5b", 1)],
 )
 def test_a_rollback_keeps_every_acknowledged_write(release, shards, tmp_path):
     store, is_scheduled = tmp_path / "store", release != "3387e5b"
-    old_version = "0.5.0" if release == "b6e4c489" else "<=0.4.0"
+    old_version = {"1380ced5": "0.6.0", "b6e4c489": "0.5.0"}.get(release, "<=0.4.0")
     expected, numbers = Counter(), count()
 
     def play(agent):

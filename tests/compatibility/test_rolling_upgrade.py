@@ -54,8 +54,9 @@ def certified_rows(ring, board, day, version):
     return first["entries"]
 
 
-def test_a_ring_with_an_agent_of_0_5_certifies_and_revises(tmp_path):
-    with released_ring(tmp_path, "b6e4c489", shards=2) as ring:
+@pytest.mark.parametrize("release", ["b6e4c489", "1380ced5"])
+def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp_path):
+    with released_ring(tmp_path, release, shards=2) as ring:
         eu, us = ring
         eu.api.send("PUT", "/v1/boards/cup", history.BOARDS_SINCE_3387E5B["rewards"])
         history.play(eu, "cup", NAMES)
