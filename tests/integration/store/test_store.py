@@ -19,7 +19,6 @@ from agent.crdt.total import Total, total_of
 from agent.replica.exchange import Chunk, Reading
 from agent.replica.received import Merge
 from agent.store.sqlite import SqliteStore
-from cluster.simulator.memory_store import MemoryStore
 from tests.integration.fixtures.store_rig import (
     INC,
     OTHER,
@@ -353,9 +352,8 @@ def test_results_and_their_retractions_add_up(bench: Bench) -> None:
     assert (total.score, total.slots) == (700, 8)
 
 
+@pytest.mark.parametrize("bench", ["never", "before", "after"], indirect=True)  # SQLite only
 def test_members_are_counted_up_to_a_limit_also_after_deletions(bench: Bench) -> None:
-    if isinstance(bench.store, MemoryStore):
-        pytest.skip("it counts none")
     rows = [cell(name, 1) for name in "abc"]
     bench.put(*rows)
     bench.snapshot()
