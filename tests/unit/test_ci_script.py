@@ -20,8 +20,20 @@ def test_it(name):
         print(name, os.environ["PATH"], sep="|", file=log)
     assert name == "good" or os.path.exists("fixed")
 """
+SKIPS = """
+import pytest
+
+@pytest.mark.parametrize("language", ["go", "javascript"])
+def test_call(language):
+    pytest.skip("not installed")
+
+@pytest.mark.skipif(True, reason="not installed")
+def test_marker():
+    pass
+"""
 STAND_INS = {
-    **dict.fromkeys(("apt-get", "micromamba", "npm", "faketime", "promtool"), ""),
+    **dict.fromkeys(("apt-get", "dpkg-deb", "npm", "faketime", "promtool"), ""),
+    "micromamba": 'mkdir -p "$3/bin"; ln -sf /bin/true "$3/bin/go"',
     "git": '[ "$1" != rev-parse ] || echo c0ffee',
     "python3": f'[ "$2" = venv ] || exec {sys.executable} "$@"\n'
     'mkdir -p "$3/bin"; ln -s /bin/true "$3/bin/pip"',
@@ -38,6 +50,8 @@ def run_ci(tmp_path):
     """Returns the exit code, the summary, the calls of make and the tests that ran."""
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     shutil.copy(ROOT / "Makefile", tmp_path)
+    (tmp_path / "tests").mkdir()
+    shutil.copy(ROOT / "tests/ci_plugin.py", tmp_path / "tests")
     (tmp_path / "test_x.py").write_text(TESTS)
     for name, script in STAND_INS.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
@@ -81,3 +95,75 @@ def test_all_stages_run_and_only_their_failures_are_repeated(run_ci, tmp_path):
 
 def test_folder_that_no_run_left_is_rejected(run_ci, tmp_path):
     assert run_ci("--failed", tmp_path) == (2, "", [], [])
+
+
+def test_a_skip_fails_unless_it_is_listed(run_ci, tmp_path):
+    (tmp_path / "fixed").touch()
+    (tmp_path / "tests/test_ties_readers.py").write_text(SKIPS)
+    (tmp_path / "tests/test_import.py").write_text("import pytest; pytest.importorskip('absent')")
+    code, summary, _, _ = run_ci()
+    assert code == 1
+    assert set(re.findall(r"tests/\S+", summary)) == {
+        "tests/test_import.py",
+        "tests/test_ties_readers.py::test_call[javascript]",
+        "tests/test_ties_readers.py::test_marker",
+    }
+
+
+@pytest.mark.parametrize(
+    ("installer", "stages"),
+    [
+        ("apt-get", {"system packages"}),
+        ("npm", {"npm packages"}),
+        ("micromamba", {"servers", "Kubernetes", "toolchains", "oldest Node.js"}),
+    ],
+)
+def test_a_failed_installation_fails_the_run(run_ci, tmp_path, installer, stages):
+    (tmp_path / "fixed").touch()
+    (tmp_path / installer).write_text("#!/bin/sh\nexit 1\n")
+    code, summary, _, _ = run_ci()
+    assert (code, set(re.findall(r"set-up: (.*)", summary))) == (1, stages)
+
+
+def test_release_checks_run_on_request_or_when_their_files_differ(run_ci, tmp_path):
+    def write(name, text):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+
+    def git(*arguments):
+        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments]
+        return subprocess.check_output(command, cwd=tmp_path, text=True)
+
+    def checks(*arguments):
+        code, _, calls, _ = run_ci(*arguments)
+        assert code == 0
+        selected = " ".join(call for call in calls if "--ignore" not in call)
+        return set(re.findall("generated|test_cluster|test_client_tls|tls_chains", selected))
+
+    (tmp_path / "git").unlink()
+    write("make", '#!/bin/sh\necho "$*" >>make.log')
+    write("pyproject.toml", 'version = "1.2.0"')
+    write("client/pyproject.toml", 'version = "1.2.0"')
+    write("deploy/helm/Chart.yaml", "version: 1.2.0")
+    write("docs/reference/openapi.json", "{}")
+    write("agent/tls.py", "import cryptography")
+    git("init", "--quiet")
+    git("add", ".")
+    git("commit", "--quiet", "--no-gpg-sign", "--message=Release")
+    every_check = {"generated", "test_cluster", "test_client_tls", "tls_chains"}
+    assert checks() == every_check  # no release is recorded
+
+    write(f"tests/compatibility/releases/{git('rev-parse', 'HEAD')[:8]}/cli.jsonl", "")
+    write("pyproject.toml", 'version = "1.3.0.dev0"')
+    write("client/pyproject.toml", 'version = "1.3.0.dev0"')
+    write("deploy/helm/Chart.yaml", "version: 1.3.0-dev.0")
+    assert checks() == set()
+    assert checks("--release") == every_check
+
+    write("docs/reference/openapi.json", "[]")
+    write("agent/tls.py", "import cryptography.x509")
+    assert checks() == {"generated", "tls_chains"}
+
+    write("client/pyproject.toml", 'version = "1.3.0.dev0"\ndependencies = []')
+    write("deploy/helm/Chart.yaml", "version: 1.3.0-dev.0\nname: other")
+    assert checks() == every_check
