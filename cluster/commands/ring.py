@@ -144,7 +144,10 @@ wait_option = click.option(
     help="Decommission only this shard, after another agent has taken it over.",
 )
 @click.option(
-    "--force", is_flag=True, help="Proceed even if a shard would have no agent in this region."
+    "--force",
+    is_flag=True,
+    help="Proceed even if a shard would have no agent in this region, or the ring's backups or"
+    " archive would end.",
 )
 @dry_run_option
 @wait_option

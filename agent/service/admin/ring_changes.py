@@ -65,7 +65,7 @@ class AgentChangeAnswer(msgspec.Struct):
 
 
 class LeaveRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """Leave the ring. Set `force` to leave even if the region would lose a shard."""
+    """Leave the ring; with `force`, even if that ends a shard, the backups or the archive."""
 
     dry_run: bool = False
     force: bool = False
@@ -145,7 +145,8 @@ async def leave(context: Context, request: Leave) -> AgentChangeAnswer:
     services.leaving.check()
     if me.status == Status.ACTIVE:
         _check_no_split(services)
-        _check_uploads_continue(services, me)
+        if not options.force:
+            _check_uploads_continue(services, me)
     if not options.force:
         _check_shard_stays(services, me)
     if me.status == Status.REMOVED:
@@ -205,8 +206,8 @@ def _check_uploads_continue(services: Services, me: RingAgent) -> None:
         raise Conflict(
             "ring_conflict",
             f"the ring's {' and '.join(ending)} would end, because only this agent sets {settings}",
-            hint=f"set {settings} on a remaining agent and restart it; or, to stop uploading,"
-            " restart this agent without that configuration",
+            hint=f"set {settings} on a remaining agent and restart it; or pass --force"
+            " (`force` in the API) to stop uploading",
         )
 
 

@@ -177,16 +177,17 @@ async def test_what_a_faulty_agent_wrote_is_named_dismissed_and_taken_out(api: A
 
 
 @pytest.mark.parametrize(
-    ("uploads", "status", "outcome"),
+    ("uploads", "status", "force", "outcome"),
     [
-        ((), Status.ACTIVE, "rejected"),
-        (("backups",), Status.LEAVING, "rejected"),
-        (("backups",), Status.ACTIVE, "accepted"),
-        (None, Status.ACTIVE, "warned"),  # an older version
+        ((), Status.ACTIVE, False, "rejected"),
+        ((), Status.ACTIVE, True, "warned"),
+        (("backups",), Status.LEAVING, False, "rejected"),
+        (("backups",), Status.ACTIVE, False, "accepted"),
+        (None, Status.ACTIVE, False, "warned"),  # an older version
     ],
 )
 async def test_leaving_needs_a_remaining_agent_that_may_back_up(
-    api: Api, uploads: tuple[str, ...] | None, status: Status, outcome: str
+    api: Api, uploads: tuple[str, ...] | None, status: Status, force: bool, outcome: str
 ) -> None:
     await api.queue.submit(Announce("eu", "http://127.0.0.1:1", uploads=("backups",)))
     await api.queue.submit(ChangeAgent("eu-1", url="http://127.0.0.1:2"))  # keeps the field
@@ -198,7 +199,7 @@ async def test_leaving_needs_a_remaining_agent_that_may_back_up(
     ):
         value = (1, int(its_status), body)
         await merge(api, [row_of(RING_SPACE, name, slot_of_one(Kind.AGENT), value, 11 + seq)])
-    response = await api.post("/v1/ring/leave", {"force": True})
+    response = await api.post("/v1/ring/leave", {"force": force})
     assert response.status == (409 if outcome == "rejected" else 200)
     assert ("backup.to" in str(response.body)) == (outcome != "accepted")
     assert (status_of(api, "eu-1") == Status.ACTIVE) == (outcome == "rejected")

@@ -28,7 +28,7 @@ async def until_all_show(ring, *lines):
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("shards", [1, 2])
-async def test_the_last_region_that_backs_up_or_archives_cannot_leave(shards, tmp_path):
+async def test_the_last_region_that_backs_up_or_archives_needs_force_to_leave(shards, tmp_path):
     settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": shards}}
     store = tmp_path / "store"
     async with (
@@ -49,27 +49,27 @@ async def test_the_last_region_that_backs_up_or_archives_cannot_leave(shards, tm
 
         await restart(ring, "eu", store, archive=True)
         await eventually(lambda: has_backup("eu"))
-        assert "backup.to" in await eu.fails("ring", "leave", "--force", "--dry-run")
+        assert "backup.to" in await eu.fails("ring", "leave", "--dry-run")
+        assert "backup.to" in await eu.says("ring", "leave", "--force", "--dry-run")
         await until_all_show(ring, "Backups: eu; none in us", "Archive: eu; none in us")
-        status, problem = await ask(
-            session, "POST", f"{ring['eu'].url}/v1/ring/leave", {"force": True}
-        )
+        status, problem = await ask(session, "POST", f"{ring['eu'].url}/v1/ring/leave", {})
         assert (status, problem["code"]) == (409, "ring_conflict")
         assert (await ring_of(session, ring["eu"]))["leaving"] is None
-        await us.says("ring", "leave", "--force", "--dry-run")
+        assert "backup.to" not in await us.says("ring", "leave", "--force", "--dry-run")
         removal = await us.says("ring", "remove", "eu", "--force", "--dry-run")
         assert ("backup.to" in removal, "archive.enabled" in removal) == (True, True)
 
         await restart(ring, "us", store, archive=False)
         await until_all_show(ring, "Backups: eu, us", "Archive: eu; none in us")
-        error = await eu.fails("ring", "leave", "--force")
+        error = await eu.fails("ring", "leave")
         assert ("backup.to" in error, "archive.enabled" in error) == (False, True)
 
         await restart(ring, "us", store, archive=True)
         await until_all_show(ring, "Backups: eu, us", "Archive: eu, us")
         await eventually(lambda: has_backup("us"))
         assert await retired() == {"eu": False, "us": False}
-        await eu.says("ring", "leave", "--force")
+        output = await eu.says("ring", "leave", "--force")
+        assert ("backup.to" in output, "archive.enabled" in output) == (False, False)
         await until_status(("status", "--url", ring["us"].url), "", "Backups: us\n")
         await eventually(retired, equals={"eu": True, "us": False}, poll_s=0.2)
         await ring.stop("eu")
