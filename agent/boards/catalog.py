@@ -20,7 +20,7 @@ from agent.boards.bans import board_scope, window_scope
 from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, overruled_of
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, fits_counters
 from agent.boards.rules.base import CountedBoard, ScoringRule
-from agent.boards.score_encoding import WEIGHTS_SUFFIX, ScoreEncoding, check_budget, encoding_of
+from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of
 from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import PREVIOUS, Window
 from agent.boards.windows.spec import buckets_of, name_of_id, series_of
@@ -69,11 +69,6 @@ class BoardWindow(NamedTuple):
     def redis_id(self) -> str:
         """Its ID in Redis keys."""
         return self.window.id if self.day is None else f"{self.window.id}@{self.day.start_ms}"
-
-    @property
-    def set_id(self) -> str:
-        """The ID of the sorted set from which the API reads ranks."""
-        return self.redis_id + WEIGHTS_SUFFIX if self.encoding.is_fractional else self.redis_id
 
     @property
     def definition(self) -> Definition:

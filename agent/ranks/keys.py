@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TypeAlias, TypeVar
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.score_encoding import WEIGHTS_SUFFIX, ScoreEncoding
+from agent.boards.score_encoding import ScoreEncoding
 from agent.ranks.group_index import index_meta
 
 Time = TypeVar("Time", int, str)  # ms since 1970, or RFC 3339
@@ -97,8 +97,8 @@ class Keys:
         return f"{self._prefix}{board}:{window}"
 
     def meta(self, board: str, window: str) -> str:
-        """The hash that says how to decode a board's window, and its weights."""
-        return self.board(board, window.removesuffix(WEIGHTS_SUFFIX)) + META_SUFFIX
+        """The hash that says how to decode a board's window."""
+        return self.board(board, window) + META_SUFFIX
 
     def filling(self, board: str, window: str, nonce: str) -> str:
         """The sorted set in which a board's window is being filled."""

@@ -1,7 +1,7 @@
 -- Reads one window from one or more shards atomically. See RANKS in scripts.py for what precedes it.
 --
 -- KEYS     of each shard: its watermark, sorted set and meta; then, if the options say so, its hash
---          of details, its hash of profiles, and the two keys of its group index
+--          of details, its hash of profiles, and the two keys of its group index or its weights
 -- ARGV[1]  msgpack: the options, the shards with their stamps, and the steps; see Source in
 --          sorted_sets.py, and steps.py
 -- ARGV[2]  present if the read has other calls for other shards
@@ -11,16 +11,24 @@
 local call, tonumber, unpack, unpack_struct = redis.call, tonumber, unpack, struct.unpack
 local options, stamps, steps = cmsgpack.unpack(ARGV[1])
 local is_split = ARGV[2]
-local declared_b, low, ties, has_details, has_profiles, is_grouped = unpack(options)
+local declared_b, low, ties, has_details, has_profiles, is_grouped, has_weights = unpack(options)
 local WATERMARK, SET, META, DETAILS, PROFILES = 1, 2, 3, 4, has_details and 5 or 4 -- a shard's keys
 local shard_count = #stamps / 5 -- shard, batch, lease, b, size
 local stride = #KEYS / shard_count
+
+-- A decaying trend is ranked by its weights, unless an agent before 0.6.0 filled the window.
+local set_keys = {}
+for i = 0, shard_count - 1 do
+  local at = i * stride
+  local is_weighted = has_weights and call('HGET', KEYS[at + META], 'weights')
+  set_keys[i + 1] = KEYS[at + (is_weighted and stride or SET)]
+end
 
 -- Every change by an agent moves the watermark's batch. An eviction does not, so count the keys.
 local stamped = {}
 for i = 0, shard_count - 1 do
   if stamps[5 * i + 5] then
-    stamped[#stamped + 1], stamped[#stamped + 2] = KEYS[i * stride + SET], KEYS[i * stride + META]
+    stamped[#stamped + 1], stamped[#stamped + 2] = set_keys[i + 1], KEYS[i * stride + META]
   end
 end
 local is_intact = stamped[1] and call('EXISTS', unpack(stamped)) == #stamped
@@ -35,11 +43,11 @@ for i = 0, shard_count - 1 do
     local meta = call('HMGET', KEYS[at + META], 'b', 'ties', 'epoch_ms', 'tick_ms', 'order',
       'generation', 'shape', 'window', 'start_ms', 'end_ms', 'as_of', 'populated')
     b = watermark[1] and tonumber(meta[1])
-    size = b and call('ZCARD', KEYS[at + SET]) or 0
+    size = b and call('ZCARD', set_keys[i + 1]) or 0
     heads[#heads + 1] = {shard, cmsgpack.pack(watermark), cmsgpack.pack(meta), size}
   end
   if b then
-    local set = {shard = shard, at = at, key = KEYS[at + SET], b = b, size = size}
+    local set = {shard = shard, at = at, key = set_keys[i + 1], b = b, size = size}
     if is_grouped then
       set.meta, set.index, set.states = KEYS[at + META], KEYS[at + stride - 1], KEYS[at + stride]
     end

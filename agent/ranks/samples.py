@@ -51,7 +51,7 @@ async def fetch_samples(
     """
     meaning = repr((FORMAT, sets.owners, board_window.encoding.b, meta_of(board_window)))
     digest = hashlib.sha256(meaning.encode()).hexdigest()[:16]
-    key = Keys().samples(board_window.board.name, board_window.set_id, digest)
+    key = Keys().samples(board_window.board.name, board_window.redis_id, digest)
     ((node, _),) = await client.by_node([0])
     taken_s, stored = clock(), list[_Stored]()
     ttl_ms, packed, is_claimed = await SHARE.call(

@@ -19,6 +19,7 @@ from msgspec.structs import astuple
 from redis.exceptions import RedisError, ResponseError
 
 from agent.boards.catalog import BoardWindow
+from agent.boards.score_encoding import WEIGHTS_SUFFIX
 from agent.config import Config
 from agent.errors import Unavailable
 from agent.ranks.client import RankClient, is_cross_slot
@@ -59,19 +60,21 @@ class Source:
         self.sets: Mapping[int, ShardSet] = {}
         self._cleared_s = time.monotonic()
         self._keys: list[list[bytes]] = []
+        has_weights = board_window.encoding.is_fractional and not is_grouped
         for keys in map(Keys, shards):
-            set_key = keys.board(board_window.board.name, board_window.set_id)
+            set_key = keys.board(board_window.board.name, board_window.redis_id)
             names = [
                 keys.watermark,
                 set_key,
-                keys.meta(board_window.board.name, board_window.set_id),
+                keys.meta(board_window.board.name, board_window.redis_id),
             ]
             names += [set_key + DETAILS_SUFFIX] if has_details else []
             names += [profile_keys(keys.shard).served] if has_profiles else []
             names += index_keys(set_key) if is_grouped else ()
+            names += [set_key + WEIGHTS_SUFFIX] if has_weights else []
             self._keys.append([*map(str.encode, names)])
         order = board_window.encoding.b, board_window.encoding.low, board_window.encoding.ties
-        self._options = pack((*order, has_details, has_profiles, is_grouped))
+        self._options = pack((*order, has_details, has_profiles, is_grouped, has_weights))
 
     def known(self) -> Mapping[int, ShardSet]:
         """The sets whose stamps a call may send. A single shard is always reported in full."""

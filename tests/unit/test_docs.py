@@ -16,7 +16,7 @@ import tallyring
 
 from agent.api.http.problem import problem_of
 from agent.boards.definition import Definition, Rule, ScoreRange, Ties
-from agent.boards.score_encoding import TICKS_MS, encoding_of
+from agent.boards.score_encoding import TICKS_MS, WEIGHTS_SUFFIX, encoding_of
 from agent.boards.windows import spec
 from agent.boards.windows.series import Window
 from agent.boards.windows.spec import WindowSpec, buckets_of, is_sliding, series_of
@@ -133,7 +133,7 @@ def redis_names(text: str) -> Problems:
                 names.board("BOARD", "WINDOW"),
                 names.meta("BOARD", "WINDOW"),
                 names.board("BOARD", "WINDOW@MS"),
-                names.board("BOARD", "all") + keys.WEIGHTS_SUFFIX,
+                names.board("BOARD", "all") + WEIGHTS_SUFFIX,
                 names.board("BOARD", "WINDOW") + keys.DETAILS_SUFFIX,
                 names.filling("BOARD", "WINDOW", "NONCE"),
                 names.counter(b"NAME").decode(),

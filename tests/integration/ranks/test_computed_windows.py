@@ -317,8 +317,23 @@ async def test_fractions_that_0_5_left_in_redis_are_replaced(agent: Rig) -> None
     await agent.redis.rename(f"{key}@weights", key)
     assert await agent.redis.hdel(f"{key}:meta", "weights")
     async with agent.projecting():
+        await eventually(lambda: agent.redis.zscore(key, "a"), equals=2)
         await agent.serving({"a": 2}, "hot")
-        assert await agent.redis.zscore(key, "a") == 2
+
+
+async def test_a_trend_is_read_from_its_integers_until_it_has_weights(agent: Rig) -> None:
+    key = KEYS.board("hot", "all")
+    agent.define("hot", rule="trend", half_life="6h")
+    agent.write("hot", [Entry("a", add=1), Entry("c", add=2)])
+    agent.write("hot", [Entry("b", add=1, at=agent.at_ms - HOUR_MS)])
+    async with agent.projecting():
+        await agent.serving({"a": 1, "b": 1, "c": 2}, "hot")
+        assert await agent.page("hot") == [(1, "c", 2), (2, "a", 1), (3, "b", 1)]
+    assert await agent.redis.hdel(f"{key}:meta", "weights")
+    by_name = [(1, "c", 2), (2, "b", 1), (3, "a", 1)]
+    assert await agent.page("hot") == by_name, "an older agent does not update these weights"
+    assert await agent.redis.delete(f"{key}@weights")
+    assert await agent.page("hot") == by_name
 
 
 async def test_a_trend_holds_a_bounded_number_of_members(
