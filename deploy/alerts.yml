@@ -42,6 +42,10 @@ groups:
         expr: max without (process) (tallyring_reader_definitions_age_seconds) > 30
         for: 1m
         labels: {severity: warning}
+      - alert: TallyringReaderTokensDiffer
+        expr: max without (process) (tallyring_reader_tokens_differ) == 1
+        for: 5m
+        labels: {severity: warning}
       - alert: TallyringQueueLong
         expr: tallyring_queue_waiting > 50000
         for: 1m

@@ -113,6 +113,6 @@ async def _serve(
                 services.shards.silent.run,
                 services.ranks.run,
                 frontend.live.run,
-                site.publish_metrics,
+                site.report,
             ):
                 tasks.create_task(loop())

@@ -66,6 +66,11 @@ class ReaderServices(RankServices):
         """The newest copy; it is empty until shard 0 has responded."""
         return self.follower.version
 
+    def tokens_differ(self) -> bool | None:
+        """Whether this reader's tokens differ from shard 0's; None if those are unknown."""
+        digest = self.follower.tokens_digest
+        return None if digest is None else digest != self.tokens.digest()
+
     def board_now_ms(self) -> int:
         """The boards' time in ms since 1970."""
         return self.follower.board_now_ms()

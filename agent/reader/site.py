@@ -8,6 +8,7 @@ from copy import copy
 from functools import partial
 from typing import NoReturn
 
+import structlog
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from agent.api import probes
@@ -32,6 +33,8 @@ from agent.reader.shared_metrics import SharedMetrics
 from agent.service.admin.readiness import region_rank_reasons
 from agent.shards import ShardId
 
+log = structlog.get_logger("tallyring.reader")
+
 PUBLISH_S = 1.0
 NOT_LOADED = "definitions: shard 0 has not responded yet"
 
@@ -47,18 +50,28 @@ def _definitions_age_s(of: ReaderSources) -> float | None:
     return None if heard_ms is None else (of.services.now_ms() - heard_ms) / 1_000
 
 
+def _tokens_differ(of: ReaderSources) -> float | None:
+    differ = of.services.tokens_differ()
+    return None if differ is None else float(differ)
+
+
 READER_METRICS: tuple[Metric[ReaderSources], ...] = (
     gauge(
         "reader_definitions_age_seconds",
         "Time since a reader last heard from shard 0; absent until it has.",
         _definitions_age_s,
     ),
+    gauge(
+        "reader_tokens_differ",
+        "1 if a reader's tokens differ from shard 0's; absent while those are unknown.",
+        _tokens_differ,
+    ),
     gauge("process_up", "1 if this process of a reader is running.", lambda _of: 1.0),
 )
 
 
 class ReaderSite:
-    """The routes, probes and metrics of one process. The caller runs `publish_metrics`."""
+    """The routes, probes and metrics of one process. The caller runs `report`."""
 
     def __init__(
         self, services: ReaderServices, frontend: Frontend, shared: SharedMetrics, process: int
@@ -80,9 +93,13 @@ class ReaderSite:
                 yield served
 
     async def _write(self, route: Route, call: RankCall) -> object:
-        """Divide entries among their shards here, which needs current definitions."""
-        follower = self._services.follower
-        if self._services.shards.count == 1 or follower.heard_ms is None or follower.loop.error:
+        """Divide entries among their shards here, which needs current definitions and tokens.
+
+        The shards check the token too, because this reader learns of a change only after a delay.
+        """
+        services = self._services
+        is_current = not services.follower.loop.error and services.tokens_differ() is False
+        if services.shards.count == 1 or not is_current:
             return await forward(call)
         return await (route.adapter(call) if route.adapter else call.run(await call.bind()))
 
@@ -111,8 +128,12 @@ class ReaderSite:
     def _publish(self) -> None:
         self._shared.publish(self._process, generate_latest(self._services.registry))
 
-    async def publish_metrics(self) -> NoReturn:
-        """Share this process's metrics with the others until cancelled."""
+    async def report(self) -> NoReturn:
+        """Until cancelled, share this process's metrics, and log when its tokens come to differ."""
+        differed: bool | None = None
         while True:
             self._publish()
+            if (differ := self._services.tokens_differ()) and not differed:
+                log.warning("reader_tokens_differ", hint="copy the agents' auth.tokens_file here")
+            differed = differ
             await asyncio.sleep(PUBLISH_S)

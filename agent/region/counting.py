@@ -71,12 +71,14 @@ class WriteOptions(msgspec.Struct, frozen=True):
     """The encoding of `data`, whether to skip invalid entries, and whether to await a peer.
 
     token: the name of the caller's token.
+    token_sha256: its hash, if the shard must authorize the write, because a reader received it.
     """
 
     media: str
     partial: bool
     replicated: bool
     token: str | None
+    token_sha256: str | None = None
 
 
 class ShardEntries(msgspec.Struct, array_like=True):
@@ -92,6 +94,7 @@ class ShardEntries(msgspec.Struct, array_like=True):
     replicated: bool
     token: str | None = None  # older shards neither send nor read it
     requests: int = 1  # likewise
+    token_sha256: str | None = None  # likewise
 
 
 SHARD_COUNT: ShardCall[ShardEntries, Counted]
@@ -122,8 +125,8 @@ async def count_in(
     if shard == region.shards.own:
         return await _count(cast("Region", region), by_board, options, requests)
     groups = [(own.board, [*map(sendable, own.entries)], [*own.indexes]) for own in by_board]
-    media, partial, replicated, token = msgspec.structs.astuple(options)
-    request = ShardEntries(groups, media, partial, replicated, token, requests)
+    media, partial, replicated, token, token_sha256 = msgspec.structs.astuple(options)
+    request = ShardEntries(groups, media, partial, replicated, token, requests, token_sha256)
     return await SHARD_COUNT.ask(
         region.shards, shard, request, waits=replicated, is_shared=requests > 1
     )
@@ -223,6 +226,8 @@ def restore_data(entries: Iterable[Entry], media: str) -> None:
 @SHARD_COUNT
 async def _count_for_shard(region: Region, request: ShardEntries) -> Counted:
     """Count entries that another process of the region forwarded."""
+    if request.token_sha256 is not None:
+        region.check_submit(request.token_sha256, [board for board, _, _ in request.groups])
     for _, entries, _ in request.groups:
         restore_data(entries, request.media)
     by_board = [BoardEntries(*board_entries) for board_entries in request.groups]

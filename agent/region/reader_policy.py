@@ -48,7 +48,11 @@ class PolicyVersion:
 
 
 class PolicyChanges(msgspec.Struct):
-    """What turns the version `base`, which may be the empty one, into the version `number`."""
+    """What turns the version `base`, which may be the empty one, into the version `number`.
+
+    tokens_digest: of shard 0's tokens; None before 0.7.0. It is here because older readers ignore
+        unknown fields of this structure, but reject a longer `PolicyUpdate`.
+    """
 
     base: int
     number: int
@@ -56,6 +60,7 @@ class PolicyChanges(msgspec.Struct):
     bans: dict[int, bytes]
     collected: dict[bytes, str]
     erased: HashChanges | None
+    tokens_digest: str | None = None
 
 
 class PolicyRequest(NamedTuple):
@@ -109,12 +114,14 @@ class PolicyFollower:
     """A reader's side. The caller runs `loop`, which keeps the last version during an outage.
 
     heard_ms: when shard 0 last responded; None until it has.
+    tokens_digest: of shard 0's tokens; None until it has responded, or if it is older than 0.7.0.
     """
 
     def __init__(self, shards: Shards, machine_ms: Callable[[], int]) -> None:
         self._shards, self._machine_ms = shards, machine_ms
         self.version = PolicyVersion()
         self.heard_ms: int | None = None
+        self.tokens_digest: str | None = None
         self._offset_ms = 0
         self._manual_ms: int | None = None
         self._refreshes: Coalescer[None, None, None] = Coalescer(self._refresh, REFRESHES_MAX)
@@ -155,6 +162,7 @@ class PolicyFollower:
         offset_ms = now_ms - self._machine_ms()
         self._offset_ms = offset_ms if abs(offset_ms) > CLOCK_OFF_MS else 0
         self._manual_ms, self.heard_ms = manual_ms, self.now_ms()
+        self.tokens_digest = changes.tokens_digest
         if changes.number != known.number:
             self.version = _applied(known if changes.base else PolicyVersion(), changes)
         return True

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from abc import abstractmethod
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from agent.gossip.peers import Peers
@@ -53,6 +55,14 @@ class Region(RankRegion):
     async def refresh_policy(self) -> bool:
         """Return at once, because shard 0 acknowledges a definition once the shards have it."""
         return True
+
+    @abstractmethod
+    def check_submit(self, token_sha256: str, boards: Iterable[str]) -> None:
+        """Raise Unauthorized or Forbidden unless this agent lets a token submit to the boards."""
+
+    @abstractmethod
+    def tokens_digest(self) -> str:
+        """A hash of this agent's tokens, which readers compare with that of their own."""
 
     def position(self, state: State) -> str:
         """The position of a state of this agent: a read `after` it includes all of the state."""

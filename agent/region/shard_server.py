@@ -46,6 +46,7 @@ async def _reader_policy(region: Region, request: PolicyRequest) -> PolicyUpdate
     if request.waits and request.number == versions.newest(region.state).number:
         await region.policy.changed()
     changes = versions.changes(region.state, request.number)
+    changes.tokens_digest = region.tokens_digest()
     return PolicyUpdate(changes, region.now_ms(), None if clock is None else clock.now_ms())
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -97,6 +98,14 @@ class Services(RankServices, Region):
     disk: DiskRoom = field(default_factory=DiskRoom)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     _states: dict[type, Any] = field(default_factory=dict)
+
+    def check_submit(self, token_sha256: str, boards: Iterable[str]) -> None:
+        """Raise Unauthorized or Forbidden unless this agent lets a token submit to the boards."""
+        self.tokens.check_submit(token_sha256, boards)
+
+    def tokens_digest(self) -> str:
+        """A hash of this agent's tokens, which readers compare with that of their own."""
+        return self.tokens.digest()
 
     def process_state(self, kind: type[StateT]) -> StateT:
         """This agent's one instance of an action's private state, such as a cache."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -89,6 +89,12 @@ def _parse_tokens(text: str, source: str) -> tuple[Token, ...]:
     return msgspec.convert(parse_toml(text, source), _TokensFile).token
 
 
+@lru_cache(1)
+def _digest(tokens: tuple[Token, ...]) -> str:
+    rows = sorted((each.sha256, each.name, sorted(each.scopes), each.boards) for each in tokens)
+    return hashlib.sha256(msgspec.json.encode(rows)).hexdigest()
+
+
 @dataclass(frozen=True, slots=True)
 class Access:
     """What a token must allow.
@@ -129,17 +135,34 @@ class TokenStore:
         self._path = path
         self._monotonic_s = monotonic_s
         self._tokens = () if path is None else read_tokens(path)
+        self._digest = "" if path is None else _digest(self._tokens)
         self._error = ""
         self._checked_s = monotonic_s()
 
     def find(self, secret: str) -> Token | None:
         """Return the token with this secret, in a time that does not depend on which one it is."""
-        digest = hashlib.sha256(secret.encode(errors="surrogateescape")).hexdigest()
+        return self._with_hash(hashlib.sha256(secret.encode(errors="surrogateescape")).hexdigest())
+
+    def _with_hash(self, sha256: str) -> Token | None:
         match = None
         for token in self.tokens():
-            if hmac.compare_digest(token.sha256, digest):
+            if hmac.compare_digest(token.sha256, sha256):
                 match = token
         return match
+
+    def check_submit(self, sha256: str, boards: Iterable[str]) -> None:
+        """Raise Unauthorized or Forbidden unless the token with this hash may submit entries."""
+        token = self._with_hash(sha256) if self.is_configured else LOOPBACK
+        if token is None:
+            raise Unauthorized("invalid or revoked token", hint="use a token that the agents have")
+        Access("submit", "any").check(token, None)
+        for board in boards:
+            token.check_board(board)
+
+    def digest(self) -> str:
+        """Return a hash of the valid tokens, whatever their order; "" without a tokens file."""
+        self.tokens()
+        return self._digest
 
     def check_in_force(self, token: Token) -> None:
         """Refuse (Unauthorized) a token that was changed or withdrawn."""
@@ -157,6 +180,7 @@ class TokenStore:
         self._checked_s = now_s
         try:
             self._tokens, self._error = read_tokens(path), ""
+            self._digest = _digest(self._tokens)
         except ConfigError as error:
             if str(error) != self._error:
                 _log.error("tokens_file_unusable", path=str(path), error=str(error))

@@ -17,6 +17,7 @@ from agent.region.writing import write
 from agent.service.answers import EntryProblem, entry_problems
 from agent.service.dispatch import RankContext, Request
 from agent.service.services import RankServices
+from agent.shards import NO_SHARD
 
 
 class WriteRequest(Request, kw_only=True):
@@ -77,8 +78,10 @@ def submit(
     ack = request.ack
     if ack not in ("local", "replicated"):
         raise Malformed(f"expected 'local' or 'replicated', got {ack[:20]!r}", field="ack")
+    caller = context.caller
+    sha256 = caller.sha256 if context.services.shards.own == NO_SHARD else None
     options = WriteOptions(
-        request.data_format, request.partial, ack != "local", context.caller.name
+        request.data_format, request.partial, ack != "local", caller.name, sha256
     )
     return write(context.services, context.services.merger, by_board, options, refused)
 

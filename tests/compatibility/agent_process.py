@@ -165,6 +165,13 @@ class Agent:
             self.process = self.python(*arguments, start_new_session=True)
         wait_for(self._is_ready)
 
+    def start_reader(self):
+        """Run a reader instead. The configuration must name an agent and an external Redis."""
+        listen = self.api.url.removeprefix("http://")
+        arguments = "-m", "cluster.cli", "reader", "--config", self.config, "--listen", listen
+        self.process = self.python(*arguments, start_new_session=True)
+        wait_for(self._is_ready)
+
     def _is_ready(self):
         assert self.process.poll() is None, "the agent exited"
         return "entries" in self.api.get("/v1/boards/counters/entries")

@@ -126,7 +126,7 @@ def problem_response(error: Exception) -> Response:
     problem = problem_of(error)
     headers = {}
     match error:
-        case Unauthorized():
+        case Refused(status=Unauthorized.status):  # also one that a shard returned
             headers["WWW-Authenticate"] = "Bearer"
         case MethodNotAllowed():
             headers["Allow"] = error.allow
