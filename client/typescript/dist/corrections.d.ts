@@ -1,5 +1,5 @@
-// Made by `make typescript` from 698e382db6a2c3e9
-import { type Id, type WithIds } from "./ids.js";
+// Made by `make typescript` from c17ffabaeff1179e
+import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
 import { type Imported, type Rows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
 import type { Schemas, Score, Scored } from "./types.js";
@@ -8,7 +8,8 @@ export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & {
     region: string;
 };
 /** Corrections are ordered by `at`, then `key`. They are never queued in the outbox. */
-export type Correction = {
+export type Correction = WithAnyIds<CheckedCorrection>;
+type CheckedCorrection = {
     window?: string;
     reason?: string;
     at?: number | string;
@@ -21,9 +22,9 @@ export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & {
 export declare class CorrectionMethods extends LeagueMethods {
     private readonly lastCorrection;
     /** Remove a member's score from one window, or by default from all open windows. */
-    removeScore<S = number>(board: string, member: Id, options?: Correction): Promise<Corrected<S>>;
+    removeScore<S = number>(board: string, member: Id, options?: CheckedCorrection): Promise<Corrected<S>>;
     /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
-    setScore<S = number>(board: string, member: Id, score: Score, options: Correction & {
+    setScore<S = number>(board: string, member: Id, score: Score, options: CheckedCorrection & {
         reason: string;
     }): Promise<Corrected<S>>;
     /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
@@ -41,8 +42,9 @@ export declare class CorrectionMethods extends LeagueMethods {
         dryRun?: boolean | undefined;
     }): Promise<Imported>;
     /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-    protected identified(options: Correction): Correction & {
+    protected identified(options: CheckedCorrection): CheckedCorrection & {
         key: string;
     };
     private importer;
 }
+export {};

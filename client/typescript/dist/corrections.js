@@ -1,4 +1,4 @@
-// Made by `make typescript` from 698e382db6a2c3e9
+// Made by `make typescript` from c17ffabaeff1179e
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { toId } from "./ids.js";

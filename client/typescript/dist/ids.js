@@ -1,4 +1,4 @@
-// Made by `make typescript` from ba80abd800e1df76
+// Made by `make typescript` from 7059234a052504f4
 /** IDs of members, actors, counters, idempotency keys and groups. Agents store them as text. */
 import { invalid } from "./errors.js";
 const ID_FIELDS = ["member", "actor", "key", "group_of", "tier"];

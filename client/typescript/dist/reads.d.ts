@@ -1,14 +1,15 @@
-// Made by `make typescript` from f68f0dba848520b3
+// Made by `make typescript` from 887765a762052d23
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
-import { type Id, type WithIds } from "./ids.js";
+import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
 import { WriteMethods } from "./writes.js";
 export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
 export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
 export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 /** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
-export type ReadRequest = WithIds<Schemas["Read"]>;
+export type ReadRequest = WithAnyIds<Schemas["Read"]>;
+type CheckedRead = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
 /** The result of each read, by its fields. A read of unknown kind has any `ReadResult`. */
 export type ReadResults<R extends ReadRequest[], S = number> = {
@@ -20,7 +21,7 @@ type ResultOf<R, S> = R extends {
     members: Id[];
 } ? Among<S> : R extends {
     member: Id;
-} & Without<"final"> ? Rank<S> : R extends Without<"member" | "members" | "final"> ? Page<S> : ReadResult<S>;
+} & Without<"final"> ? Rank<S> : unknown extends R[keyof R & "member"] ? ReadResult<S> : R extends Without<"member" | "members" | "final"> ? Page<S> : ReadResult<S>;
 type Without<Field extends string> = {
     board: string;
 } & {
@@ -85,11 +86,11 @@ export declare class ReadMethods extends WriteMethods {
     /** Up to 5,000 members, ranked among themselves: friends, a clan. */
     among<S = number>(board: string, members: Id[], given?: ReadingRows & Comparing): Promise<Among<S>>;
     /** Send up to 100 reads in one request. A read that fails is returned as its error. */
-    read<S = number, R extends ReadRequest[] = ReadRequest[]>(reads: [...{
+    read<S = number, R extends CheckedRead[] = CheckedRead[]>(reads: [...{
         [K in keyof R]: KnownFields<R[K]>;
     }], given?: Omit<ReadingRows, "window">): Promise<ReadResults<R, S> & ReadResult<S>[]>;
     /** The same, for reads whose kinds are not known at compile time. */
-    read<S = number>(reads: ReadRequest[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
+    read<S = number>(reads: CheckedRead[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
     /** A counter's value; 0 if it was never written. */
     counter(name: Id, given?: After): Promise<number>;
     /** Yield the actors who like a member, in name order. `rank` returns their count as `score`. */

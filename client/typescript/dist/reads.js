@@ -1,4 +1,4 @@
-// Made by `make typescript` from f68f0dba848520b3
+// Made by `make typescript` from 887765a762052d23
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";

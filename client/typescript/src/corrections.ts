@@ -1,6 +1,6 @@
 /** Corrections, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
-import { type Id, type WithIds, toId } from "./ids.js";
+import { type Id, type WithAnyIds, type WithIds, toId } from "./ids.js";
 import { type Imported, type Rows, importRows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
 import { path } from "./transport.js";
@@ -9,7 +9,8 @@ import type { Schemas, Score, Scored } from "./types.js";
 /** The result of setting or removing a score. Pass it as `after` like any other write. */
 export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { region: string };
 /** Corrections are ordered by `at`, then `key`. They are never queued in the outbox. */
-export type Correction = { window?: string; reason?: string; at?: number | string; key?: Id };
+export type Correction = WithAnyIds<CheckedCorrection>;
+type CheckedCorrection = { window?: string; reason?: string; at?: number | string; key?: Id };
 /** The result of retracting a result. Pass it as `after` like any other write. */
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & { region: string };
 
@@ -20,7 +21,7 @@ export class CorrectionMethods extends LeagueMethods {
   async removeScore<S = number>(
     board: string,
     member: Id,
-    options: Correction = {},
+    options: CheckedCorrection = {},
   ): Promise<Corrected<S>> {
     const where = path("boards", board, "entries", toId("member", member));
     return this.requestWithRegion("DELETE", where, { query: this.identified(options) });
@@ -31,7 +32,7 @@ export class CorrectionMethods extends LeagueMethods {
     board: string,
     member: Id,
     score: Score,
-    options: Correction & { reason: string },
+    options: CheckedCorrection & { reason: string },
   ): Promise<Corrected<S>> {
     const { window, ...fields } = this.identified(options);
     const where = path("boards", board, "entries", toId("member", member));
@@ -69,7 +70,7 @@ export class CorrectionMethods extends LeagueMethods {
   }
 
   /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-  protected identified(options: Correction): Correction & { key: string } {
+  protected identified(options: CheckedCorrection): CheckedCorrection & { key: string } {
     this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
     const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
     return { ...options, at: options.at ?? Date.now(), key: toId("key", key) };

@@ -10,6 +10,13 @@ type Widened = Record<(typeof ID_FIELDS)[number], Id> & {
 };
 /** A row whose ID fields accept any `Id`. */
 export type WithIds<Row> = { [K in keyof Row]: Row[K] | (K extends keyof Widened ? Widened[K] : never) };
+/**
+ * An exported request, whose IDs programs both set to any `Id` and read as strings. Only `any` allows
+ * both, so methods declare their parameters with `WithIds`, which is checked.
+ */
+export type WithAnyIds<Row> = {
+  [K in keyof Row]: K extends "members" ? any[] | null : K extends (typeof ID_FIELDS)[number] ? any : Row[K];
+};
 
 /** Convert an ID to text, or throw `malformed`. The agent checks its length and characters. */
 export function toId(field: string, value: unknown): string {

@@ -2,7 +2,7 @@
 import { PAGE } from "./base.js";
 import { type Refused, late, refusal } from "./errors.js";
 import type { FinalRank } from "./finals.js";
-import { type Id, type WithIds, toId, withIds } from "./ids.js";
+import { type Id, type WithAnyIds, type WithIds, toId, withIds } from "./ids.js";
 import { MAY_CHANGE, type Query, READS_PATH, path } from "./transport.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
 import { WriteMethods } from "./writes.js";
@@ -11,7 +11,8 @@ export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
 export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;
 export type Among<S = number> = Scored<Schemas["AmongAnswer"], S> & Read;
 /** One read of a batch: the rank of `member`, the ranks among `members`, or the top `limit`. */
-export type ReadRequest = WithIds<Schemas["Read"]>;
+export type ReadRequest = WithAnyIds<Schemas["Read"]>;
+type CheckedRead = WithIds<Schemas["Read"]>;
 export type ReadResult<S = number> = Page<S> | Rank<S> | Among<S> | FinalRank<S> | Refused;
 /** The result of each read, by its fields. A read of unknown kind has any `ReadResult`. */
 export type ReadResults<R extends ReadRequest[], S = number> = {
@@ -23,9 +24,11 @@ type ResultOf<R, S> = R extends { final: true }
     ? Among<S>
     : R extends { member: Id } & Without<"final">
       ? Rank<S>
-      : R extends Without<"member" | "members" | "final">
-        ? Page<S>
-        : ReadResult<S>;
+      : unknown extends R[keyof R & "member"] // the optional `member` of a `ReadRequest`
+        ? ReadResult<S>
+        : R extends Without<"member" | "members" | "final">
+          ? Page<S>
+          : ReadResult<S>;
 type Without<Field extends string> = { board: string } & { [F in Field]?: false | null };
 /** Rejects misspelled fields, which TypeScript would accept in an inferred type. */
 type KnownFields<R> = R & Record<Exclude<keyof R, keyof ReadRequest>, never>;
@@ -135,13 +138,13 @@ export class ReadMethods extends WriteMethods {
   }
 
   /** Send up to 100 reads in one request. A read that fails is returned as its error. */
-  read<S = number, R extends ReadRequest[] = ReadRequest[]>(
+  read<S = number, R extends CheckedRead[] = CheckedRead[]>(
     reads: [...{ [K in keyof R]: KnownFields<R[K]> }],
     given?: Omit<ReadingRows, "window">,
   ): Promise<ReadResults<R, S> & ReadResult<S>[]>;
   /** The same, for reads whose kinds are not known at compile time. */
-  read<S = number>(reads: ReadRequest[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
-  async read(reads: ReadRequest[], given: Omit<ReadingRows, "window"> = {}): Promise<unknown[]> {
+  read<S = number>(reads: CheckedRead[], given?: Omit<ReadingRows, "window">): Promise<ReadResult<S>[]>;
+  async read(reads: CheckedRead[], given: Omit<ReadingRows, "window"> = {}): Promise<unknown[]> {
     const body = { reads: reads.map(withIds) };
     const options = { body, query: { profiles: given.profiles || undefined } };
     const batch = await this.transport.read(given, "POST", READS_PATH, options);

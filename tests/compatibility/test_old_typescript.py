@@ -1,0 +1,107 @@
+"""TypeScript programs that compiled with a release's types compile with today's.
+
+Each program is also compiled with the release that it is written for, which proves that it was
+valid. See "Known exceptions" in docs/guarantees.md for what is not covered.
+"""
+
+import os
+import re
+import subprocess
+
+import pytest
+
+from tests.compatibility.agent_process import ROOT, released_with
+
+TSC = os.environ.get("OLDEST_TSC")
+pytestmark = pytest.mark.skipif(TSC is None, reason="OLDEST_TSC is not set")
+INDEX = "client/typescript/dist/tallyring.d.ts"
+PREAMBLE = """
+import { Client, Refused } from "CLIENT";
+import type { Among, Correction, Entry, Page, Rank, ReadRequest, ReadResult } from "CLIENT";
+declare const game: Client, request: ReadRequest, entry: Entry, fix: Correction, names: string[];
+const ann = { board: "xp", member: "ann" }, top = { board: "xp" };
+"""
+PROGRAMS = {
+    "b6e4c489": """
+const member: string | null | undefined = request.member;
+const groupOf: string | null | undefined = request.group_of;
+const members: string[] | null | undefined = request.members;
+request.members?.map((name) => name.toLowerCase());
+const key: string | undefined = fix.key;
+const queued: string = entry.member;
+(await game.read([ann, top])) as [Rank, Page];
+(await game.read([ann, top])) as (Rank | Page)[];
+(await game.read([ann, ann])) as Rank<{ points: number }>[];
+(await game.read([top, ...names.map((member) => ({ ...top, member }))])) as [Page, ...Rank[]];
+(await game.read([request]))[0] as Among;
+(await game.read<number>([ann, top])) as [Among];
+(await game.read([ann, top])) as ReadResult[] as [Among];
+""",
+    "1380ced5": """
+const numbered: ReadRequest[] = [{ ...top, member: 7, group_of: 7n }, { ...top, members: [7] }];
+request.member = 7;
+fix.key = 7;
+await game.removeScore("xp", 7, fix);
+declare const either: Pick<ReadRequest, "board" | "member">;
+(await game.read([either]))[0] as Rank;
+// @ts-expect-error: not an ID
+await game.removeScore("xp", 7, { key: true });
+await game.read(numbered);
+const pair: [Rank | Refused, Page | Refused] = await game.read([{ ...top, member: 7 }, top]);
+// @ts-expect-error: not an ID
+await game.read([{ ...top, member: true }]);
+// @ts-expect-error: not an ID
+await game.read([{ ...top, members: [{}] }]);
+""",
+}
+# Whether today's type has every field that a program could read, with a type that it expects.
+READABLE = """
+type Readable<Now, Then> = 0 extends 1 & (Now | Then) ? true
+  : [Now] extends [Then] ? (keyof Then extends keyof Now ? true : false) : false;
+"""
+# Private members make two builds of `Tally` incomparable, and the others need type arguments.
+NOT_COMPARED = {"Tally", "ReadResults", "WithIds"}
+# Types with a field that has gained values since a release; see "Known exceptions".
+WIDENED = {
+    "14b558d": {"Entry", "Outbox", "Settings"},  # `add` and `score` can be columns
+    "658ff327": {"Among", "Page", "Rank", "ReadResult"},  # `compared.state`
+}
+
+
+def module_of(tree):
+    return str(tree / INDEX).replace(".d.ts", ".js")
+
+
+def reads_of_exported_types(tree):
+    exports = "".join(re.findall(r"(?m)^export .*\n", (tree / INDEX).read_text()))
+    names = set(re.findall(r"\w+", " ".join(re.findall(r"\btype (\{.*?\}|\w+)", exports))))
+    assert {"Entry", "Rank"} <= names
+    names -= NOT_COMPARED | WIDENED.get(tree.name, set())
+    return "\n".join(
+        [
+            f'import type * as Then from "{module_of(tree)}";',
+            f'import type * as Now from "{module_of(ROOT)}";',
+            READABLE,
+            *(
+                f"const reads{name}: Readable<Now.{name}, Then.{name}> = true;"
+                for name in sorted(names)
+            ),
+        ]
+    )
+
+
+def test_programs_of_each_release_compile(releases, tmp_path):
+    programs = {
+        f"{tree.name}-types.mts": reads_of_exported_types(tree)
+        for tree in released_with(releases, INDEX)
+    }
+    for release, program in PROGRAMS.items():
+        for name, tree in (("then", releases[release]), ("now", ROOT)):
+            preamble = PREAMBLE.replace("CLIENT", module_of(tree))
+            programs[f"{release}-{name}.mts"] = preamble + program
+    for name, text in programs.items():
+        (tmp_path / name).write_text(text)
+    options = "--strict --noEmit --skipLibCheck --pretty --target es2022 --module nodenext"
+    command = [TSC, *options.split(), *programs]
+    run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout
