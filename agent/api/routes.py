@@ -342,6 +342,13 @@ _LIVE = (
 
 _BOARDS = (
     Route(
+        "POST",
+        "/v1/boards/{board}",
+        definitions.create_board,
+        body="definition",
+        codes=DEFINITION_CODES,
+    ),
+    Route(
         "PUT",
         "/v1/boards/{board}",
         definitions.define_board,

@@ -12,7 +12,7 @@ from agent.boards.possible import is_possible
 from agent.boards.windows.record_buckets import keys_series
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import row_of
-from agent.errors import Conflict
+from agent.errors import Conflict, Unavailable
 from agent.limits import CLOCK_OFF_MS
 from agent.replica import features
 from agent.replica.operation import Operation
@@ -110,6 +110,20 @@ class Define(BoardChange):
         if cells and self.board == COUNTERS:
             state.ring.require(features.COUNTER_OPTIONS)
         return cells
+
+
+@dataclass(frozen=True, slots=True)
+class Create(Define):
+    """Define a board only if it is missing or retired."""
+
+    def cells(self, batch: WriteBatch, hlc: int) -> Writes:
+        """The definition's cells; none if the board exists."""
+        board = batch.state.catalog.find(self.board)
+        if board is None or board.retired or not board.readable:  # `define` explains the last case
+            return Define.cells(self, batch, hlc)
+        if board.definition is None:
+            raise Unavailable("busy", f"board: the definition of {self.board!r} is replicating")
+        return []
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Actions that define, update, reset and retire boards."""
+"""Actions that create, define, update, reset and retire boards."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from agent.boards.score_encoding import check_budget
 from agent.crdt.space import BOARD_NAME
 from agent.errors import Conflict, Malformed
 from agent.region.shard_client import ShardCall
-from agent.replica.board_changes import Define, Reset, Retire, keys_are_closed
+from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_closed
 from agent.service.boards.descriptions import BoardAnswer, describe, full
 from agent.service.boards.held_windows import held_warnings
 from agent.service.boards.patch import DefinitionPatch, patched
-from agent.service.boards.previews import field_changes, preview
+from agent.service.boards.previews import field_changes, preview, removed_fields
 from agent.service.boards.score_limits import check_scores_fit
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.seasons import check_seasons_are_new
@@ -55,15 +55,31 @@ class DefineBoard(BoardChange):
 @action("admin", writes=True, placement="policy")
 async def define_board(context: Context, request: DefineBoard) -> BoardAnswer:
     """Create a board or replace its definition. Omitted windows are removed."""
-    name = request.board
-    if not BOARD_NAME.fullmatch(name):
-        raise Malformed(
-            f"board: {name[:80]!r} is not a valid board name",
-            hint="use 1 to 64 characters from a-z, 0-9, '.', '_' and '-'; start with a-z or 0-9",
-        )
-    definition = _checked(request.definition)
-    change = Define(name, definition, request.expected)
-    return await _apply(context.services, change, is_preview=request.preview)
+    change = Define(_checked_name(request.board), _checked(request.definition), request.expected)
+    before = context.services.queue.state.catalog.find(request.board)
+    answer = await _apply(context.services, change, is_preview=request.preview)
+    if before is not None and before.definition is not None and answer.changes:
+        removed = removed_fields(before.definition, change.definition, answer.changes)
+        answer.removed = removed or msgspec.UNSET
+    return answer
+
+
+class CreateBoard(Request, kw_only=True):
+    """The definition to use if the board is missing."""
+
+    board: str
+    definition: Definition
+
+
+@action("admin", writes=True, placement="policy")
+async def create_board(context: Context, request: CreateBoard) -> BoardAnswer:
+    """Create a board if it is missing or retired. An existing board is returned unchanged."""
+    services = context.services
+    change = Create(_checked_name(request.board), _checked(request.definition))
+    receipt = await services.queue.submit(change)
+    answer = describe(receipt.state.catalog.board(change.board), services.board_now_ms())
+    answer.changed = answer.created = bool(receipt.changed)
+    return answer
 
 
 class UpdateBoard(BoardChange):
@@ -148,6 +164,15 @@ async def retire_board(context: Context, request: BoardChange) -> RetiredAnswer:
     receipt = await services.queue.submit(Retire(request.board, request.expected))
     held = held_warnings(services, before, receipt.state.catalog)
     return RetiredAnswer(request.board, retired=True, warnings=held or msgspec.UNSET)
+
+
+def _checked_name(name: str) -> str:
+    if not BOARD_NAME.fullmatch(name):
+        raise Malformed(
+            f"board: {name[:80]!r} is not a valid board name",
+            hint="use 1 to 64 characters from a-z, 0-9, '.', '_' and '-'; start with a-z or 0-9",
+        )
+    return name
 
 
 def _checked(definition: Definition) -> Definition:

@@ -141,7 +141,8 @@ class BoardAnswer(msgspec.Struct):
     and held windows that the change removes.
 
     `dropped_tiers` is present if a definition removes tiers, and when a league's reset is
-    previewed.
+    previewed. `removed` names what a replaced definition had and the new one omits, such as
+    `review` or `windows.week`.
     """
 
     board: str
@@ -158,6 +159,7 @@ class BoardAnswer(msgspec.Struct):
     dropped_tiers: list[DroppedTier] | UnsetType = UNSET
     preview: bool | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
+    removed: list[str] | UnsetType = UNSET
 
 
 def describe(board: Board, now_ms: int) -> BoardAnswer:

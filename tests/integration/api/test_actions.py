@@ -104,6 +104,7 @@ async def call(tmp_path, monkeypatch):
 
 async def define(call, board, definition):
     assert (await call("define_board", board=board, definition=definition)).created
+    assert not (await call("create_board", board=board, definition={"rule": "best"})).created
     await eventually(lambda: call.succeeds("show_page", board=board))
 
 

@@ -354,9 +354,9 @@ async def test_unknown_routes(api: Api, method: str, path: str) -> None:
 
 
 async def test_other_methods(api: Api) -> None:
-    answer = await refused(api, "POST", "/v1/boards/s")
+    answer = await refused(api, "OPTIONS", "/v1/boards/s")
     assert (answer.status, answer.code) == (405, "method_not_allowed")
-    assert answer.headers["Allow"] == "DELETE, GET, HEAD, PATCH, PUT"
+    assert answer.headers["Allow"] == "DELETE, GET, HEAD, PATCH, POST, PUT"
 
 
 async def test_a_long_unknown_field_is_not_echoed_whole(api: Api) -> None:

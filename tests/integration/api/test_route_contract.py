@@ -46,6 +46,7 @@ BODIES = {
     "write_to_boards": {"entries": [ENTRY | {"board": "cup"}]},
     "read_ranks": {"reads": [{"board": "cup", "limit": 1}]},
     "rank_among": {"members": ["ann"]},
+    "create_board": {"rule": "sum"},
     "define_board": {"rule": "sum", "score": {"min": 0, "max": 9}},
     "update_board": {"score": {"max": 9}},
     "reset_board": {"rule": "sum"},
