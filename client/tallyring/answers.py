@@ -314,7 +314,11 @@ class WindowState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Board:
-    """A board and its definition with defaults filled in. `changed`: this call modified it."""
+    """A board and its definition with defaults filled in.
+
+    changed, created: this call modified it, or created it.
+    removed: the options, windows and groupings that `define` removed, such as "windows.week".
+    """
 
     board: str
     definition: Definition
@@ -322,6 +326,8 @@ class Board:
     version: int
     changed: bool = False
     windows: Sequence[CurrentWindow] = ()
+    created: bool = False
+    removed: Sequence[str] = ()
 
 
 class Window(TypedDict, total=False):

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from concurrent.futures import CancelledError
+from contextlib import suppress
 from copy import copy
 from functools import wraps
-from threading import Lock, Thread
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
+from tallyring import process
+from tallyring.background import Background
 from tallyring.client import AsyncClient
 from tallyring.consumer import Store, StoreCall
-from tallyring.exiting import ExitSafeExecutor
 from tallyring.finals import FinalResult
 from tallyring.ids import Id
 from tallyring.tally import Tally
@@ -38,7 +39,7 @@ def waits(
 
     @wraps(method)
     def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        self._started()
+        process.notice_fork()
         return self._wait(method(self._client, *args, **kwargs))
 
     return call
@@ -51,7 +52,7 @@ def iterates(
 
     @wraps(method)
     def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        self._started()
+        process.notice_fork()
         items = method(self._client, *args, **kwargs)
         taking: asyncio.Task[Any] | None = None
 
@@ -72,7 +73,8 @@ def iterates(
             while item := self._wait(take()):
                 yield from item
         finally:
-            self._wait(end())
+            if self._background.is_running:
+                self._wait(end())
 
     return call
 
@@ -85,27 +87,22 @@ def _made_like(
 
 
 class Blocking(Generic[Wrapped_co]):
-    """Runs an asyncio client on a thread that starts on first use."""
+    """Runs an asyncio client on a background loop."""
 
-    def __init__(self, client: Wrapped_co) -> None:
-        self._client = client
-        self._lock = Lock()
-        self._loop: asyncio.AbstractEventLoop
-        self._thread: Thread | None = None
-        self._process = 0
-        self._owner: Blocking[Wrapped_co] | None = None  # of a view, which has no thread
+    def __init__(self, client: Wrapped_co, background: Background) -> None:
+        self._client, self._background = client, background
+        self._owner: Blocking[Wrapped_co] | None = None  # of a view
 
     def close(self) -> None:
         """Close the connections. A Client first flushes for at most `timeout_s`."""
-        with self._lock:
-            if self._thread is not None:
+        process.notice_fork()
+        if self._owner is None and self._background.is_running:
+            with suppress(CancelledError):  # another thread has closed it
                 self._wait(self._client.close())
-                self._loop.call_soon_threadsafe(self._loop.stop)
-                self._thread.join()
-                self._thread = None
+            self._background.join()
 
     def __enter__(self) -> Self:
-        self._started()
+        self._wait(self._client.__aenter__())
         return self
 
     def __exit__(
@@ -116,53 +113,32 @@ class Blocking(Generic[Wrapped_co]):
     ) -> None:
         self.close()
 
-    def _started(self) -> None:
-        if self._owner is not None:
-            self._owner._started()
-            self._loop, self._process = self._owner._loop, self._owner._process
-        elif self._thread is None:
-            with self._lock:  # `close` holds it, too, while `on_refused` may still call methods
-                if self._thread is None:
-                    self._start()
-        if os.getpid() != self._process:
-            raise RuntimeError("this client was used before a fork: make one in each process")
-
-    def _start(self) -> None:
-        self._loop, self._process = asyncio.new_event_loop(), os.getpid()
-        self._loop.set_default_executor(ExitSafeExecutor())
-        thread = Thread(target=_serve, args=(self._loop,), daemon=True)
-        thread.start()
-        try:
-            self._wait(self._client.__aenter__())
-        except BaseException:  # also Ctrl-C: the thread would wait for work for ever
-            self._loop.call_soon_threadsafe(self._loop.stop)
-            raise
-        self._thread = thread
-
     def _wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
-        try:
-            return future.result()
-        except BaseException:  # also Ctrl-C: nobody waits for the answer any more
-            future.cancel()
-            raise
+        result = self._background.wait(coroutine)
+        process.finish_if_exiting()
+        return result
 
 
 class Client(Blocking[AsyncClient]):
     """Synchronous client with the same arguments and methods as AsyncClient.
 
-    It is thread-safe. After a fork, create a new client in each process.
+    One client works in any number of threads, greenlets and forked processes.
     """
 
     @_made_like(AsyncClient)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(AsyncClient(*args, **kwargs))
+        client = AsyncClient(*args, **kwargs)
+        super().__init__(client, client._background)
 
     def for_player(self, player: Id) -> Self:
         """A view of this client whose reads count toward a player's limit; see AsyncClient."""
         view = copy(self)
-        view._owner, view._thread, view._client = self, None, self._client.for_player(player)
+        view._owner, view._client = self, self._client.for_player(player)
         return view
+
+    def start(self) -> None:
+        """Open the outbox now, instead of on first use, and send what earlier processes left."""
+        self._client.start()
 
     add = waits(AsyncClient.add)
     score = waits(AsyncClient.score)
@@ -231,6 +207,7 @@ class Client(Blocking[AsyncClient]):
     erase = waits(AsyncClient.erase)
     erasure = waits(AsyncClient.erasure)
 
+    create = waits(AsyncClient.create)
     define = waits(AsyncClient.define)
     update = waits(AsyncClient.update)
     board = waits(AsyncClient.board)
@@ -254,11 +231,4 @@ class Client(Blocking[AsyncClient]):
     @property
     def tally(self) -> Tally:
         """Aggregates frequent increments in memory and sends them once per second."""
-        self._started()
         return self._client.tally
-
-
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    """Run a client's loop until it is stopped."""
-    with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.get_loop().run_forever()

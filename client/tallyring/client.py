@@ -24,7 +24,7 @@ class AsyncClient(
     ModerationMethods,
     BoardMethods,
 ):
-    """Asyncio client. Use it with `async with`, or call `close` when finished.
+    """Asyncio client. One client works in any number of event loops and forked processes.
 
     Reads accept `window`, a name (`day` means the current day), `previous:day` or an ID, and
     default to the board's first window. Pass a write's result as `after` to read your own write.
@@ -36,8 +36,8 @@ class AsyncClient(
         urls: agent URLs, nearest first. The client fails over in this order and returns to the
             first when it recovers.
         token: a bearer token from the agents' tokens file.
-        outbox: a file, one per process, that queues writes while no region accepts them and
-            survives restarts. Without it such writes raise, and `send_later` queues in memory.
+        outbox: a file on a local disk that queues writes while no region accepts them. Processes
+            can share it. Without it such writes raise, and `send_later` queues in memory.
         on_refused: called with each queued entry that is permanently rejected, and the error.
             The default logs it. A synchronous function runs in a thread.
         timeout_s: the deadline for one call, including retries.
@@ -46,4 +46,6 @@ class AsyncClient(
         tls: an SSL context, for a private certificate authority or a client certificate.
         ca_file: a PEM file with the ring's certificate authority; an alternative to `tls`.
         clock: replaces `time.time` as the source of each write's default `at`, for tests.
+        retry_rate_limited: if False, a write over its board's `rate` raises RateLimited at once,
+            instead of waiting or being queued. Entries that are already queued are still retried.
     """

@@ -1,19 +1,22 @@
-"""Delivery: sends what waits in the outbox and in the tallies, and hands back what is refused."""
+"""Sends queued and tallied entries in the background, and reports those that are rejected."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 import logging
-import sqlite3
+import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
+from tallyring import process
 from tallyring.answers import Written
+from tallyring.background import Background
 from tallyring.entry import Clock, Entry, apply_clock, entry_error
 from tallyring.errors import (
     Refused,
@@ -22,14 +25,15 @@ from tallyring.errors import (
     UnknownBoard,
     Unreachable,
 )
-from tallyring.exiting import ExitSafeExecutor
 from tallyring.outbox import ENTRIES_MAX, Outbox
 from tallyring.tally import Tally
 
 BATCH = 1_000
 TALLY_S = 1.0
-AGAIN_S = 1.0  # after a refusal that passes
+AGAIN_S = 1.0  # before a temporary rejection is retried, and between checks of an idle file
+POLL_S = 0.1  # between checks for other processes' progress while entries are queued
 BOARD_ARRIVES_MS = 60_000  # a region may not have heard of a board yet
+EXIT_GRACE_S = 30.0  # beyond `timeout_s`, for `on_refused`, which must not prevent the exit
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -42,134 +46,240 @@ _log = logging.getLogger("tallyring")
 
 
 class Delivery:
-    """Sends entries in the background, oldest first.
+    """Sends entries on the client's own loop, oldest first. Any thread or loop may call it.
 
-    An entry leaves the outbox when a region has counted it, or when `on_refused` has returned.
-    Where its disk is full it stays there, and is not sent again by this process.
+    An entry leaves the outbox when a region has accepted it, or when `on_refused` has returned.
+    If the disk is full it stays there, and this process keeps its claim so that nobody resends it.
     """
 
     def __init__(
         self,
-        path: Path | None,
+        background: Background,
         send: Send,
-        on_refused: OnRefused | None,
+        *,
+        path: Path | None = None,
+        on_refused: OnRefused | None = None,
         clock: Clock | None = None,
+        timeout_s: float = 10.0,
     ) -> None:
-        self._clock = clock
-        self._send = send
-        self._on_refused = on_refused
-        self._outbox = Outbox(path)
-        self._thread = ExitSafeExecutor(ordered=True)
-        self._in_memory = path is None
-        self._waiting = len(self._outbox)  # entries that are not done
-        self._done: set[int] = set()  # numbers of entries that are to be removed
+        self._background, self._send, self._path = background, send, path
+        self._on_refused, self._clock, self._timeout_s = on_refused, clock, timeout_s
         self._unknown_board = ""  # the last one that was logged
-        self._passes = 0  # through the whole outbox, that were begun
-        self._last_whole = 0  # the last of them that left nothing to be sent again
-        self._filled, self._passed = asyncio.Event(), asyncio.Event()
-        self._note_size()
+        self.tally = Tally(self._on_first_tally)
+        self.is_closed = False
+        self._after_fork()
+        process.reset_after_fork(self)
 
-    @property
-    def is_empty(self) -> bool:
-        """Whether nothing waits to be sent: what is written now can't overtake anything."""
-        return not self._waiting
+    def _after_fork(self) -> None:
+        """The parent sends what is in its memory."""
+        self._lock = process.new_lock()
+        self._outbox: Outbox
+        self._is_started = self._is_finished = self._has_timed_out = False
+        self._application_loop: asyncio.AbstractEventLoop | None = None
+        self._main_loop: asyncio.AbstractEventLoop | None = None
+        self._loop_end: object = None
+        self._done: set[int] = set()  # numbers of entries that are to be removed
+        self._sending: asyncio.Task[None] | None = None
+        self._filled, self._progressed = asyncio.Event(), asyncio.Event()
+        self._queueing, self._ending = asyncio.Lock(), asyncio.Lock()
+
+    def start(self) -> None:
+        """Open the outbox on first use in this process, and note the caller's event loop."""
+        if not self._is_started:
+            with self._lock:
+                if not self._is_started:
+                    self._outbox = Outbox(self._path)
+                    self._background.submit(_watch(weakref.ref(self), self._path is not None))
+                    self._is_started = True
+            process.finish_at_exit(self)
+        loop = process.running_loop()
+        self._application_loop = loop or self._application_loop
+        # Loops in other threads may last for one request, which must not wait for a flush.
+        if (
+            loop not in (None, self._main_loop)
+            and not self._background.is_current
+            and _is_main_thread()
+        ):
+            self._main_loop = loop
+            self._loop_end = process.at_loop_end(partial(_settle, weakref.ref(self)))
+
+    async def would_overtake(self, entries: Iterable[Entry]) -> bool:
+        """Whether an entry has the board, member and actor of one that is queued."""
+        with_actors = [entry for entry in entries if entry.actor is not None]
+        if not with_actors:
+            return False
+        done = {*self._done}
+        return await self._on_disk(
+            any, (self._outbox.numbers(len(done) + 1, entry) - done for entry in with_actors)
+        )
 
     async def put(self, entries: Sequence[Entry]) -> None:
-        """Have entries sent. They are in the outbox when this returns.
+        """Queue entries. They are stored and sent even if the caller is cancelled.
 
         Raises:
-            OutboxFull, TallyringError: none of them was taken.
+            OutboxFull, TallyringError: none of them was queued.
         """
-        loop = asyncio.get_running_loop()
+        self.start()
         for entry in entries:
             apply_clock(entry, self._clock)
 
         def store() -> None:
+            if self.is_closed:
+                raise TallyringError("this client is closed")
             self._outbox.put(entries)
-            loop.call_soon_threadsafe(self._note_stored, len(entries))  # also if the caller ended
+            self._background.submit(self._wake())
 
-        await self._in_thread(store)
+        await self._on_disk(store)
+        process.finish_if_exiting()
 
-    async def run(self, tally: Tally) -> None:
-        """Send until it is cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._empty_outbox())
-            group.create_task(self._send_tallies(tally))
+    async def flush(self) -> None:
+        """Wait until everything that was tallied or queued so far is sent."""
+        if self._is_started:
+            await self._background.run(self._flush())
 
-    async def flush(self, tally: Tally) -> None:
-        """Wait until everything is sent that was tallied or put so far."""
-        await self.put_tallies(tally)
-        before = self._passes
-        while not self.is_empty and self._last_whole <= before:
-            await self._passed.wait()
+    async def close(self) -> None:
+        """Flush for at most `timeout_s`, close the outbox, and report what it does not keep."""
+        if self._is_started and self._background.is_running:
+            await asyncio.shield(asyncio.wrap_future(self._background.submit(self._close())))
+        self.is_closed = True
+        self.tally.take(closing=True)
 
-    async def put_tallies(self, tally: Tally) -> None:
-        """Move the tallies into the outbox; they stay where they are while that is full."""
-        entries = tally.take()
+    def finish(self) -> None:
+        """Like `close`, but for the end of the process: it blocks, and later writes still work."""
+        if self._is_started and self._background.is_running:
+            if self._application_loop is process.running_loop():  # this call blocks it
+                self._application_loop = None
+            timeout_s = min(self._timeout_s + EXIT_GRACE_S, threading.TIMEOUT_MAX)
+            self._background.wait(self._finish(), timeout_s)
+
+    async def _on_disk(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        return await asyncio.wrap_future(self._background.disk.submit(function, *args, **kwargs))
+
+    def _on_first_tally(self) -> None:
+        self.start()
+        self._background.submit(self._queue_tallies_soon())
+        process.finish_if_exiting()
+
+    # The remaining methods run on the background loop.
+
+    async def _flush(self) -> None:
+        await asyncio.shield(self._queue_tallies())
+        last = await self._on_disk(self._outbox.last_number)
+        while not self.is_closed and await self._first_unsent() <= last:
+            self._progressed.clear()
+            await self._wake()
+            await self._progressed.wait()
+
+    async def _first_unsent(self) -> float:
+        done = {*self._done}
+        numbers = await self._on_disk(self._outbox.numbers, len(done) + 1)
+        return min(numbers - done, default=float("inf"))
+
+    async def _try_flush(self) -> None:
+        """Flush for at most `timeout_s`. After a timeout, do not wait again until a send works."""
         try:
-            await self.put(entries)
-        except Exception:
-            tally.restore(entries)
-            raise
+            async with asyncio.timeout(0 if self._has_timed_out else self._timeout_s):
+                await self._flush()
+        except TimeoutError:
+            self._has_timed_out = True
+        except TallyringError as error:
+            _log.warning("cannot flush: %s", error)
 
-    async def close(self, tally: Tally) -> None:
-        """Close the outbox, and hand back what waits in memory alone."""
+    async def _close(self) -> None:
+        async with self._ending:
+            if not self.is_closed:
+                self._has_timed_out = False
+                await self._try_flush()
+                self.is_closed = True  # also to `on_refused`, which may still be called
+                await self._give_up()
+                await self._on_disk(self._outbox.close)
+
+    async def _finish(self) -> None:
+        self._is_finished = True
+        async with self._ending:
+            if not self.is_closed:
+                await self._try_flush()
+                await self._give_up()
+
+    async def _give_up(self) -> None:
+        """Stop sending, and report the entries that exist only in memory."""
         with suppress(TallyringError):
-            await self.put_tallies(tally)
+            await self._queue_tallies()
+        while self._sending is not None and not self._sending.done():
+            self._sending.cancel()  # again if the HTTP library swallows the cancellation
+            await asyncio.wait([self._sending], timeout=AGAIN_S)
         await self._remove_done()
-        for entry in await self._in_thread(self.release) + tally.take(closing=True):
+        self._progressed.set()
+        rows = [] if self._path else await self._on_disk(self._outbox.after, 0, ENTRIES_MAX)
+        if rows:
+            await self._on_disk(self._outbox.remove, [number for number, _ in rows])
+        for entry in [entry for _, entry in rows] + self.tally.take(closing=self.is_closed):
             await self._hand_back(entry, Unreachable("client closed before the entry was sent"))
-        self._thread.shutdown()
 
-    def release(self) -> list[Entry]:
-        """Close the outbox without an event loop. Returns the entries that it does not keep."""
-        rows = self._outbox.after(0, ENTRIES_MAX) if self._in_memory else []
-        self._outbox.close()
-        return [entry for number, entry in rows if number not in self._done]
+    async def _queue_tallies_soon(self) -> None:
+        await asyncio.sleep(TALLY_S)
+        with suppress(TallyringError):
+            await self._queue_tallies()
 
-    async def _in_thread(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Use the outbox in its own thread. What was begun is done, also if its caller ends."""
-        call = partial(function, *args, **kwargs)
-        return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, call))
+    async def _queue_tallies(self) -> None:
+        """Move the tallies into the outbox. If that fails they stay in memory, and are retried."""
+        async with self._queueing:
+            if not (entries := self.tally.take()):
+                return
+            for entry in entries:
+                apply_clock(entry, self._clock)
+            try:
+                await self._on_disk(self._outbox.put, entries)
+            except Exception as error:
+                _log.warning("cannot queue tallies; keeping them in memory: %s", error)
+                self.tally.restore(entries)
+                self._background.submit(self._queue_tallies_soon())
+                raise
+        await self._wake()
 
-    def _note_stored(self, number: int) -> None:
-        self._waiting += number
-        self._note_size()
-
-    def _note_size(self) -> None:
-        if len(self._outbox):
-            self._filled.set()
-        else:
-            self._filled.clear()
-
-    async def _send_tallies(self, tally: Tally) -> None:
-        while True:
-            await asyncio.sleep(TALLY_S)
-            if len(tally):
-                try:
-                    await self.put_tallies(tally)
-                except Exception as error:  # noqa: BLE001 -- the client goes on, whatever it is
-                    _log.warning("cannot queue tallies; keeping them in memory: %s", error)
+    async def _wake(self) -> None:
+        self._filled.set()
+        if not self.is_closed and (self._sending is None or self._sending.done()):
+            self._sending = asyncio.create_task(self._empty_outbox())
 
     async def _empty_outbox(self) -> None:
-        while True:
-            await self._filled.wait()
-            self._passes += 1
+        while self._filled.is_set():
+            self._filled.clear()
             try:
-                if await self._send_all():
-                    self._last_whole = self._passes
-            except Exception as error:  # noqa: BLE001 -- the client goes on, whatever it is
-                _log.warning("delivery failed; %s entries are queued: %r", len(self._outbox), error)
-            self._passed.set()  # wakes those that wait now
-            self._passed.clear()
-            if self._last_whole < self._passes or self._done:
-                await asyncio.sleep(AGAIN_S)
+                pause_s = await self._send_if_claimed()
+            except Exception as error:  # noqa: BLE001 -- delivery must continue after any error
+                _log.warning("delivery failed; entries stay queued: %r", error)
+                pause_s = AGAIN_S
+            self._progressed.set()
+            if pause_s is not None:
+                await asyncio.sleep(pause_s)
+                self._filled.set()
 
-    async def _send_all(self) -> bool:
-        """Send each entry once; False if some are to be sent again."""
-        await self._remove_done()
-        number, again, all_reported = 0, set[Name](), True
-        while rows := await self._in_thread(self._outbox.after, number, BATCH):
+    async def _send_if_claimed(self) -> float | None:
+        """Send unless another process does. Returns the pause before another pass, if needed."""
+        if not await self._on_disk(self._outbox.last_number):
+            return None
+        try:
+            if not await self._on_disk(self._outbox.claim):
+                return POLL_S
+            await self._remove_done()
+            again, retry_at = set[Name](), time.monotonic() + AGAIN_S
+            number = await self._send_after(0, again)
+            while (again or self._done) and time.monotonic() < retry_at:
+                # New entries do not wait for those that were rejected temporarily.
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S):
+                        await self._filled.wait()
+                self._filled.clear()
+                number = await self._send_after(number, again)
+            return 0 if again or self._done else None
+        finally:
+            if not self._done:
+                self._background.disk.submit(self._outbox.release)
+
+    async def _send_after(self, number: int, again: set[Name]) -> int:
+        """Send each later entry once, and return the last number. See `_send_part`."""
+        while rows := await self._on_disk(self._outbox.after, number, BATCH):
             number = rows[-1][0]
             valid = []
             for place, entry in (row for row in rows if row[0] not in self._done):
@@ -177,16 +287,16 @@ class Delivery:
                     valid.append((place, entry))
                 elif await self._hand_back(entry, error):  # an older client stored it
                     self._done.add(place)
-                    self._waiting -= 1
                 else:
-                    all_reported = False
+                    again.add(("", "", None))  # its own name may not be hashable
             if len(valid) < len(rows):
                 await self._remove_done()
             for part in _parts(valid):
                 await self._send_part(part, again)
+            self._progressed.set()
             if len(rows) < BATCH:
                 break
-        return all_reported and not again
+        return number
 
     async def _send_part(self, part: Sequence[Row], again: set[Name]) -> None:
         """Send entries in one request, and add the names of those that are to be sent again.
@@ -200,7 +310,7 @@ class Delivery:
         for (place, entry), answer in zip(ready, answers, strict=True):
             if isinstance(answer, Written) or await self._is_refused(entry, answer):
                 self._done.add(place)
-                self._waiting -= 1
+                self._has_timed_out = False
             else:
                 again.add(_name(entry))
         await self._remove_done()
@@ -210,14 +320,13 @@ class Delivery:
         if not self._done:
             return
         try:
-            await self._in_thread(self._outbox.remove, list(self._done))
-        except sqlite3.Error as error:
+            await self._on_disk(self._outbox.remove, list(self._done))
+        except TallyringError as error:
             _log.warning(
                 "cannot remove %s sent entries from the outbox: %s", len(self._done), error
             )
         else:
             self._done.clear()
-            self._note_size()
 
     async def _is_refused(self, entry: Entry, error: Refused) -> bool:
         """Whether an entry was refused for good, and its caller knows."""
@@ -238,13 +347,46 @@ class Delivery:
             return True
         try:
             if inspect.iscoroutinefunction(self._on_refused):
-                await self._on_refused(entry, error)
+                await _run_on(self._application_loop, self._on_refused(entry, error))
             else:
                 await asyncio.to_thread(self._on_refused, entry, error)
         except Exception:  # noqa: BLE001 -- of the caller's own function, which is called again
             _log.exception("on_refused failed for %s", entry)
             return False
         return True
+
+
+async def _watch(reference: weakref.ref[Delivery], is_shared: bool) -> None:
+    """Send what other processes leave in the file, without keeping an unused client alive."""
+    while is_shared and (delivery := reference()) and not delivery._is_finished:
+        await delivery._wake()
+        del delivery
+        await asyncio.sleep(AGAIN_S)
+
+
+async def _settle(reference: weakref.ref[Delivery]) -> None:
+    """Flush without closing, because the program may use the client in another loop."""
+    if (delivery := reference()) and delivery._is_started and not delivery.is_closed:
+        await delivery._background.run(delivery._try_flush())
+
+
+async def _run_on(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, T]) -> T:
+    """Run a callback on the application's loop, whose resources it may use, while that runs."""
+    if loop is None or not loop.is_running():
+        return await call
+    future = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call, loop))
+    try:
+        while not future.done() and loop.is_running():
+            await asyncio.wait([future], timeout=POLL_S)
+    finally:
+        future.cancel()
+    if future.cancelled():
+        raise TallyringError("its event loop stopped")
+    return future.result()
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
 
 
 def _name(entry: Entry) -> Name:

@@ -1,105 +1,215 @@
-"""The outbox: a bounded queue of entries in an SQLite file, or in memory."""
+"""The outbox: a bounded queue of entries in an SQLite file that processes share, or in memory."""
 
 from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Sequence
-from contextlib import ExitStack
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from threading import Lock
+from weakref import WeakSet
 
+from tallyring import process
 from tallyring.entry import Entry
 from tallyring.errors import OutboxFull, TallyringError
 
 ENTRIES_MAX = 100_000
-LOCKED_S = 1.0  # for which another process may still be ending
+LOCKED_S = 10.0  # the longest wait for other processes' transactions
+
+# Clients up to 0.5.0 stored integer IDs, and NaN, which is not JSON.
+_NAME = [
+    f"CAST(json_extract({{0}}, '$.{field}') AS TEXT)" for field in ("actor", "member", "board")
+]
+_HAS_ACTOR = "CASE WHEN json_valid(entry) THEN json_extract(entry, '$.actor') IS NOT NULL END"
+_SCHEMA = f"""
+PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
+CREATE TABLE IF NOT EXISTS entries (number INTEGER PRIMARY KEY AUTOINCREMENT, entry TEXT NOT NULL);
+CREATE INDEX IF NOT EXISTS actors ON entries ({", ".join(_NAME).format("entry")}) WHERE {_HAS_ACTOR}
+"""
+_SAME_NAME = " AND ".join(f"{each.format('entry')} = {each.format(':entry')}" for each in _NAME)
 
 
 class Outbox:
-    """Entries that wait to be sent, oldest first. Its methods block, and any thread may call them.
+    """Queued entries, oldest first. Its methods block, and any thread may call them.
 
-    What `put` has taken is on the disk when it returns. A file belongs to one process at a time.
+    Entries are durable when `put` returns. Any number of processes can add to one file, and the one
+    that has claimed it sends, so the entries keep their order.
 
     Raises:
         TallyringError: the file is locked, unreadable or not an outbox.
     """
 
     def __init__(self, path: Path | None) -> None:
-        self._lock = Lock()
-        try:
-            with ExitStack() as on_error:
-                self._file = sqlite3.connect(
-                    path or ":memory:", timeout=LOCKED_S, check_same_thread=False
-                )
-                on_error.callback(self._file.close)
-                if path is not None and not _is_outbox(self._file, path):
-                    raise TallyringError(
-                        f"{path} is not an outbox of the Python client and was left unchanged"
-                    )
-                self._file.executescript(
-                    "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;"
-                    "CREATE TABLE IF NOT EXISTS entries"
-                    " (number INTEGER PRIMARY KEY AUTOINCREMENT, entry TEXT NOT NULL)"
-                )
-                self._size: int = self._file.execute("SELECT count(*) FROM entries").fetchone()[0]
-                on_error.pop_all()
-        except sqlite3.Error as error:
-            locked = error.sqlite_errorcode == sqlite3.SQLITE_BUSY
-            hint = "; each process needs its own outbox" if locked else ""
-            raise TallyringError(f"cannot open outbox {path}: {error}{hint}") from error
+        self._path = path and path.absolute()
+        self._database: sqlite3.Connection | None = None
+        self._claim: sqlite3.Connection | None = None
+        with self._connected():
+            if path is not None:
+                _files.outboxes.add(self)
 
     def __len__(self) -> int:
-        """How many entries wait."""
-        return self._size
+        """Return the number of queued entries."""
+        with self._connected() as database:
+            return _count(database)
 
     def put(self, entries: Sequence[Entry]) -> None:
-        """Add entries at the end, all or none.
+        """Append entries atomically.
 
         Raises:
-            OutboxFull: more than ENTRIES_MAX would wait.
+            OutboxFull: more than ENTRIES_MAX would be queued.
             TallyringError: the file cannot be written; its disk may be full.
         """
         rows = [(json.dumps(entry.document()),) for entry in entries]
-        with self._lock:
-            if self._size + len(entries) > ENTRIES_MAX:
-                raise OutboxFull(f"outbox is full: {self._size} entries, limit {ENTRIES_MAX}")
-            try:
-                with self._file:
-                    self._file.executemany("INSERT INTO entries (entry) VALUES (?)", rows)
-            except sqlite3.Error as error:
-                raise TallyringError(f"the outbox cannot be written: {error}") from error
-            self._size += len(entries)
+        with self._connected("written") as database:
+            database.execute("BEGIN IMMEDIATE")
+            first, last = _bounds(database)
+            room = ENTRIES_MAX - len(rows)
+            if last - first >= room and (size := _count(database)) > room:  # counting is slow
+                raise OutboxFull(f"outbox is full: {size} entries, limit {ENTRIES_MAX}")
+            database.executemany("INSERT INTO entries (entry) VALUES (?)", rows)
 
     def after(self, number: int, limit: int) -> list[tuple[int, Entry]]:
-        """The next entries behind a number, with theirs."""
+        """The next entries after a sequence number, with their numbers."""
         query = "SELECT number, entry FROM entries WHERE number > ? ORDER BY number LIMIT ?"
-        with self._lock:
-            rows = self._file.execute(query, (number, limit)).fetchall()
+        with self._connected() as database:
+            rows = database.execute(query, (number, limit)).fetchall()
         # Clients up to 0.5.0 stored entries without these fields.
         missing = {"board": None, "member": None}
         return [(number, Entry(**missing | json.loads(text))) for number, text in rows]
 
+    def last_number(self) -> int:
+        """The newest entry's sequence number, or 0 if the outbox is empty."""
+        with self._connected() as database:
+            return _bounds(database)[1]
+
+    def numbers(self, limit: int, like: Entry | None = None) -> set[int]:
+        """The first sequence numbers; with `like`, of entries with its board, member and actor."""
+        where = f"WHERE {_HAS_ACTOR} AND {_SAME_NAME}" if like else ""
+        query = f"SELECT number FROM entries {where} ORDER BY number LIMIT :limit"  # noqa: S608
+        values = {"limit": limit, "entry": like and json.dumps(like.document())}
+        with self._connected() as database:
+            return {number for (number,) in database.execute(query, values)}
+
     def remove(self, numbers: Sequence[int]) -> None:
-        """Remove entries that were counted, or handed back."""
-        with self._lock:
-            with self._file:
-                rows = [(number,) for number in numbers]
-                removed = self._file.executemany("DELETE FROM entries WHERE number = ?", rows)
-            self._size -= removed.rowcount
+        """Remove entries that were accepted or passed to `on_refused`."""
+        with self._connected("written") as database:
+            database.executemany("DELETE FROM entries WHERE number = ?", zip(numbers))
+
+    def claim(self) -> bool:
+        """Become the sender until `release` or the end of the process, unless there is one."""
+        with _files.lock, ExitStack() as on_error:
+            if self._path is not None and self._claim is None:
+                # SQLite provides a portable file lock. The file stays empty.
+                lock = sqlite3.connect(f"{self._path}-lock", timeout=0, check_same_thread=False)
+                on_error.callback(lock.close)
+                try:
+                    lock.executescript("PRAGMA journal_mode = OFF; BEGIN IMMEDIATE")
+                except sqlite3.Error as error:
+                    if _is_busy(error):
+                        return False
+                    raise
+                on_error.pop_all()
+                self._claim = lock
+            return True
+
+    def release(self) -> None:
+        """Let another process send."""
+        with _files.lock:
+            self._release()
 
     def close(self) -> None:
         """Close the file."""
-        with self._lock:
-            self._file.close()
+        with _files.lock:
+            self._disconnect()
+            self._release()
+
+    def _release(self) -> None:
+        if self._claim is not None:
+            self._claim.close()
+            self._claim = None
+
+    def _disconnect(self) -> None:
+        if self._database is not None:
+            self._database.close()
+            self._database = None
+
+    @contextmanager
+    def _connected(self, purpose: str = "read") -> Iterator[sqlite3.Connection]:
+        with _files.lock:
+            self._database = self._database or _connect(self._path)
+            try:
+                with self._database:
+                    yield self._database
+            except sqlite3.Error as error:
+                raise TallyringError(f"the outbox cannot be {purpose}: {error}") from error
+
+
+class _Files:
+    """Closes this process's outbox files before a fork, which SQLite connections do not survive."""
+
+    def __init__(self) -> None:
+        self.lock, self.outboxes = process.new_lock(), WeakSet[Outbox]()
+        process.reset_after_fork(self)
+        process.pause_for_fork(self)
+
+    @contextmanager
+    def _paused(self) -> Iterator[None]:
+        with self.lock:
+            for outbox in self.outboxes:
+                outbox._disconnect()
+            yield
+
+    def _after_fork(self) -> None:
+        self.lock = process.new_lock()
+        for outbox in self.outboxes:
+            outbox.close()  # the parent keeps its claim
+
+
+_files = _Files()
+
+
+def _connect(path: Path | None) -> sqlite3.Connection:
+    deadline = time.monotonic() + LOCKED_S
+    while True:
+        try:
+            with ExitStack() as on_error:
+                database = sqlite3.connect(path or ":memory:", LOCKED_S, check_same_thread=False)
+                on_error.callback(database.close)
+                if path is not None and not _is_outbox(database, path):
+                    raise TallyringError(
+                        f"{path} is not an outbox of the Python client and was left unchanged"
+                    )
+                database.executescript(_SCHEMA)
+                on_error.pop_all()
+                return database
+        except sqlite3.Error as error:
+            # SQLite does not wait if several processes enable WAL at once.
+            if not _is_busy(error) or time.monotonic() > deadline:
+                hint = "; a client older than 0.7.0 may be using it" if _is_busy(error) else ""
+                raise TallyringError(f"cannot open outbox {path}: {error}{hint}") from error
+            process.unpatched("time", "sleep")(0.01)
+
+
+def _is_busy(error: sqlite3.Error) -> bool:
+    return error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
+
+
+def _count(database: sqlite3.Connection) -> int:
+    return int(database.execute("SELECT count(*) FROM entries").fetchone()[0])
+
+
+def _bounds(database: sqlite3.Connection) -> tuple[int, int]:
+    query = "SELECT (SELECT min(number) FROM entries), (SELECT max(number) FROM entries)"
+    first, last = database.execute(query).fetchone()
+    return first or 0, last or 0
 
 
 def _is_outbox(database: sqlite3.Connection, path: Path) -> bool:
-    """Lock the file and check, without writing, that it is an outbox or empty."""
+    """Check, without writing, that the file is an outbox or empty."""
     try:
-        database.execute("PRAGMA locking_mode = EXCLUSIVE")
-        columns = [row[1] for row in database.execute("PRAGMA table_info(entries)")]
         has_schema = database.execute("SELECT 1 FROM sqlite_master").fetchall()
+        columns = [row[1] for row in database.execute("PRAGMA table_info(entries)")]
     except sqlite3.DatabaseError as error:
         if error.sqlite_errorcode == sqlite3.SQLITE_NOTADB:
             return False

@@ -101,11 +101,12 @@ class Call:
     """The tries of one call.
 
     Args:
-        regions: shared by all calls of a client.
+        regions: shared by all reads, or by all writes, of a client.
         timeout_s: for all tries together.
         wait_max_s: the longest pause between two tries.
         repeatable: whether it may be sent again where a try may have been carried out.
         ranks: whether it reads ranks.
+        retry_rate_limited: whether to wait for a rate limit, instead of raising at once.
         first: the URL of the region that is preferred to the home.
 
     region: of the last try.
@@ -120,6 +121,7 @@ class Call:
         wait_max_s: float = inf,
         repeatable: bool = True,
         ranks: bool = False,
+        retry_rate_limited: bool = True,
         first: str = "",
     ) -> None:
         self._regions = sorted(regions, key=lambda region: region.url != first)
@@ -128,6 +130,7 @@ class Call:
         self._wait_max_s = wait_max_s
         self.repeatable = repeatable  # may be changed between tries
         self.ranks = ranks
+        self._retry_rate_limited = retry_rate_limited
         self._worse: list[Region] = []  # could not read what another one may
         self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
         self._error: TallyringError = Unreachable("all regions failed recently", definite=True)
@@ -193,6 +196,10 @@ class Call:
                 region.failed(now, self._began, timed_out=False)
             case Unreachable():
                 region.failed(now, self._began, timed_out=error.timed_out)
+                if error.timed_out:  # the region's own back-off may have ended meanwhile
+                    self._refused_until[region.url] = now + ELSEWHERE_S
+            case RateLimited() if not self._retry_rate_limited:
+                raise error
             case RateLimited():  # in another region the rate would be exceeded
                 until = now + error.retry_after_s
                 self._refused_until = dict.fromkeys((its.url for its in self._regions), until)

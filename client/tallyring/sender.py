@@ -78,8 +78,9 @@ class PendingWrite:
 class Sender:
     """Sends entries, without their keys on `trend` boards, which reject them."""
 
-    def __init__(self, transport: Transport, timeout_s: float) -> None:
+    def __init__(self, transport: Transport, timeout_s: float, retry_rate_limited: bool) -> None:
         self._transport = transport
+        self._retry_rate_limited = retry_rate_limited
         self._timeout_s = timeout_s
         self._keyless_until: dict[str, float] = {}  # by board
 
@@ -90,7 +91,12 @@ class Sender:
             documents = [*map(self._document, entries)]
             # After `not_replicated`, a retry without a key would certainly count twice.
             repeatable = ack == "local" or all("key" in document for document in documents)
-            call = call or self._transport.call(deadline - monotonic(), wait_max_s=wait_max_s)
+            call = call or self._transport.call(
+                deadline - monotonic(),
+                writes=True,
+                wait_max_s=wait_max_s,
+                retry_rate_limited=self._retry_rate_limited,
+            )
             call.repeatable = repeatable
             try:
                 await self._attempt(call, write, documents, ack)

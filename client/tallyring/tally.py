@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from decimal import Decimal
 from operator import index
-from threading import Lock
 
+from tallyring import process
 from tallyring.entry import COUNTERS, Entry
 from tallyring.errors import OutboxFull, TallyringError, invalid
 from tallyring.ids import Id, to_id
@@ -23,10 +23,16 @@ class Tally:
     Raises OutboxFull beyond 10,000 pending entries, and Malformed for an invalid argument.
     """
 
-    def __init__(self) -> None:
-        self._lock = Lock()
-        self._noted: dict[tuple[str, str, str | None], int | Decimal] = {}
+    def __init__(self, on_first: Callable[[], None] | None = None) -> None:
+        self._on_first = on_first  # called when an empty tally gets an entry
         self._is_closed = False
+        self._after_fork()
+        process.reset_after_fork(self)
+
+    def _after_fork(self) -> None:
+        """The parent sends its own increments."""
+        self._lock = process.new_lock()
+        self._noted: dict[tuple[str, str, str | None], int | Decimal] = {}
 
     def __len__(self) -> int:
         """Return the number of pending entries."""
@@ -89,6 +95,10 @@ class Tally:
             if not TOTAL_MIN <= amount <= TOTAL_MAX:
                 raise invalid("amount", f"a pending total within +-{TOTAL_MAX}", amount)
             self._noted[name] = amount
+            if pending is not None or len(self._noted) > 1:
+                return
+        if self._on_first is not None:
+            self._on_first()
 
 
 def _checked(amount: int | Decimal, decimals: int) -> int | Decimal:

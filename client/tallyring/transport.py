@@ -34,6 +34,7 @@ from tallyring.errors import (
 )
 from tallyring.events import events_in
 from tallyring.ids import Id, to_id
+from tallyring.pools import Pools
 from tallyring.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
 from tallyring.tls import handshake_error
 
@@ -46,6 +47,7 @@ SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
 OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
 STALE_S = 15.0  # between two looks at a region that had no ranks for a live stream either
 STREAM_STATES = ("current", "stale")  # the text of its keep-alive comments
+POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
 JSON_BODY = {"Content-Type": "application/json"}
 
 Query = Mapping[str, str | int | None]
@@ -67,16 +69,20 @@ class Transport:
         if not urls:
             raise ValueError("at least one agent URL is required")
         self._regions = [Region(url.rstrip("/")) for url in urls]
+        # A region whose disk stalls still serves reads, which must not end the writes' back-off.
+        self._write_regions = [Region(region.url) for region in self._regions]
         self._timeout_s = timeout_s
         self._player_header: dict[str, str] = {}
-        self._http = httpx2.AsyncClient(
-            headers={"Authorization": f"Bearer {token}"} if token else None,
+        new_pool = partial(
+            httpx2.AsyncClient,
+            headers=httpx2.Headers({"Authorization": f"Bearer {token}"} if token else None),
             timeout=httpx2.Timeout(ANSWER_S, connect=CONNECT_S),
             # Without a limit: live tops would else take the connections that writes need.
             limits=httpx2.Limits(max_connections=None, max_keepalive_connections=IDLE_MAX),
-            verify=tls or True,
+            verify=tls or httpx2.create_ssl_context(),
             event_hooks={"request": [_close_failed_handshake]},
         )
+        self._pools = Pools(new_pool)
 
     def for_player(self, player: Id) -> Transport:
         """A transport with the same connections and regions, whose requests name a player."""
@@ -106,6 +112,7 @@ class Transport:
         """
         call = self.call(
             self._timeout_s if timeout_s is None else timeout_s,
+            writes=is_write(method, path),
             repeatable=repeatable,
             wait_max_s=wait_max_s,
         )
@@ -172,7 +179,7 @@ class Transport:
         content = None if body is None else json.dumps(body).encode()
         answer_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
         send = partial(
-            self._http.request,
+            self._pools.current().request,
             method,
             content=content,
             params=_given(query),
@@ -237,11 +244,11 @@ class Transport:
             left_s = late_at - monotonic()
             including = position if left_s > 0 else None
             params, better = _given({**query, "after": including}), None
-            send = partial(self._http.get, params=params)
+            send = partial(self._pools.current().get, params=params)
             error: TallyringError = Unreachable(f"{region.url} closed the stream")
             try:
                 async with AsyncExitStack() as stack:
-                    opening = self._http.sse(
+                    opening = self._pools.current().sse(
                         region.url + path,
                         params=params,
                         headers=self._player_header | ({"Last-Event-ID": newest} if newest else {}),
@@ -313,12 +320,13 @@ class Transport:
                 yield event
 
     async def close(self) -> None:
-        """Close all connections."""
-        await self._http.aclose()
+        """Close the connections."""
+        await self._pools.close()
 
-    def call(self, timeout_s: float, **options: Any) -> Call:
+    def call(self, timeout_s: float, *, writes: bool = False, **options: Any) -> Call:
         """The tries of a call that begins now; `options` are those of `Call`."""
-        return Call(self._regions, monotonic(), timeout_s=timeout_s, **options)
+        regions = self._write_regions if writes else self._regions
+        return Call(regions, monotonic(), timeout_s=timeout_s, **options)
 
 
 async def _read_current(
@@ -377,6 +385,11 @@ def path_of(*parts: str) -> str:
     quoted = (quote(part, safe="", errors="surrogatepass") for part in parts)
     # Unescaped, a member named ".." would address its board.
     return "/v1/" + "/".join({".": "%2E", "..": "%2E%2E"}.get(part, part) for part in quoted)
+
+
+def is_write(method: str, path: str) -> bool:
+    """Whether a request needs the agent's disk."""
+    return method != "GET" and not (method == "POST" and path.endswith(POSTED_READS))
 
 
 def _given(query: Query) -> dict[str, str | int]:

@@ -25,6 +25,7 @@ from tallyring import (
     Written,
     answers,
 )
+from tallyring.background import Background
 from tallyring.delivery import BATCH, Delivery
 from tallyring.errors import error_of, refusal
 from tallyring.outbox import ENTRIES_MAX, Outbox
@@ -88,6 +89,16 @@ def test_a_try_that_failed_is_repeated_there_and_then_in_another_region() -> Non
 def test_a_region_that_does_not_answer_in_time_is_not_tried_twice() -> None:
     silent = Unreachable("no answer in time", timed_out=True)
     assert tries(Call(regions(), 0, timeout_s=60), silent, 2) == ["eu", "us"]
+
+
+def test_a_call_leaves_a_region_that_timed_out_even_if_its_back_off_has_ended():
+    shared, timeout = regions(), Unreachable("no response", timed_out=True)
+    first, second = Call(shared, 0, timeout_s=10), Call(shared, 4, timeout_s=10)
+    first.next(0)
+    second.next(4)
+    first.failed(shared[0], timeout, 5)
+    second.failed(shared[0], timeout, 10)
+    assert second.next(10) == (shared[1], 0)
 
 
 def test_other_calls_avoid_a_region_that_fails_and_return_to_it() -> None:
@@ -313,8 +324,10 @@ def test_an_outbox_keeps_its_entries_in_order_and_is_bounded(tmp_path: Path) -> 
     outbox.put(entries)
     with pytest.raises(OutboxFull):
         outbox.put([entries[0]] * ENTRIES_MAX)
-    with pytest.raises(tallyring.TallyringError, match="own"):
-        Outbox(tmp_path / "outbox")
+    with closing(Outbox(tmp_path / "outbox")) as other:
+        assert (len(other), outbox.claim(), other.claim()) == (5, True, False)
+        outbox.release()
+        assert (other.claim(), outbox.claim()) == (True, False)
     (first, _), *_ = outbox.after(0, 2)
     outbox.remove([first])
     outbox.close()
@@ -343,12 +356,11 @@ async def delivery(refused: Sequence[Refused] = ()) -> AsyncIterator[tuple[Deliv
         requests.append(list(given))
         return [left.pop(0) if left else Written(member=entry.member) for entry in given]
 
-    made = Delivery(None, send, None)
-    async with asyncio.TaskGroup() as group:
-        running = group.create_task(made.run(Tally()))
-        yield made, requests
-        running.cancel()
-    await made.close(Tally())
+    background = Background()
+    made = Delivery(background, send)
+    yield made, requests
+    await made.close()
+    background.join()
 
 
 async def test_an_unlike_waits_for_a_like_that_is_refused_for_now() -> None:
@@ -361,7 +373,7 @@ async def test_an_unlike_waits_for_a_like_that_is_refused_for_now() -> None:
     ):
         async with delivery([BUSY]) as (made, requests):
             await made.put([like, *between, unlike])
-            await made.flush(Tally())
+            await made.flush()
         assert requests == [*first, [like], [unlike]]
 
 

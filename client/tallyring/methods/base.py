@@ -6,30 +6,24 @@ import asyncio
 import os
 import ssl
 from collections.abc import AsyncGenerator, Iterable
-from contextlib import closing, suppress
 from copy import copy
-from functools import partial
 from math import inf
 from pathlib import Path
-from threading import TIMEOUT_MAX
 from types import MappingProxyType, TracebackType
 from typing import Any, Self
 
-from tallyring import exiting
+from tallyring import process
 from tallyring.answers import Written
+from tallyring.background import Background
 from tallyring.delivery import Delivery, OnRefused
 from tallyring.entry import Clock
 from tallyring.errors import TallyringError
 from tallyring.ids import Id, with_ids
 from tallyring.sender import Sender
-from tallyring.tally import Tally
 from tallyring.tls import trusting
-from tallyring.transport import Query, Transport, path_of
+from tallyring.transport import Query, Transport, is_write, path_of
 
 PAGE = 1_000
-EXIT_GRACE_S = (
-    30.0  # beyond `timeout_s`, for `on_refused`; a blocked loop must not prevent the exit
-)
 
 
 class BaseClient:
@@ -47,6 +41,7 @@ class BaseClient:
         tls: ssl.SSLContext | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         clock: Clock | None = None,
+        retry_rate_limited: bool = True,
     ) -> None:
         if ca_file is not None:
             if tls is not None:
@@ -54,17 +49,20 @@ class BaseClient:
             tls = trusting(ca_file)
         self._clock = clock
         urls = [urls] if isinstance(urls, str) else list(urls)
-        self._new_transport = partial(Transport, urls, token, timeout_s, tls)
-        self._transport = self._new_transport()
-        self._sender = Sender(self._transport, timeout_s)
+        self._transport = Transport(urls, token, timeout_s, tls)
+        self._sender = Sender(self._transport, timeout_s, retry_rate_limited)
         self._outbox = None if outbox is None else Path(outbox)
-        self._on_refused = on_refused
         self._timeout_s, self._after_s = timeout_s, after_s
-        self._tally = Tally()
-        self._delivery: Delivery | None = None
-        self._running: asyncio.Task[None] | None = None
-        self._is_closed = False
-        self._closing = asyncio.Lock()
+        self._retry_rate_limited = retry_rate_limited
+        self._background = Background()
+        self._delivery = Delivery(
+            self._background,
+            self._sender.send_queued,
+            path=self._outbox,
+            on_refused=on_refused,
+            clock=clock,
+            timeout_s=timeout_s,
+        )
         self._owner: Self | None = None  # of a view
 
     def for_player(self, player: Id) -> Self:
@@ -76,6 +74,10 @@ class BaseClient:
         view = copy(self)
         view._owner, view._transport = self._owner or self, self._transport.for_player(player)
         return view
+
+    def start(self) -> None:
+        """Open the outbox now, instead of on first use, and send what earlier processes left."""
+        self._started().start()
 
     async def request(
         self,
@@ -105,32 +107,21 @@ class BaseClient:
             TimeoutError: `timeout_s` elapsed. By default there is no limit.
         """
         async with asyncio.timeout(timeout_s):
-            await self._started().flush(self._tally)
+            await self._started().flush()
 
     async def close(self) -> None:
         """Flush for at most `timeout_s`, then close.
 
         Unsent entries stay in the outbox file. Without one, they are passed to `on_refused`.
-        A client also closes itself when `asyncio.run` ends or the interpreter exits.
+        Without `close`, the same happens when the interpreter exits.
         """
-        if self._owner is None:
-            async with self._closing:
-                await self._close()
-
-    async def _close(self) -> None:
-        try:
-            if self._delivery is not None:
-                with suppress(TimeoutError, TallyringError):
-                    await self.flush(self._timeout_s)
-        finally:
-            self._is_closed = True  # also to `on_refused`, which may still be called
-            if self._delivery is not None and self._running is not None:
-                self._running.cancel()
-                await asyncio.wait([self._running])
-                await self._delivery.close(self._tally)
-                self._delivery = self._running = None
-                exiting.unregister(self._close_at_exit)
+        if self._owner is not None:
+            return
+        process.notice_fork()
+        await self._delivery.close()
         await self._transport.close()
+        if not self._background.is_current and (stopped := self._background.stop()):
+            await asyncio.wrap_future(stopped)
 
     async def __aenter__(self) -> Self:
         self._started()
@@ -145,52 +136,13 @@ class BaseClient:
         await self.close()
 
     def _started(self) -> Delivery:
-        """The delivery, which begins with the first use: an earlier process may have left work."""
-        if self._owner is not None:
-            return self._owner._started()
-        if self._is_closed:
+        """The delivery. With a file it starts on first use, since entries may be queued there."""
+        process.notice_fork()
+        if self._delivery.is_closed:
             raise TallyringError("this client is closed")
-        if self._delivery is None or self._running is None:
-            self._delivery = Delivery(
-                self._outbox, self._sender.send_queued, self._on_refused, self._clock
-            )
-            self._running = asyncio.create_task(self._deliver(self._delivery))
-            exiting.register(self._close_at_exit)
-        elif self._running.done():
-            self._running.result()  # raises why it ended
+        if self._outbox is not None:
+            self._delivery.start()
         return self._delivery
-
-    async def _deliver(self, delivery: Delivery) -> None:
-        try:
-            await delivery.run(self._tally)
-        except asyncio.CancelledError:
-            if not self._is_closed:  # `asyncio.run` is ending, and waits for this task
-                self._running = asyncio.create_task(delivery.run(self._tally))
-                await self.close()
-            raise
-
-    def _close_at_exit(self) -> None:
-        if self._running is None or self._delivery is None:
-            return
-        if (loop := self._running.get_loop()).is_running():  # on a daemon thread
-            loop.set_default_executor(exiting.ExitSafeExecutor())
-            closed = asyncio.run_coroutine_threadsafe(self.close(), loop)
-            closed.result(min(self._timeout_s + EXIT_GRACE_S, TIMEOUT_MAX))
-            return
-        # Restarting a stopped loop would also resume the application's tasks, so use a new one.
-        entries, successor = self._delivery.release(), copy(self)
-        successor._transport, successor._closing = self._new_transport(), asyncio.Lock()
-        successor._sender = Sender(successor._transport, self._timeout_s)
-        successor._delivery, successor._is_closed = None, False
-        self._delivery, self._is_closed = None, True
-
-        async def finish() -> None:
-            async with successor:
-                await successor._started().put(entries)
-
-        with closing(asyncio.new_event_loop()) as loop:
-            loop.set_default_executor(exiting.ExitSafeExecutor())
-            loop.run_until_complete(finish())
 
     async def _get(self, query: Query, *path: str) -> Any:
         return await self.request("GET", path_of(*path), query=query)
@@ -217,7 +169,7 @@ class BaseClient:
     ) -> dict[str, Any]:
         """Send a repeatable request, and add the `region` that responded to its JSON."""
         self._started()
-        call = self._transport.call(self._timeout_s)
+        call = self._transport.call(self._timeout_s, writes=is_write(method, path))
         response = await self._transport.answer(call, method, path, body, query)
         return {**response, "region": call.region.url}
 

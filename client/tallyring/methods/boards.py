@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncGenerator, Iterable
 from datetime import UTC, datetime
 from typing import Unpack
@@ -14,10 +15,27 @@ from tallyring.transport import path_of
 class BoardMethods(BaseClient):
     """Boards. Changing one requires the admin scope."""
 
+    async def create(self, board: str, **definition: Unpack[Definition]) -> Board:
+        """Create a board if it is missing or retired. An existing board is returned unchanged."""
+        return answer(
+            Board, await self.request("POST", path_of("boards", board), _body(definition))
+        )
+
     async def define(self, board: str, **definition: Unpack[Definition]) -> Board:
-        """Create a board or replace its definition. Repeating a definition has no effect."""
-        body = {**definition, "windows": _windows(definition.get("windows", ["all"]))}
-        return answer(Board, await self.request("PUT", path_of("boards", board), body))
+        """Create a board or replace its definition. Logs a warning if that removes anything.
+
+        At start-up, use `create`, which keeps the changes of operators.
+        """
+        defined = answer(
+            Board, await self.request("PUT", path_of("boards", board), _body(definition))
+        )
+        if defined.removed:
+            logging.getLogger("tallyring").warning(
+                "define removed %s from board %r; create() keeps an existing board unchanged",
+                ", ".join(defined.removed),
+                board,
+            )
+        return defined
 
     async def update(self, board: str, **changes: Unpack[BoardOptions]) -> Board:
         """Change only the named fields. None restores a default; `windows` replaces the list."""
@@ -42,6 +60,10 @@ class BoardMethods(BaseClient):
         path = path_of("boards", board, "windows")
         async for window in self._items_by_offset(path, "windows", {"generation": generation}):
             yield answer(WindowState, window)
+
+
+def _body(definition: Definition) -> dict[str, object]:
+    return {**definition, "windows": _windows(definition.get("windows", ["all"]))}
 
 
 def _windows(windows: Iterable[str | Window]) -> list[Window]:

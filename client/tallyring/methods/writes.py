@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import datetime
 from math import inf
 from typing import Any
 
 from tallyring.answers import Written, answer
 from tallyring.entry import COUNTERS, Entry, Score, apply_clock, entry_error, unix_ms
-from tallyring.errors import TallyringError, Unavailable, Unreachable
+from tallyring.errors import RateLimited, TallyringError, Unavailable, Unreachable
 from tallyring.ids import Id, to_id
 from tallyring.methods.base import BaseClient, given
 from tallyring.sender import Ack, PendingWrite
@@ -121,7 +120,9 @@ class WriteMethods(BaseClient):
         )
         query: Query = {"at": unix_ms(entry.at), "ack": ack, "after": position}
         method = "DELETE" if entry.present is False else "PUT"
-        call = self._transport.call(self._timeout_s, first=region)
+        call = self._transport.call(
+            self._timeout_s, writes=True, first=region, retry_rate_limited=self._retry_rate_limited
+        )
         response = await self._transport.answer(call, method, path, None, query)
         return answer(Written, {**response, "region": call.region.url})
 
@@ -142,7 +143,7 @@ class WriteMethods(BaseClient):
 
         One member's entries are accepted or rejected together, unless they are queued. Retry a
         failed write with `write(*error.entries)`, which omits the entries that were accepted.
-        While the outbox is not empty, writes with an actor are queued too, to keep their order.
+        A like or unlike is queued behind any for the same member and actor, to keep their order.
 
         Args:
             ack: "replicated" returns only when two regions have the entries, and never queues them.
@@ -165,16 +166,19 @@ class WriteMethods(BaseClient):
         return write.result()
 
     async def _send_or_queue(self, write: PendingWrite, ack: Ack) -> None:
-        has_actor = any(entry.actor is not None for entry in write.pending)
-        may_overtake = self._outbox is None or self._started().is_empty or not has_actor
+        delivery = self._started()
+        may_overtake = self._outbox is None or not await delivery.would_overtake(write.pending)
         if self._outbox is None or ack != "local":
             if not may_overtake:
                 raise _behind_outbox()
             await self._sender.send(write, inf, ack)
             return
         if may_overtake:
-            with suppress(Unreachable, Unavailable):
+            try:
                 await self._sender.send(write, OUTBOX_AFTER_S, ack)
+            except (Unreachable, Unavailable) as error:
+                if isinstance(error, RateLimited) and not self._retry_rate_limited:
+                    raise
         if write.pending:
             await self.send_later(*write.pending)
 
@@ -190,8 +194,9 @@ class WriteMethods(BaseClient):
     @property
     def tally(self) -> Tally:
         """Aggregates frequent increments in memory and sends them once per second."""
-        self._started()
-        return self._tally
+        delivery = self._started()
+        delivery.start()
+        return delivery.tally
 
 
 def _require_entries(*entries: Any) -> None:

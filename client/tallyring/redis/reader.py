@@ -11,10 +11,12 @@ from functools import lru_cache, partial
 from typing import Any, Self, TypeVar
 
 from tallyring.answers import Among, GroupSize, Page, Rank, RankedEntry
+from tallyring.background import Background
 from tallyring.blocking import Blocking, iterates, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TooStale, UnknownWindow
 from tallyring.ids import Id, to_id
+from tallyring.process import reset_after_fork
 from tallyring.redis.bands import band_of
 from tallyring.redis.connection import Connection
 from tallyring.redis.discovery import BoardIndex, Discovery
@@ -277,13 +279,18 @@ class AsyncReader:
 class Reader(Blocking[AsyncReader]):
     """Synchronous reader with the same arguments and methods as AsyncReader.
 
-    It is thread-safe. After a fork, create a new reader in each process.
+    One reader works in any number of threads, greenlets and forked processes.
     """
 
     def __init__(
         self, url: str, *, timeout_s: float = TIMEOUT_S, clock: Clock | None = None
     ) -> None:
-        super().__init__(AsyncReader(url, timeout_s=timeout_s, clock=clock))
+        self._new_reader = partial(AsyncReader, url, timeout_s=timeout_s, clock=clock)
+        super().__init__(self._new_reader(), Background("reader"))
+        reset_after_fork(self)
+
+    def _after_fork(self) -> None:
+        self._client = self._new_reader()
 
     top = waits(AsyncReader.top)
     rank = waits(AsyncReader.rank)

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 265600430f2149c6
+// Made by `make typescript` from 22fd87b191566570
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";
@@ -18,6 +18,11 @@ export type Settings = {
     outbox?: Outbox;
     /** By default the entry is logged. */
     onRefused?: OnRefused;
+    /**
+     * If false, a write over its board's `rate` throws `rate_limited` at once, instead of waiting or
+     * being queued. Entries that are already queued are still retried.
+     */
+    retryRateLimited?: boolean;
     /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
     fetch?: Fetch;
 };
@@ -28,13 +33,15 @@ export declare class BaseClient {
     protected readonly transport: Transport;
     protected readonly sender: Sender;
     protected readonly hasOutbox: boolean;
-    constructor(urls: string | string[], { token, timeoutMs, afterMs, outbox, onRefused, fetch }?: Settings);
+    constructor(urls: string | string[], given?: Settings);
     /**
      * A view of this client whose reads count toward a player's limit. A read over the limit throws
      * `rate_limited` at once. The view shares this client's outbox, and closing it has no effect.
      * `player` is a non-empty string or an integer.
      */
     forPlayer(player: Id): this;
+    /** Wait until the outbox is open, and throw if it is unusable. Sending starts without this. */
+    start(): Promise<void>;
     /**
      * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
      * false` if it is unsafe to retry when the outcome is unknown.

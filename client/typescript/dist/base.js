@@ -1,10 +1,10 @@
-// Made by `make typescript` from 265600430f2149c6
+// Made by `make typescript` from 22fd87b191566570
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
 import { withIds } from "./ids.js";
 import { Sender } from "./sender.js";
-import { Transport } from "./transport.js";
+import { Transport, isWrite } from "./transport.js";
 export const PAGE = 1_000;
 /** The part of `Client` that knows no route. */
 export class BaseClient {
@@ -13,10 +13,11 @@ export class BaseClient {
     transport;
     sender;
     hasOutbox;
-    constructor(urls, { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = {}) {
+    constructor(urls, given = {}) {
+        const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
         const settings = { token, timeoutMs, afterMs, fetch };
         this.transport = new Transport([urls].flat(), settings, () => this.started());
-        this.sender = new Sender(this.transport);
+        this.sender = new Sender(this.transport, given.retryRateLimited);
         this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
         const send = (entries) => this.sender.sendQueued(entries);
@@ -34,12 +35,17 @@ export class BaseClient {
         const own = { transport: this.transport.forPlayer(player), close: async () => { } };
         return Object.assign(Object.create(this), own);
     }
+    /** Wait until the outbox is open, and throw if it is unusable. Sending starts without this. */
+    async start() {
+        await this.started().outbox.size();
+    }
     /**
      * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
      * false` if it is unsafe to retry when the outcome is unknown.
      */
     request(method, where, options = {}) {
-        return this.transport.answer(this.transport.call(options), method, where, options);
+        const call = this.transport.call({ ...options, writes: isWrite(method, where) });
+        return this.transport.answer(call, method, where, options);
     }
     /** Wait until all tallied and queued entries have been sent. */
     flush(timeoutMs = Infinity) {
@@ -61,7 +67,7 @@ export class BaseClient {
     }
     /** Send a repeatable request, and add the `region` that responded to its JSON. */
     async requestWithRegion(method, where, options) {
-        const call = this.transport.call();
+        const call = this.transport.call({ writes: isWrite(method, where) });
         const response = await this.transport.answer(call, method, where, options);
         return { ...response, region: call.region.url };
     }

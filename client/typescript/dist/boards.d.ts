@@ -1,4 +1,4 @@
-// Made by `make typescript` from d18b7218fe933ae7
+// Made by `make typescript` from 6cd6a8c55a3c55f6
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import type { Schemas, Scored } from "./types.js";
@@ -12,7 +12,12 @@ export type BoardChanges = {
 };
 export type WindowState = Schemas["WindowState"];
 export declare class BoardMethods extends ModerationMethods {
-    /** Create a board or replace its definition. Repeating a definition has no effect. */
+    /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+    create<S = number>(board: string, definition: Definition): Promise<Board<S>>;
+    /**
+     * Create a board or replace its definition. Logs a warning if that removes anything. At start-up,
+     * use `create`, which keeps the changes of operators.
+     */
     define<S = number>(board: string, definition: Definition): Promise<Board<S>>;
     /** Change only the named fields of a board's definition. */
     update<S = number>(board: string, changes: BoardChanges): Promise<Board<S>>;

@@ -1,11 +1,22 @@
-// Made by `make typescript` from d18b7218fe933ae7
+// Made by `make typescript` from 6cd6a8c55a3c55f6
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import { path } from "./transport.js";
 export class BoardMethods extends ModerationMethods {
-    /** Create a board or replace its definition. Repeating a definition has no effect. */
+    /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+    async create(board, definition) {
+        return this.request("POST", path("boards", board), { body: expanded(definition) });
+    }
+    /**
+     * Create a board or replace its definition. Logs a warning if that removes anything. At start-up,
+     * use `create`, which keeps the changes of operators.
+     */
     async define(board, definition) {
-        return this.request("PUT", path("boards", board), { body: expanded(definition) });
+        const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
+        if (defined.removed)
+            console.warn(`tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
+                "create() keeps an existing board unchanged");
+        return defined;
     }
     /** Change only the named fields of a board's definition. */
     async update(board, changes) {

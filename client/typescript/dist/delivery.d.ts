@@ -1,4 +1,4 @@
-// Made by `make typescript` from a6db42651052f14f
+// Made by `make typescript` from 249ac2c66a590a26
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -20,6 +20,11 @@ export interface Outbox {
     /** Remove entries that were accepted or passed to `onRefused`. */
     remove(numbers: number[]): Promise<void>;
     close(): Promise<void>;
+    /** The numbers of the entries with this one's board, member and actor. Avoids a scan per like. */
+    numbersLike?(entry: Entry): Promise<number[]>;
+    /** If processes share the outbox: become its only sender until `releaseClaim`, unless there is one. */
+    claimSending?(): Promise<boolean>;
+    releaseClaim?(): Promise<void>;
 }
 /** An in-memory outbox. */
 export declare class MemoryOutbox implements Outbox {
@@ -42,6 +47,7 @@ export declare class MemoryOutbox implements Outbox {
     size(): Promise<number>;
     put(entries: Entry[]): Promise<void>;
     after(number: number, limit: number): Promise<[number, Entry][]>;
+    numbersLike({ board, member, actor }: Entry): Promise<number[]>;
     remove(numbers: number[]): Promise<void>;
     close(): Promise<void>;
 }
@@ -92,8 +98,8 @@ export declare class Delivery {
     readonly tally: Tally;
     closed: boolean;
     constructor(outbox: Outbox, send: (entries: Entry[]) => Promise<(object | Refused)[]>, onRefused: OnRefused);
-    /** Whether nothing waits to be sent: what is written now can't overtake anything. */
-    isEmpty(): Promise<boolean>;
+    /** Whether an entry has the board, member and actor of one that is queued. */
+    wouldOvertake(entries: Entry[]): Promise<boolean>;
     /** Have entries sent. They are in the outbox once this resolves. */
     put(given: Entry[]): Promise<void>;
     /** Send what waits; resolves when nothing does. */

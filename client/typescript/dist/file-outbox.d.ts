@@ -1,15 +1,21 @@
-// Made by `make typescript` from 6edccc61ae3f38f6
+// Made by `make typescript` from 0ed8797b5ef73aab
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
-/** A durable outbox in an append-only file. */
+/**
+ * A durable outbox in an append-only file. Each process mirrors it in memory, and reads what others
+ * have appended before every call. One process sends at a time, so the entries keep their order.
+ */
 export declare class FileOutbox extends MemoryOutbox {
     #private;
     readonly path: string;
-    /** Each client needs its own `path`. */
+    /** `path` must be on a local disk. */
     constructor(path: string);
     size(): Promise<number>;
     after(number: number, limit: number): Promise<[number, Entry][]>;
+    numbersLike(entry: Entry): Promise<number[]>;
     put(entries: Entry[]): Promise<void>;
     remove(numbers: number[]): Promise<void>;
+    claimSending(): Promise<boolean>;
+    releaseClaim(): Promise<void>;
     close(): Promise<void>;
 }

@@ -1,16 +1,15 @@
-// Made by `make typescript` from 6edccc61ae3f38f6
+// Made by `make typescript` from 0ed8797b5ef73aab
 /// <reference types="node" />
-/** A file outbox for Node. Queued entries survive a restart and are sent by the next process. */
-import { open, readFile, rename, rm, stat } from "node:fs/promises";
-import { utimes, writeFile } from "node:fs/promises";
-import { dirname } from "node:path";
+/** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
+import { open, readFile, rename, stat } from "node:fs/promises";
+import { dirname, resolve } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
 import { ENTRIES_MAX, MemoryOutbox } from "./delivery.js";
 import { TallyringError } from "./errors.js";
-const BEAT_MS = 1_000; // between two signs of life in the lock
-const DEAD_MS = 5_000; // without one: then the file is free
-const LOOK_MS = 100; // between two looks at the lock
-const SETTLE_MS = 1_000; // in which all that found it free have written to the lock
+import { FileLock } from "./file-lock.js";
+import { nowMs } from "./regions.js";
+const LOCKED_MS = 15_000; // the longest wait for other processes' writes
+const RETRY_MS = 10; // the longest pause between two attempts to lock
 // Clients up to 0.5.0 also stored entries without a member.
 const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
 const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
@@ -24,160 +23,162 @@ function isOutbox(lines) {
         return true;
     return !lines[0] && lines.every((line) => REMOVAL_OR_TORN_LINE.test(line));
 }
-/** A durable outbox in an append-only file. */
+/**
+ * A durable outbox in an append-only file. Each process mirrors it in memory, and reads what others
+ * have appended before every call. One process sends at a time, so the entries keep their order.
+ */
 export class FileOutbox extends MemoryOutbox {
     path;
-    #id = crypto.randomUUID();
-    #lock;
-    #beat; // while the lock is held
+    #path;
+    #writing; // clients up to 0.6.0 hold this one for as long as they run
+    #sending;
     #file;
-    #opened;
+    #inode = -1n;
+    #bytesRead = 0;
     #lines = 0;
-    #last = Promise.resolve(); // one call writes at a time
-    /** Each client needs its own `path`. */
+    #isClosed = false;
+    #last = Promise.resolve(); // one call runs at a time
+    /** `path` must be on a local disk. */
     constructor(path) {
         super();
         this.path = path;
-        this.#lock = `${path}.lock`;
+        this.#path = resolve(path);
+        this.#writing = new FileLock(`${this.#path}.lock`);
+        this.#sending = new FileLock(`${this.#path}.sender`);
     }
     size() {
-        return this.#next(() => super.size());
+        return this.#reading(() => super.size());
     }
     after(number, limit) {
-        return this.#next(() => super.after(number, limit));
+        return this.#reading(() => super.after(number, limit));
+    }
+    numbersLike(entry) {
+        return this.#reading(() => super.numbersLike(entry));
     }
     put(entries) {
-        return this.#next(async () => {
-            await this.#write(entries.map((entry, index) => [this.newest + 1 + index, entry]));
-            await super.put(entries);
-        });
+        return this.#changing(() => this.#append(entries.map((entry, index) => [this.newest + 1 + index, entry])));
     }
     remove(numbers) {
-        return this.#next(async () => {
-            await super.remove(numbers);
-            await this.#write(numbers);
-            if (!this.waiting.size)
-                await this.#file.truncate();
-            else if (this.#lines > ENTRIES_MAX)
-                await this.#rewrite();
+        return this.#changing(async () => {
+            await this.#append(numbers);
+            if (!this.waiting.size || this.#lines > this.waiting.size + ENTRIES_MAX)
+                await this.#compact();
         });
+    }
+    claimSending() {
+        return this.#reading(() => this.#sending.tryAcquire());
+    }
+    releaseClaim() {
+        return this.#next(() => this.#sending.release());
     }
     close() {
         return this.#next(async () => {
-            await this.#file.close();
-            clearInterval(this.#beat);
-            if (await this.#isOwner())
-                await rm(this.#lock);
+            this.#isClosed = true;
+            await this.#file?.close();
+            await this.#sending.release();
         });
     }
     #next(action) {
-        this.#opened ??= this.#open().catch((error) => {
-            this.#opened = undefined; // the next call tries again
-            throw error;
-        });
-        const result = Promise.all([this.#opened, this.#last]).then(action);
+        const result = this.#last.then(action);
         this.#last = result.catch(() => { });
         return result;
     }
-    /** Read the file's lines. Throws if this class did not write it. */
-    async #readLines() {
-        const text = await readFile(this.path, "utf8").catch((error) => {
+    #reading(action) {
+        return this.#next(() => this.#catchUp().then(action));
+    }
+    #changing(action) {
+        // Reading first verifies the file, so that the lock of another program's file is never touched.
+        return this.#reading(async () => {
+            for (const endsAt = nowMs() + LOCKED_MS; !(await this.#writing.tryAcquire());) {
+                if (nowMs() > endsAt)
+                    throw new TallyringError(`${this.path} is locked; a client older than 0.7.0 may be using it`);
+                await wait(Math.random() * RETRY_MS);
+            }
+            await this.#catchUp().then(action).finally(() => this.#writing.release());
+            await this.#file.datasync(); // if another process compacts first, it syncs its copy
+        });
+    }
+    /** Apply the lines that are new since the last call, or all if the file was replaced. */
+    async #catchUp() {
+        if (this.#isClosed)
+            throw new TallyringError("this outbox is closed");
+        const named = await stat(this.#path, { bigint: true }).catch(() => undefined);
+        // Clients up to 0.6.0 truncate the file.
+        const isReplaced = named?.ino !== this.#inode || named.size < this.#bytesRead;
+        const size = isReplaced ? await this.#open() : Number(named.size);
+        if (size === this.#bytesRead)
+            return;
+        const buffer = Buffer.alloc(size - this.#bytesRead);
+        await this.#file.read(buffer, 0, buffer.length, this.#bytesRead);
+        const lines = linesOf(buffer);
+        this.#bytesRead += buffer.lastIndexOf("\n") + 1; // the rest may still grow, so it is read again
+        this.#lines += lines.length - 1;
+        for (const part of lines.flatMap(partsOf)) {
+            if (typeof part === "number")
+                this.waiting.delete(part);
+            else
+                this.waiting.set(...part);
+            this.newest = Math.max(this.newest, typeof part === "number" ? part : part[0]);
+        }
+    }
+    /** Open or create the file, and return its size. Throws if this class did not write it. */
+    async #open() {
+        const content = await readFile(this.#path).catch((error) => {
             if (error.code !== "ENOENT")
                 throw error;
-            return "";
+            return Buffer.alloc(0);
         });
-        const lines = text.replaceAll("\0", "").split("\n"); // a power loss can leave zeros
-        if (!isOutbox(lines))
+        if (!isOutbox(linesOf(content)))
             throw new TallyringError(`${this.path} is not an outbox of the TypeScript client and was left unchanged`);
-        return lines;
+        await this.#file?.close();
+        this.#inode = -1n;
+        this.#file = await open(this.#path, "a+", 0o600);
+        await syncFolder(this.#path);
+        const { ino, size } = await this.#file.stat({ bigint: true });
+        [this.#inode, this.#bytesRead, this.#lines] = [ino, 0, 0];
+        this.waiting.clear();
+        return Number(size);
     }
-    async #open() {
-        if (!this.#beat) {
-            await this.#readLines(); // never touch the lock file of another program
-            await this.#own();
-        }
-        for (const line of await this.#readLines()) {
-            let parts = [];
-            try {
-                parts = JSON.parse(line);
-            }
-            catch {
-                continue;
-            }
-            for (const part of parts) {
-                if (typeof part === "number")
-                    this.waiting.delete(part);
-                else
-                    this.waiting.set(...part);
-                this.newest = Math.max(this.newest, typeof part === "number" ? part : part[0]);
-            }
-        }
-        await this.#rewrite();
-    }
-    /**
-     * Become the file's owner, unless another client shows signs of life: the lock's time changes.
-     * Process ids would not tell: the first process of every container has 1.
-     */
-    async #own() {
-        const isNew = await writeFile(this.#lock, this.#id, { flag: "wx" }).then(() => true, (error) => {
-            if (error.code !== "EEXIST")
-                throw error;
-            return false;
-        });
-        if (!isNew) {
-            const beatAt = () => stat(this.#lock).then((its) => its.mtimeMs, () => 0);
-            const before = await beatAt();
-            let now = before;
-            for (let waitedMs = 0; now && now === before && waitedMs < DEAD_MS; waitedMs += LOOK_MS) {
-                await wait(LOOK_MS);
-                now = await beatAt();
-            }
-            if (now && now !== before)
-                throw this.#inUse();
-            await writeFile(this.#lock, this.#id);
-            await wait(SETTLE_MS);
-            if (!(await this.#isOwner()))
-                throw this.#inUse(); // the last one to write has it
-        }
-        const beat = async () => {
-            if (await this.#isOwner())
-                await utimes(this.#lock, new Date(), new Date());
-        };
-        this.#beat = setInterval(() => void beat().catch(() => { }), BEAT_MS).unref();
-    }
-    async #isOwner() {
-        return (await readFile(this.#lock, "utf8").catch(() => "")) === this.#id;
-    }
-    #inUse() {
-        return new TallyringError(`${this.path} is in use: each client needs an outbox of its own`);
-    }
-    /** Write a file anew that has only what waits. */
-    async #rewrite() {
-        const [fresh, rows] = [`${this.path}.new`, [...this.waiting]];
-        const text = rows.length ? `${JSON.stringify(rows)}\n` : "";
+    /** Replace the file with its queued entries. A removal keeps the newest number in use. */
+    async #compact() {
+        const [fresh, rows] = [`${this.#path}.new`, [...this.waiting]];
         const file = await open(fresh, "w", 0o600);
         try {
-            await file.writeFile(text);
+            const removal = this.waiting.has(this.newest) ? [] : [this.newest];
+            await file.writeFile(rows.length ? `${JSON.stringify(rows)}\n[${removal}]\n` : `\n[${removal}]\n`);
             await file.sync(); // Node ignores the option `flush` before 20.10
         }
         finally {
             await file.close();
         }
-        await rename(fresh, this.path);
-        if (process.platform !== "win32") {
-            const folder = await open(dirname(this.path));
-            await folder.sync().finally(() => folder.close());
-        }
-        await this.#file?.close();
-        this.#file = await open(this.path, "a");
-        this.#lines = 0;
+        await this.#requireLock();
+        await rename(fresh, this.#path);
+        await this.#catchUp();
     }
-    /** Append a line. An owner that stood still may have lost the file: the next one has read it. */
-    async #write(parts) {
+    async #append(parts) {
         await this.#file.appendFile(`\n${JSON.stringify(parts)}\n`);
-        await this.#file.datasync();
-        if (!(await this.#isOwner()))
-            throw this.#inUse();
-        this.#lines += 1;
+        await this.#requireLock();
+        await this.#catchUp();
     }
+    async #requireLock() {
+        if (!(await this.#writing.isHeld()))
+            throw new TallyringError(`${this.path}: this process stalled, and another took over its lock`);
+    }
+}
+function linesOf(content) {
+    return content.toString().replaceAll("\0", "").split("\n"); // a power loss can leave zeros
+}
+function partsOf(line) {
+    try {
+        return line ? JSON.parse(line) : [];
+    }
+    catch {
+        return [];
+    }
+}
+async function syncFolder(file) {
+    if (process.platform === "win32")
+        return;
+    const folder = await open(dirname(file));
+    await folder.sync().finally(() => folder.close());
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4e9c220f59b4df9b
+// Made by `make typescript` from 92601987b91a79a3
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
@@ -39,6 +39,8 @@ export declare class Call {
     regions: Region[];
     /** Of the last try. */
     region: Region;
+    /** Whether to wait for a rate limit, instead of throwing at once. */
+    retryRateLimited: boolean;
     /**
      * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.

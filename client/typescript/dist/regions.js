@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4e9c220f59b4df9b
+// Made by `make typescript` from 92601987b91a79a3
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
@@ -81,6 +81,8 @@ export class Call {
     regions;
     /** Of the last try. */
     region;
+    /** Whether to wait for a rate limit, instead of throwing at once. */
+    retryRateLimited = true;
     /**
      * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
@@ -146,6 +148,9 @@ export class Call {
                 throw error;
             if (this.#untrusted.size === this.regions.length)
                 throw error;
+            // The region's own back-off may have ended meanwhile.
+            if (timedOut)
+                this.#refusedUntil.set(region, now + ELSEWHERE_MS);
             if (this.#began < region.failedAt)
                 return; // those that failed together are one
             region.failedAt = now;
@@ -157,6 +162,9 @@ export class Call {
             }
         }
         else if (!passes(error) || !(this.repeatable || error.problem.definite)) {
+            throw error;
+        }
+        else if (error.code === "rate_limited" && !this.retryRateLimited) {
             throw error;
         }
         else {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from da74bad60b0c8dc2
+// Made by `make typescript` from 361229d6dbb1415b
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
 import { type Transport } from "./transport.js";
@@ -23,7 +23,8 @@ export declare class PendingWrite {
 /** Sends entries, without their keys on `trend` boards, which reject them. */
 export declare class Sender {
     #private;
-    constructor(transport: Transport);
+    readonly retryRateLimited: boolean;
+    constructor(transport: Transport, retryRateLimited?: boolean);
     /** Send the pending entries until none is left, or throw why that failed. */
     send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void>;
     /** Send entries from the outbox. Each is accepted or rejected independently. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from da74bad60b0c8dc2
+// Made by `make typescript` from 361229d6dbb1415b
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, passes, refusal } from "./errors.js";
 import { nowMs } from "./regions.js";
@@ -41,14 +41,17 @@ export class PendingWrite {
 }
 /** Sends entries, without their keys on `trend` boards, which reject them. */
 export class Sender {
+    retryRateLimited;
     #transport;
     #keylessUntil = new Map(); // by board
-    constructor(transport) {
+    constructor(transport, retryRateLimited = true) {
+        this.retryRateLimited = retryRateLimited;
         this.#transport = transport;
     }
     /** Send the pending entries until none is left, or throw why that failed. */
     async send(write, waitMaxMs, ack) {
-        let call = this.#transport.call({ waitMaxMs });
+        const options = { waitMaxMs, writes: true, retryRateLimited: this.retryRateLimited };
+        let call = this.#transport.call(options);
         let isDefinite = true; // no attempt has stored anything
         for (let entries = write.pending; entries.length; entries = write.pending) {
             const documents = entries.map((entry) => this.#document(entry));
@@ -68,7 +71,7 @@ export class Sender {
                 if (!this.#dropsKeys(entries, error))
                     throw error;
                 // The old call would throw this error again at its deadline.
-                call = this.#transport.call({ waitMaxMs, timeoutMs: call.endsAt - nowMs() });
+                call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
             }
         }
     }
@@ -77,7 +80,7 @@ export class Sender {
         const documents = entries.map((entry) => this.#document(entry));
         const options = { body: { entries: documents }, query: { partial: "true" } };
         try {
-            const call = this.#transport.call();
+            const call = this.#transport.call({ writes: true });
             const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
             const refused = new Map(answer.refused?.map((its) => [its.index, its]));
             return entries.map((entry, index) => {

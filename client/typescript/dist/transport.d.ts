@@ -1,4 +1,4 @@
-// Made by `make typescript` from 41a5ceaf9c103b12
+// Made by `make typescript` from 43fb41aad63f9fc2
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { Call } from "./regions.js";
@@ -15,6 +15,10 @@ export type Options = {
 /** Refusals that the write of `after` may change, once it arrives. */
 export declare const MAY_CHANGE: string[];
 export declare const READS_PATH = "/v1/ranks";
+type CallOptions = Options & {
+    writes?: boolean;
+    retryRateLimited?: boolean;
+};
 type Settings = {
     token?: string | undefined;
     timeoutMs: number;
@@ -28,7 +32,7 @@ export declare class Transport {
     /** A transport with the same regions, whose requests name a player. */
     forPlayer(player: Id): Transport;
     /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
-    call({ timeoutMs, repeatable, waitMaxMs }?: Options, first?: string): Call;
+    call(options?: CallOptions, first?: string): Call;
     /** Try until there is an answer; returns its JSON. */
     answer(call: Call, method: string, where: string, options: Options): Promise<any>;
     /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
@@ -38,6 +42,8 @@ export declare class Transport {
 }
 /** The path of a resource, with each part escaped. */
 export declare function path(...parts: string[]): string;
+/** Whether a request needs the agent's disk. */
+export declare function isWrite(method: string, where: string): boolean;
 /** The write that a read is to include, and the region that took it. */
 export declare function sought(after?: Reading["after"]): Pick<Written, "position" | "region">;
 export {};

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 41a5ceaf9c103b12
+// Made by `make typescript` from 43fb41aad63f9fc2
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -17,6 +17,8 @@ const JSON_BODY = { "Content-Type": "application/json" };
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
 export class Transport {
     #regions;
+    // A region whose disk stalls still serves reads, which must not end the writes' back-off.
+    #writeRegions;
     #headers;
     #timeoutMs;
     #afterMs;
@@ -25,6 +27,7 @@ export class Transport {
     constructor(urls, settings, checkOpen) {
         const { token, timeoutMs, afterMs, fetch } = settings;
         this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
+        this.#writeRegions = this.#regions.map(({ url }) => new Region(url));
         if (!this.#regions.length)
             throw new TypeError("at least one agent URL is required");
         this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
@@ -44,6 +47,7 @@ export class Transport {
         const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
         const transport = new Transport(urls, settings, this.#checkOpen);
         transport.#regions = this.#regions;
+        transport.#writeRegions = this.#writeRegions;
         transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
         return transport;
     }
@@ -52,8 +56,11 @@ export class Transport {
         return PLAYER in this.#headers && error instanceof Refused && error.code === "rate_limited";
     }
     /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
-    call({ timeoutMs = this.#timeoutMs, repeatable, waitMaxMs } = {}, first) {
-        return new Call(this.#regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
+    call(options = {}, first) {
+        const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
+        const regions = options.writes ? this.#writeRegions : this.#regions;
+        const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
+        return Object.assign(call, { retryRateLimited });
     }
     /** Try until there is an answer; returns its JSON. */
     async answer(call, method, where, options) {
@@ -264,6 +271,10 @@ export function path(...parts) {
         throw new Refused({ code: "malformed", detail, definite: true }, 400, 0);
     }
     return "/v1/" + parts.map(encodeURIComponent).join("/");
+}
+/** Whether a request needs the agent's disk. */
+export function isWrite(method, where) {
+    return method !== "GET" && !(method === "POST" && /\/(v1\/ranks|among|lookup|live)$/.test(where));
 }
 function search(query) {
     const given = Object.entries(query).filter(([, value]) => value !== undefined);

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0ebcbf7363ce7560
+// Made by `make typescript` from d1f0c5e34fc17ac8
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";
@@ -35,8 +35,8 @@ export declare class WriteMethods extends BaseClient {
     }): Promise<Written>;
     /**
      * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
-     * `key`, pass the event time as `at` too. While the outbox is not empty, writes with an actor
-     * are queued, to keep their order.
+     * `key`, pass the event time as `at` too. A like or unlike is queued behind any for the same
+     * member and actor, to keep their order.
      */
     write<S = number>(entry: WithIds<Entry>, options?: Writing): Promise<Written<S>>;
     /**

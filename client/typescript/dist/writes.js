@@ -1,8 +1,8 @@
-// Made by `make typescript` from 0ebcbf7363ce7560
+// Made by `make typescript` from d1f0c5e34fc17ac8
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
-import { TallyringError, Unreachable, passes } from "./errors.js";
+import { Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { toId } from "./ids.js";
 import { PendingWrite } from "./sender.js";
 import { path, sought } from "./transport.js";
@@ -40,7 +40,8 @@ export class WriteMethods extends BaseClient {
         const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
         const where = path("boards", board, "actors", member, actor);
         const query = { at, ack: options.ack, after: position };
-        const [call, method] = [this.transport.call({}, region), present === false ? "DELETE" : "PUT"];
+        const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
+        const method = present === false ? "DELETE" : "PUT";
         return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
     }
     /** Add to a counter. */
@@ -67,8 +68,7 @@ export class WriteMethods extends BaseClient {
         if (!this.hasOutbox)
             return this.sender.send(write, Infinity, ack);
         const delivery = this.started(); // an earlier process may have left work
-        const hasActor = write.pending.some((entry) => entry.actor != null);
-        const mayOvertake = !hasActor || (await delivery.isEmpty());
+        const mayOvertake = !(await delivery.wouldOvertake(write.pending));
         if (ack !== "local") {
             if (mayOvertake)
                 return this.sender.send(write, Infinity, ack);
@@ -79,7 +79,8 @@ export class WriteMethods extends BaseClient {
                 return await this.sender.send(write, OUTBOX_AFTER_MS, ack);
             }
             catch (error) {
-                if (!passes(error))
+                const isLimited = error instanceof Refused && error.code === "rate_limited";
+                if (!passes(error) || (isLimited && !this.sender.retryRateLimited))
                     throw error;
             }
         }

@@ -4,7 +4,7 @@ import { type Entry, Refused, TallyringError } from "./errors.js";
 import type { Fetch } from "./http.js";
 import { type Id, withIds } from "./ids.js";
 import { Sender } from "./sender.js";
-import { type Options, type Query, Transport } from "./transport.js";
+import { type Options, type Query, Transport, isWrite } from "./transport.js";
 import type { Reading } from "./types.js";
 
 export const PAGE = 1_000;
@@ -20,6 +20,11 @@ export type Settings = {
   outbox?: Outbox;
   /** By default the entry is logged. */
   onRefused?: OnRefused;
+  /**
+   * If false, a write over its board's `rate` throws `rate_limited` at once, instead of waiting or
+   * being queued. Entries that are already queued are still retried.
+   */
+  retryRateLimited?: boolean;
   /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
   fetch?: Fetch;
 };
@@ -32,13 +37,11 @@ export class BaseClient {
   protected readonly sender: Sender;
   protected readonly hasOutbox: boolean;
 
-  constructor(
-    urls: string | string[],
-    { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch }: Settings = {},
-  ) {
+  constructor(urls: string | string[], given: Settings = {}) {
+    const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
     const settings = { token, timeoutMs, afterMs, fetch };
     this.transport = new Transport([urls].flat(), settings, () => this.started());
-    this.sender = new Sender(this.transport);
+    this.sender = new Sender(this.transport, given.retryRateLimited);
     this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
     const send = (entries: Entry[]) => this.sender.sendQueued(entries);
@@ -57,12 +60,18 @@ export class BaseClient {
     return Object.assign(Object.create(this), own);
   }
 
+  /** Wait until the outbox is open, and throw if it is unusable. Sending starts without this. */
+  async start(): Promise<void> {
+    await this.started().outbox.size();
+  }
+
   /**
    * Send any API request with retries and failover, and return the response JSON. Set `repeatable:
    * false` if it is unsafe to retry when the outcome is unknown.
    */
   request(method: string, where: string, options: Options = {}): Promise<any> {
-    return this.transport.answer(this.transport.call(options), method, where, options);
+    const call = this.transport.call({ ...options, writes: isWrite(method, where) });
+    return this.transport.answer(call, method, where, options);
   }
 
   /** Wait until all tallied and queued entries have been sent. */
@@ -87,7 +96,7 @@ export class BaseClient {
 
   /** Send a repeatable request, and add the `region` that responded to its JSON. */
   protected async requestWithRegion(method: string, where: string, options: Options): Promise<any> {
-    const call = this.transport.call();
+    const call = this.transport.call({ writes: isWrite(method, where) });
     const response = await this.transport.answer(call, method, where, options);
     return { ...response, region: call.region.url };
   }

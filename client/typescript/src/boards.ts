@@ -12,9 +12,23 @@ export type BoardChanges = { [K in keyof Definition]?: Definition[K] | null };
 export type WindowState = Schemas["WindowState"];
 
 export class BoardMethods extends ModerationMethods {
-  /** Create a board or replace its definition. Repeating a definition has no effect. */
+  /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+  async create<S = number>(board: string, definition: Definition): Promise<Board<S>> {
+    return this.request("POST", path("boards", board), { body: expanded(definition) });
+  }
+
+  /**
+   * Create a board or replace its definition. Logs a warning if that removes anything. At start-up,
+   * use `create`, which keeps the changes of operators.
+   */
   async define<S = number>(board: string, definition: Definition): Promise<Board<S>> {
-    return this.request("PUT", path("boards", board), { body: expanded(definition) });
+    const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
+    if (defined.removed)
+      console.warn(
+        `tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
+          "create() keeps an existing board unchanged",
+      );
+    return defined;
   }
 
   /** Change only the named fields of a board's definition. */

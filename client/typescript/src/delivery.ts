@@ -4,13 +4,15 @@
  */
 import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
 import { type Id, type WithIds, toId, withIds } from "./ids.js";
+import { nowMs } from "./regions.js";
 
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
 const DECIMALS_MAX = 6;
 const BATCH = 1_000;
 const TALLY_MS = 1_000;
-const AGAIN_MS = 1_000; // after a refusal that passes
+const AGAIN_MS = 1_000; // before a temporary rejection is retried, and between checks of a shared outbox
+const POLL_MS = 100; // between checks for new entries and other processes' progress
 const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
 
 /** Called with each queued entry that is permanently rejected, and the error. */
@@ -27,6 +29,11 @@ export interface Outbox {
   /** Remove entries that were accepted or passed to `onRefused`. */
   remove(numbers: number[]): Promise<void>;
   close(): Promise<void>;
+  /** The numbers of the entries with this one's board, member and actor. Avoids a scan per like. */
+  numbersLike?(entry: Entry): Promise<number[]>;
+  /** If processes share the outbox: become its only sender until `releaseClaim`, unless there is one. */
+  claimSending?(): Promise<boolean>;
+  releaseClaim?(): Promise<void>;
 }
 
 /** The tallies, batches and queues that have entries only in memory. */
@@ -57,6 +64,14 @@ export class MemoryOutbox implements Outbox {
       if (row[0] > number) rows.push(row);
     }
     return rows;
+  }
+
+  async numbersLike({ board, member, actor }: Entry): Promise<number[]> {
+    const numbers: number[] = [];
+    this.waiting.forEach((each, number) => {
+      if (each.actor == actor && each.member == member && each.board === board) numbers.push(number);
+    });
+    return numbers;
   }
 
   async remove(numbers: number[]): Promise<void> {
@@ -178,6 +193,7 @@ export class Tally {
   }
 }
 
+const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const nameOf = ({ board, member, actor }: Entry): string => JSON.stringify([board, member, actor]);
 
 /** Divide rows where an actor changes its word: a request may have the first refused alone. */
@@ -206,20 +222,33 @@ export class Delivery {
   #running: Promise<void> | undefined;
   #wanted = false;
   #done = new Set<number>(); // numbers of entries that are to be removed
-  #flushes: (() => void)[] = []; // are told when all is sent that waits now
+  #flushes: { last: number; resolve: () => void }[] = []; // each waits for the entries up to `last`
   #timer: ReturnType<typeof setTimeout> | undefined;
+  readonly #watch: ReturnType<typeof setInterval> | undefined;
 
   constructor(
     readonly outbox: Outbox,
     readonly send: (entries: Entry[]) => Promise<(object | Refused)[]>,
     readonly onRefused: OnRefused,
-  ) {}
+  ) {
+    if (!outbox.claimSending) return;
+    this.#watch = setInterval(() => void this.start(), AGAIN_MS); // other processes may leave entries
+    (this.#watch as any).unref?.();
+  }
 
-  /** Whether nothing waits to be sent: what is written now can't overtake anything. */
-  async isEmpty(): Promise<boolean> {
+  /** Whether an entry has the board, member and actor of one that is queued. */
+  async wouldOvertake(entries: Entry[]): Promise<boolean> {
+    const withActors = entries.filter((entry) => entry.actor != null);
+    if (!withActors.length) return false;
     const done = new Set(this.#done); // they may not be removed yet
-    const rows = await this.outbox.after(0, done.size + 1);
-    return rows.every(([number]) => done.has(number));
+    if (!this.outbox.numbersLike) {
+      const [names, rows] = [new Set(withActors.map(nameOf)), await this.outbox.after(0, BATCH)];
+      const isQueued = ([number, entry]: [number, Entry]) => !done.has(number) && names.has(nameOf(entry));
+      return rows.length === BATCH || rows.some(isQueued);
+    }
+    for (const entry of withActors)
+      if ((await this.outbox.numbersLike(entry)).some((number) => !done.has(number))) return true;
+    return false;
   }
 
   /** Have entries sent. They are in the outbox once this resolves. */
@@ -244,13 +273,15 @@ export class Delivery {
 
   /** Wait until everything is sent that was tallied or put so far. */
   async flush(timeoutMs: number): Promise<void> {
+    if (this.closed) return;
     await this.#putTallies();
+    const last = (await this.outbox.after(0, ENTRIES_MAX)).at(-1)?.[0] ?? 0;
     let timer: ReturnType<typeof setTimeout> | undefined;
     const late = new Promise<never>((_, fail) => {
       const error = new TallyringError(`flush timed out after ${timeoutMs} ms`);
       if (timeoutMs < Infinity) timer = setTimeout(() => fail(error), timeoutMs);
     });
-    const sent = new Promise<void>((done) => this.#flushes.push(done));
+    const sent = new Promise<void>((resolve) => this.#flushes.push({ last, resolve }));
     void this.start();
     await Promise.race([sent, late]).finally(() => clearTimeout(timer));
   }
@@ -261,6 +292,7 @@ export class Delivery {
     if (this.tally.size) await this.#putTallies().catch(() => {});
     this.closed = true; // what is being sent now is not waited for
     clearTimeout(this.#timer);
+    clearInterval(this.#watch);
     const rest = this.tally.take();
     if (!keeps) rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
     for (const entry of rest)
@@ -294,35 +326,58 @@ export class Delivery {
   async #run(): Promise<void> {
     while (this.#wanted && !this.closed) {
       this.#wanted = false;
-      const flushes = this.#flushes.splice(0);
-      const done = await this.#sendAll().catch((error) => {
+      const pauseMs = await this.#sendIfClaimed().catch((error) => {
         if (!this.closed) console.warn(`delivery failed; entries stay queued: ${error}`);
-        return false;
+        return AGAIN_MS;
       });
-      if (done) for (const sent of flushes) sent();
-      else this.#flushes.push(...flushes);
-      if ((done && !this.#done.size) || this.closed) continue;
+      await this.#resolveFlushes().catch(() => {}); // the next pass reports a broken outbox
+      if ((pauseMs === undefined && !this.#flushes.length) || this.closed) continue;
       this.#wanted = true;
-      await new Promise((again) => setTimeout(again, AGAIN_MS));
+      await sleep(pauseMs ?? POLL_MS);
     }
     this.#running = undefined;
-    for (const sent of this.#flushes.splice(0)) sent(); // it was closed
+    for (const { resolve } of this.#flushes.splice(0)) resolve(); // it was closed
   }
 
-  /** Send each entry once; false if some are to be sent again. */
-  async #sendAll(): Promise<boolean> {
-    const again = new Set<string>();
-    await this.#removeDone();
-    let number = 0;
+  async #resolveFlushes(): Promise<void> {
+    if (!this.#flushes.length) return;
+    const [flushes, done] = [[...this.#flushes], new Set(this.#done)];
+    const rows = await this.outbox.after(0, done.size + 1);
+    const first = rows.find(([number]) => !done.has(number))?.[0] ?? Infinity;
+    const finished = new Set(flushes.filter(({ last }) => last < first));
+    this.#flushes = this.#flushes.filter((each) => !finished.has(each));
+    for (const { resolve } of finished) resolve();
+  }
+
+  /** Send unless another process does. Returns the pause before another pass, if one is needed. */
+  async #sendIfClaimed(): Promise<number | undefined> {
+    if (!this.#done.size && !(await this.outbox.after(0, 1)).length) return undefined;
+    try {
+      if ((await this.outbox.claimSending?.()) === false) return POLL_MS;
+      await this.#removeDone();
+      const [again, retryAt] = [new Set<string>(), nowMs() + AGAIN_MS];
+      let number = await this.#sendAfter(0, again);
+      while ((again.size || this.#done.size) && nowMs() < retryAt && !this.closed) {
+        await this.#resolveFlushes();
+        await sleep(POLL_MS); // new entries do not wait for those that were rejected temporarily
+        if (!this.closed) number = await this.#sendAfter(number, again);
+      }
+      return again.size || this.#done.size ? 0 : undefined;
+    } finally {
+      if (!this.#done.size) await this.outbox.releaseClaim?.(); // else another would resend them
+    }
+  }
+
+  /** Send each later entry once, and return the last number. See `#sendPart`. */
+  async #sendAfter(number: number, again: Set<string>): Promise<number> {
     for (;;) {
       const rows = await this.outbox.after(number, BATCH);
-      if (!rows.length) break;
-      number = rows.at(-1)![0];
+      number = rows.at(-1)?.[0] ?? number;
       for (const part of parts(rows.filter(([number]) => !this.#done.has(number))))
         if (!this.closed) await this.#sendPart(part, again);
-      if (this.closed || rows.length < BATCH) break; // what came meanwhile is sent next
+      if (this.closed || rows.length < BATCH) return number;
+      await this.#resolveFlushes();
     }
-    return !again.size;
   }
 
   /**

@@ -78,6 +78,8 @@ export class Call {
   regions: Region[];
   /** Of the last try. */
   region: Region;
+  /** Whether to wait for a rate limit, instead of throwing at once. */
+  retryRateLimited = true;
 
   /**
    * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
@@ -144,6 +146,8 @@ export class Call {
       if (error instanceof BadCertificate) this.#untrusted.add(region); // nothing was sent
       else if (!this.repeatable) throw error;
       if (this.#untrusted.size === this.regions.length) throw error;
+      // The region's own back-off may have ended meanwhile.
+      if (timedOut) this.#refusedUntil.set(region, now + ELSEWHERE_MS);
       if (this.#began < region.failedAt) return; // those that failed together are one
       region.failedAt = now;
       region.failures += 1;
@@ -153,6 +157,8 @@ export class Call {
         region.freeAt = now + pause * (0.5 + Math.random() / 2);
       }
     } else if (!passes(error) || !(this.repeatable || error.problem.definite)) {
+      throw error;
+    } else if (error.code === "rate_limited" && !this.retryRateLimited) {
       throw error;
     } else {
       if (error.problem.in_progress) {

@@ -57,13 +57,17 @@ export class Sender {
   readonly #transport: Transport;
   readonly #keylessUntil = new Map<string, number>(); // by board
 
-  constructor(transport: Transport) {
+  constructor(
+    transport: Transport,
+    readonly retryRateLimited = true,
+  ) {
     this.#transport = transport;
   }
 
   /** Send the pending entries until none is left, or throw why that failed. */
   async send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void> {
-    let call = this.#transport.call({ waitMaxMs });
+    const options = { waitMaxMs, writes: true, retryRateLimited: this.retryRateLimited };
+    let call = this.#transport.call(options);
     let isDefinite = true; // no attempt has stored anything
     for (let entries = write.pending; entries.length; entries = write.pending) {
       const documents = entries.map((entry) => this.#document(entry));
@@ -79,7 +83,7 @@ export class Sender {
         error.problem.definite = isDefinite &&= error.problem.definite === true;
         if (!this.#dropsKeys(entries, error)) throw error;
         // The old call would throw this error again at its deadline.
-        call = this.#transport.call({ waitMaxMs, timeoutMs: call.endsAt - nowMs() });
+        call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
       }
     }
   }
@@ -89,7 +93,7 @@ export class Sender {
     const documents = entries.map((entry) => this.#document(entry));
     const options = { body: { entries: documents }, query: { partial: "true" } };
     try {
-      const call = this.#transport.call();
+      const call = this.#transport.call({ writes: true });
       const answer: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
       const refused = new Map(answer.refused?.map((its) => [its.index, its]));
       return entries.map((entry, index) => {

@@ -27,6 +27,7 @@ export const READS_PATH = "/v1/ranks";
 const PLAYER = "Tallyring-Player";
 const JSON_BODY = { "Content-Type": "application/json" };
 
+type CallOptions = Options & { writes?: boolean; retryRateLimited?: boolean };
 type Attempt = (region: Region, signal: AbortSignal) => Promise<Response>;
 type Settings = {
   token?: string | undefined;
@@ -38,6 +39,8 @@ type Settings = {
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
 export class Transport {
   #regions: Region[];
+  // A region whose disk stalls still serves reads, which must not end the writes' back-off.
+  #writeRegions: Region[];
   #headers: Record<string, string>;
   readonly #timeoutMs: number;
   readonly #afterMs: number;
@@ -47,6 +50,7 @@ export class Transport {
   constructor(urls: string[], settings: Settings, checkOpen: () => void) {
     const { token, timeoutMs, afterMs, fetch } = settings;
     this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
+    this.#writeRegions = this.#regions.map(({ url }) => new Region(url));
     if (!this.#regions.length) throw new TypeError("at least one agent URL is required");
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
     this.#timeoutMs = timeoutMs;
@@ -65,6 +69,7 @@ export class Transport {
     const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
     const transport = new Transport(urls, settings, this.#checkOpen);
     transport.#regions = this.#regions;
+    transport.#writeRegions = this.#writeRegions;
     transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
     return transport;
   }
@@ -75,8 +80,11 @@ export class Transport {
   }
 
   /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
-  call({ timeoutMs = this.#timeoutMs, repeatable, waitMaxMs }: Options = {}, first?: string): Call {
-    return new Call(this.#regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
+  call(options: CallOptions = {}, first?: string): Call {
+    const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
+    const regions = options.writes ? this.#writeRegions : this.#regions;
+    const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
+    return Object.assign(call, { retryRateLimited });
   }
 
   /** Try until there is an answer; returns its JSON. */
@@ -286,6 +294,11 @@ export function path(...parts: string[]): string {
     throw new Refused({ code: "malformed", detail, definite: true }, 400, 0);
   }
   return "/v1/" + parts.map(encodeURIComponent).join("/");
+}
+
+/** Whether a request needs the agent's disk. */
+export function isWrite(method: string, where: string): boolean {
+  return method !== "GET" && !(method === "POST" && /\/(v1\/ranks|among|lookup|live)$/.test(where));
 }
 
 function search(query: Query): string {

@@ -1,7 +1,7 @@
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally, made } from "./delivery.js";
-import { type Entry, TallyringError, Unreachable, passes } from "./errors.js";
+import { type Entry, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { type Id, type WithIds, toId } from "./ids.js";
 import { PendingWrite, type WrittenEntries } from "./sender.js";
 import { path, sought } from "./transport.js";
@@ -66,7 +66,8 @@ export class WriteMethods extends BaseClient {
     const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
     const where = path("boards", board, "actors", member, actor);
     const query = { at, ack: options.ack, after: position };
-    const [call, method] = [this.transport.call({}, region), present === false ? "DELETE" : "PUT"];
+    const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
+    const method = present === false ? "DELETE" : "PUT";
     return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
   }
 
@@ -77,8 +78,8 @@ export class WriteMethods extends BaseClient {
 
   /**
    * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
-   * `key`, pass the event time as `at` too. While the outbox is not empty, writes with an actor
-   * are queued, to keep their order.
+   * `key`, pass the event time as `at` too. A like or unlike is queued behind any for the same
+   * member and actor, to keep their order.
    */
   write<S = number>(entry: WithIds<Entry>, options?: Writing): Promise<Written<S>>;
   /**
@@ -103,8 +104,7 @@ export class WriteMethods extends BaseClient {
   private async sendOrQueue(write: PendingWrite, ack: string): Promise<void> {
     if (!this.hasOutbox) return this.sender.send(write, Infinity, ack);
     const delivery = this.started(); // an earlier process may have left work
-    const hasActor = write.pending.some((entry) => entry.actor != null);
-    const mayOvertake = !hasActor || (await delivery.isEmpty());
+    const mayOvertake = !(await delivery.wouldOvertake(write.pending));
     if (ack !== "local") {
       if (mayOvertake) return this.sender.send(write, Infinity, ack);
       throw new Unreachable(
@@ -115,7 +115,8 @@ export class WriteMethods extends BaseClient {
       try {
         return await this.sender.send(write, OUTBOX_AFTER_MS, ack);
       } catch (error) {
-        if (!passes(error)) throw error;
+        const isLimited = error instanceof Refused && error.code === "rate_limited";
+        if (!passes(error) || (isLimited && !this.sender.retryRateLimited)) throw error;
       }
     }
     await this.sendLater(...write.pending);

@@ -8,8 +8,8 @@ import { FileOutbox } from "tallyring-client/file-outbox";
 const [url, folder] = process.argv.slice(2);
 const malformed = { code: "malformed" };
 // Every other method is called, and each of its parameters needs a sample.
-const SKIPPED = `constructor close flush request started requestWithRegion itemsByCursor itemsByOffset
-  sendOrQueue writeAfter identified importer sendLater forPlayer define update finals finalPages finalResults
+const SKIPPED = `constructor start close flush request started requestWithRegion itemsByCursor itemsByOffset
+  sendOrQueue writeAfter identified importer sendLater forPlayer create define update finals finalPages finalResults
   finalTop revise approve lateChanges take restore`.split(/\s+/);
 
 function samples(id) {

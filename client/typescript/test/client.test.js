@@ -2,6 +2,7 @@
 // regions, a lossy link to the first, and a closed port. Most tests use one region: after a failover
 // they would race with replication.
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { appendFile, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
@@ -138,17 +139,52 @@ test("a board that turns into a trend gets no key any more", async () => {
   assert.ok((await game.add("turned", "clip")).score.all >= 4);
 });
 
-test("a like does not overtake what waits", async () => {
+test("a like waits only for its own actor, in any worker", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tallyring-"));
-  const orderly = new Client(eu, { outbox: new FileOutbox(join(folder, "outbox")) });
-  await orderly.define("orderly", { rule: "distinct" });
-  await orderly.sendLater({ board: "orderly", member: "clip", actor: "ann" });
-  assert.ok((await orderly.unlike("orderly", "clip", "ann")).queued);
-  await orderly.flush();
-  const last = await orderly.like("orderly", "clip", "bob");
-  assert.equal(await orderly.isLiked("orderly", "clip", "ann", { after: last }), false);
-  await orderly.close();
+  const [slowSender, ...outboxes] = [0, 1, 2].map(() => new FileOutbox(join(folder, "outbox")));
+  assert.ok(await slowSender.claimSending());
+  const [one, two] = outboxes.map((outbox) => new Client(eu, { ...patient, outbox }));
+  await one.define("orderly", { rule: "distinct" });
+  await one.sendLater({ board: "orderly", member: "clip", actor: "ann" });
+  assert.ok((await two.unlike("orderly", "clip", "ann")).queued);
+  assert.ok((await two.like("orderly", "clip", "bob")).position);
+  assert.ok((await two.like("orderly", "other", "ann")).position);
+  await slowSender.close();
+  await two.flush();
+  const last = await two.like("orderly", "clip", "cy");
+  assert.equal(last.score.all, 2);
+  assert.equal(await two.isLiked("orderly", "clip", "ann", { after: last }), false);
+  await Promise.all([one.close(), two.close()]);
   await rm(folder, { recursive: true });
+});
+
+test("one member's rate limit delays nobody else, with any outbox", async () => {
+  await game.create("flooded", { rule: "sum", rate: { per_member: 1, per_s: 3600 } });
+  await game.create("hearts", { rule: "distinct" });
+  await game.add("flooded", "eve");
+  for (const outbox of [new MemoryOutbox(), Object.assign(new MemoryOutbox(), { numbersLike: undefined })]) {
+    const client = new Client(eu, { outbox, timeoutMs: 3_000 });
+    assert.ok((await client.add("flooded", "eve")).queued);
+    for (let actor = 0; actor < 20; actor++) {
+      const after = await client.like("hearts", "clip", actor);
+      assert.equal((await client.unlike("hearts", "clip", actor, { after })).score.all, 0);
+    }
+    await client.close();
+    assert.equal(await outbox.size(), 1);
+  }
+  const outbox = new MemoryOutbox();
+  const strict = new Client(eu, { ...patient, outbox, retryRateLimited: false });
+  await assert.rejects(strict.add("flooded", "eve"), { code: "rate_limited" });
+  assert.equal(await outbox.size(), 0);
+});
+
+test("create keeps what define removes", async (t) => {
+  const [example, warn] = [{ rule: "sum", windows: ["day"] }, t.mock.method(console, "warn", () => {})];
+  assert.ok((await game.create("prizes", example)).created);
+  const { definition } = await game.update("prizes", { review: "manual" });
+  assert.deepEqual((await game.create("prizes", example)).definition, definition);
+  assert.deepEqual((await game.define("prizes", example)).removed, ["review"]);
+  assert.ok(warn.mock.calls.some((call) => /removed review/.test(call.arguments[0])));
 });
 
 test("an unlike waits for a like that is refused for now", async () => {
@@ -382,7 +418,7 @@ test("what no region takes waits in a file, for the next process", async () => {
   );
   away.tally.add("later", "bob", 5);
   const second = new FileOutbox(file);
-  await assert.rejects(second.size(), /needs an outbox of its own/);
+  assert.ok((await second.size()) >= 5);
   await away.close();
   await appendFile(file, '\n[[9,{"board":"later","mem'); // the process died while it wrote this
 
@@ -391,7 +427,7 @@ test("what no region takes waits in a file, for the next process", async () => {
     back.push(`${entry.member} ${error.code}`);
     if (back.length === 1) throw new Error("the caller is not ready");
   };
-  const next = new Client(eu, { ...patient, outbox: second, onRefused }); // it is free now
+  const next = new Client(eu, { ...patient, outbox: second, onRefused });
   await next.flush();
   const last = await next.add("later", "cy");
   const shown = (await next.top("later", { after: last })).entries;
@@ -422,23 +458,33 @@ test("a refusal that passes does not lose an entry of a batch", async () => {
   await client.close();
 });
 
-test("a file has one owner", async () => {
+test("workers share a file, and one of them replaces a sender that was killed", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tallyring-"));
   const file = join(folder, "outbox");
-  await writeFile(`${file}.lock`, "of a process that was killed");
-  const boxes = [new FileOutbox(file), new FileOutbox(file), new FileOutbox(file)];
-  const sizes = await Promise.allSettled(boxes.map((its) => its.size()));
-  assert.deepEqual(sizes.map((its) => its.status).sort(), ["fulfilled", "rejected", "rejected"]);
-
-  // A thread has this process's id, as the first processes of two containers have the same.
-  const code = `const { parentPort, workerData: { module, file } } = require("node:worker_threads");
-    import(module).then(({ FileOutbox }) => new FileOutbox(file).size())
-      .then(() => "open", (error) => error.message).then((said) => parentPort.postMessage(said));`;
-  const workerData = { module: new URL("../dist/file-outbox.js", import.meta.url).href, file };
-  const thread = new Worker(code, { eval: true, workerData });
-  const said = await new Promise((says) => thread.once("message", says));
-  assert.match(said, /needs an outbox of its own/);
-  await boxes[sizes.findIndex((its) => its.status === "fulfilled")].close();
+  await Promise.all(["lock", "sender"].map((name) => writeFile(`${file}.${name}`, "")));
+  const code = `const { workerData: { module, file, worker } } = require("node:worker_threads");
+    import(module).then(async ({ FileOutbox }) => {
+      const outbox = new FileOutbox(file);
+      for (let add = 0; add < 20; add++)
+        await outbox.put(Array(10).fill({ board: "b", member: "m" + worker, add }));
+      await outbox.close();
+    });`;
+  const sent = [];
+  const url = await region(async (request) => {
+    const { entries } = await json(request);
+    sent.push(...entries);
+    return [200, { entries }];
+  });
+  const clients = [0, 1].map(() => new Client(url, { outbox: new FileOutbox(file) }));
+  const module = new URL("../dist/file-outbox.js", import.meta.url).href;
+  const workers = Array.from({ length: 8 }, (_, worker) => new Worker(code, { eval: true, workerData: { module, file, worker } }));
+  await Promise.all(workers.map((worker) => once(worker, "exit")));
+  await Promise.all(clients.map((client) => client.flush()));
+  const inOrder = Array.from({ length: 200 }, (_, index) => Math.floor(index / 10));
+  for (const worker of workers.keys())
+    assert.deepEqual(sent.filter(({ member }) => member === `m${worker}`).map(({ add }) => add), inOrder);
+  await Promise.all(clients.map((client) => client.close()));
+  assert.deepEqual(await readdir(folder), ["outbox"]);
   await rm(folder, { recursive: true });
 });
 

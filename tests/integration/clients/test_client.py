@@ -8,6 +8,7 @@ import sys
 import time
 from asyncio.subprocess import PIPE
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,7 @@ from tallyring import (
     Written,
 )
 from tallyring.delivery import BATCH
+from tallyring.outbox import Outbox
 
 from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.api_rig import Api
@@ -150,15 +152,79 @@ async def test_a_board_that_turns_into_a_trend_gets_no_key_any_more(api: Api) ->
     assert back == []
 
 
-async def test_a_like_does_not_overtake_what_waits(api: Api, tmp_path: Path) -> None:
-    async with AsyncClient(api.url, outbox=tmp_path / "outbox") as game:
-        await game.define("orderly", rule="distinct")
-        await game.send_later(Entry("orderly", "clip", actor="ann"))
-        assert (await game.unlike("orderly", "clip", "ann")).queued
-        await game.flush()
-        last = await game.like("orderly", "clip", "bob")
-        assert last.score["all"] == 1
-        assert not await game.is_liked("orderly", "clip", "ann", after=last)
+async def test_a_like_waits_only_for_its_own_actor_in_any_worker(api, tmp_path):
+    file = tmp_path / "outbox"
+    async with AsyncClient(api.url, outbox=file) as one, AsyncClient(api.url, outbox=file) as two:
+        await one.define("orderly", rule="distinct")
+        with closing(Outbox(file)) as slow_sender:
+            await eventually(slow_sender.claim)
+            await one.send_later(Entry("orderly", "clip", actor="ann"))
+            assert (await two.unlike("orderly", "clip", "ann")).queued
+            assert (await two.like("orderly", "clip", "bob")).position
+            assert (await two.like("orderly", "other", "ann")).position
+        await two.flush()
+        last = await two.like("orderly", "clip", "cy")
+        assert last.score["all"] == 2
+        assert not await two.is_liked("orderly", "clip", "ann", after=last)
+
+
+async def test_one_members_rate_limit_delays_nobody_else(api, tmp_path):
+    file = tmp_path / "outbox"
+    async with AsyncClient(api.url, outbox=file, timeout_s=3) as game:
+        await game.create("flooded", rule="sum", rate={"per_member": 1, "per_s": 3600})
+        await game.create("hearts", rule="distinct")
+        assert [(await game.add("flooded", "eve")).queued for _ in range(2)] == [False, True]
+        for actor in range(20):
+            liked = await game.like("hearts", "clip", actor)
+            assert (await game.unlike("hearts", "clip", actor, after=liked)).score["all"] == 0
+        await game.send_later(Entry("counters", "not flooded", add=1))
+        await eventually(lambda: game.counter("not flooded"))
+        async with AsyncClient(
+            api.url, outbox=file, retry_rate_limited=False, timeout_s=3
+        ) as strict:
+            with pytest.raises(RateLimited):
+                await strict.add("flooded", "eve")
+    with closing(Outbox(file)) as outbox:
+        assert len(outbox) == 1
+
+
+async def test_create_keeps_what_define_removes(game, caplog):
+    example = {"rule": "sum", "windows": ["day"]}
+    assert (await game.create("prizes", **example)).created
+    day = {"name": "day", "keep": "30d"}
+    changed = await game.update("prizes", review="manual", windows=[day, "week"])
+    again = await game.create("prizes", **example)
+    assert (again.created, again.changed, again.definition) == (False, False, changed.definition)
+    assert not changed.removed
+    assert "prizes" not in caplog.text
+    replaced = await game.define("prizes", **example)
+    assert sorted(replaced.removed) == ["review", "windows.day.keep", "windows.week"]
+    assert "windows.week" in caplog.text
+    assert not (await game.define("prizes", **example, grow_only=True)).removed
+    await game.request("DELETE", "/v1/boards/prizes")
+    assert (await game.create("prizes", rule="best")).generation == 1
+    racing = [game.create("raced", rule=rule) for rule in ("sum", "best", "mean")]
+    assert sum(board.created for board in await asyncio.gather(*racing)) == 1
+
+
+async def test_a_live_stream_ends_with_its_client(api):
+    async with AsyncClient(api.url) as game:
+        pages = game.live("counters")
+        await anext(pages)
+    with pytest.raises(TallyringError, match="closed"):
+        async for _ in pages:
+            pass
+
+
+async def test_async_on_refused_runs_on_the_applications_loop(api):
+    loops = []
+
+    async def on_refused(*_):
+        loops.append(asyncio.get_running_loop())
+
+    async with AsyncClient(api.url, on_refused=on_refused) as game:
+        await game.send_later(Entry("counters", "refused", score=1))
+    assert loops == [asyncio.get_running_loop()]
 
 
 async def test_a_full_disk_has_no_entry_sent_twice(api: Api, tmp_path: Path) -> None:

@@ -1,0 +1,216 @@
+"""A client's own threads, which outlive the application's event loops and exit handlers."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import weakref
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from functools import partial
+from threading import TIMEOUT_MAX, Thread
+from typing import Any, TypeVar
+
+from tallyring import process
+from tallyring.errors import TallyringError
+
+T = TypeVar("T")
+PAUSE_S = 10.0  # the longest that a fork waits for a busy loop
+THREADS_MAX = 8  # for name resolution and `on_refused`
+
+
+class Background:
+    """An event loop on a daemon thread. It starts on first use, and again in a forked child.
+
+    Its threads exit on `stop`, or when nothing refers to it and it has no work.
+
+    disk: runs blocking calls in order.
+    """
+
+    def __init__(self, owner: str = "client") -> None:
+        self._owner = owner
+        self._is_stopped = False
+        self._after_fork()
+        process.reset_after_fork(self)
+        process.pause_for_fork(self)
+
+    def _after_fork(self) -> None:
+        self._lock = process.unpatched("_thread", "RLock")()  # a signal handler may call `close`
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: Thread | None = None
+        self.disk = DaemonExecutor(1)
+
+    @contextmanager
+    def _paused(self) -> Iterator[None]:
+        """Hold the loop between two callbacks, where it has no lock, such as that of an import."""
+        arrived, gate = process.new_lock(), process.new_lock()
+
+        def pause() -> None:
+            arrived.release()
+            gate.acquire()
+
+        arrived.acquire()
+        with gate:
+            if self._loop is not None and self.is_running and not self.is_current:
+                with suppress(RuntimeError):  # it has just closed
+                    self._loop.call_soon_threadsafe(pause)
+                    arrived.acquire(timeout=PAUSE_S)
+            yield
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on this loop."""
+        return self._loop is not None and self._loop is process.running_loop()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it was started in this process, and not stopped."""
+        return self._loop is not None and not self._is_stopped
+
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Start a coroutine from any thread."""
+        process.notice_fork()
+        with self._lock:
+            if self._is_stopped:
+                coroutine.close()
+                raise TallyringError(f"this {self._owner} is closed")
+            return asyncio.run_coroutine_threadsafe(coroutine, self._loop or self._start())
+
+    async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Await a coroutine from any event loop."""
+        return await asyncio.wrap_future(self.submit(coroutine))
+
+    def wait(self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+        """Block until a coroutine returns."""
+        if self.is_current:
+            coroutine.close()
+            raise TallyringError(f"a blocking call is not possible on the {self._owner}'s own loop")
+        with _waiting_for_thread():
+            future = self.submit(coroutine)
+            try:
+                return future.result(timeout_s)
+            except BaseException:  # including Ctrl-C
+                future.cancel()
+                raise
+
+    def stop(self) -> Future[None] | None:
+        """Cancel what still runs. The result, if any, completes when the loop is closed."""
+        with self._lock:
+            self._is_stopped = True
+        if self._loop is None:
+            return None
+        if self._finalizer.detach():  # calling it has no effect in exit handlers
+            self._loop.call_soon_threadsafe(self._loop.stop)
+        return self._closed
+
+    def join(self) -> None:
+        """Stop, and block until the thread has exited."""
+        if closed := self.stop():
+            with _waiting_for_thread():
+                closed.result()
+        if self._thread is not None:
+            self._thread.join()
+
+    def _start(self) -> asyncio.AbstractEventLoop:
+        self._closed, created = Future[None](), process.unpatched("queue", "SimpleQueue")()
+        self._closed.set_running_or_notify_cancel()
+        self._thread = _start_thread(partial(_serve, created.put, self.disk, self._closed))
+        loop: asyncio.AbstractEventLoop | OSError = created.get()
+        if isinstance(loop, OSError):
+            raise loop
+        self._finalizer = weakref.finalize(self, loop.call_soon_threadsafe, loop.stop)
+        self._finalizer.atexit = False
+        self._loop = loop
+        return loop
+
+
+def _serve(created: Callable[[object], None], disk: DaemonExecutor, closed: Future[None]) -> None:
+    """Run a loop until it is stopped. `asyncio.Runner` would start a thread to close it."""
+    try:
+        loop = asyncio.new_event_loop()  # gevent binds its sockets to the thread that creates them
+    except OSError as error:
+        created(error)
+        return
+    created(loop)
+    loop.set_default_executor(DaemonExecutor(THREADS_MAX))
+    try:
+        with closing(loop):
+            loop.run_forever()
+            if tasks := asyncio.all_tasks(loop):
+                for task in tasks:
+                    task.cancel()
+                loop.run_until_complete(asyncio.wait(tasks))
+            loop.run_until_complete(loop.shutdown_asyncgens())
+    finally:
+        disk.shutdown()
+        closed.set_result(None)
+
+
+def _start_thread(target: Callable[[], None]) -> Thread | None:
+    """Under gevent, a Thread is a greenlet, and the application would see its running loop."""
+    if _is_patched():
+        process.unpatched("_thread", "start_new_thread")(target, ())
+        return None
+    thread = Thread(target=target, name="tallyring", daemon=True)
+    thread.start()
+    return thread
+
+
+def _waiting_for_thread() -> AbstractContextManager[object]:
+    """Without a timer, gevent takes a wait for another thread for a deadlock."""
+    if not _is_patched():
+        return nullcontext()
+    timer: AbstractContextManager[object] = sys.modules["gevent"].Timeout(TIMEOUT_MAX)
+    return timer
+
+
+def _is_patched() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return bool(monkey and monkey.is_module_patched("threading"))
+
+
+class DaemonExecutor(ThreadPoolExecutor):
+    """Unlike its base class, which asyncio requires, it works at exit and under gevent."""
+
+    def __init__(self, threads_max: int) -> None:
+        self._calls = process.unpatched("queue", "SimpleQueue")()
+        self._lock = process.new_lock()
+        self._threads_max, self._thread_count, self._call_count = threads_max, 0, 0
+
+    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        """Queue a call, which cannot be cancelled."""
+        future = Future[T]()
+        future.set_running_or_notify_cancel()
+
+        def call() -> None:
+            try:
+                future.set_result(function(*args, **kwargs))
+            except BaseException as error:  # noqa: BLE001 -- the future's reader gets it
+                future.set_exception(error)
+            with self._lock:
+                self._call_count -= 1
+
+        with self._lock:
+            self._call_count += 1
+            if self._thread_count < min(self._call_count, self._threads_max):
+                with suppress(RuntimeError):  # Python 3.12 starts no threads at exit
+                    _start_thread(self._work)
+                    self._thread_count += 1
+            if self._thread_count:
+                self._calls.put(call)
+                return future
+        call()
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002
+        """Let the threads exit after the queued calls. Later calls run in their caller."""
+        with self._lock:
+            for _ in range(self._thread_count):
+                self._calls.put(None)
+            self._threads_max = self._thread_count = 0
+
+    def _work(self) -> None:
+        while call := self._calls.get():
+            call()
+            del call  # an idle thread must not keep its client alive
