@@ -17,6 +17,23 @@ from tests.virtual_time import use_virtual_time
 
 # Tests in any other folder are slow, unless they are marked `smoke`.
 QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store"}
+# These start early, so that no worker runs one alone at the end. .ci/run prints module times.
+LONG_MODULES = {
+    "test_chaos",
+    "test_docs_growth",
+    "test_docs_install",
+    "test_docs_production",
+    "test_merged_restores",
+    "test_process_loss",
+    "test_restores",
+    "test_rollback",
+    "test_rolling_upgrade",
+    "test_simulator",
+    "test_split",
+    "test_split_procedure",
+    "test_split_restores",
+    "test_try",
+}
 
 settings.register_profile(
     "seeded",
@@ -69,6 +86,7 @@ def pytest_collection_modifyitems(items):
     """Spread each folder's modules over the run, and finish with the short unit tests.
 
     Workers then run CPU-bound modules while others wait for timers, and few rings run at once.
+    Long modules are spread over the first two thirds.
     """
     folders = defaultdict(list)
     for path in dict.fromkeys(item.path for item in items):
@@ -78,7 +96,7 @@ def pytest_collection_modifyitems(items):
         for folder, paths in folders.items()
         for index, path in enumerate(paths)
     }
-    items.sort(key=lambda item: starts[item.path])
+    items.sort(key=lambda item: starts[item.path] * (2 if item.path.stem in LONG_MODULES else 3))
 
 
 def pytest_collection_finish():
