@@ -94,7 +94,8 @@ async def split(ring: LocalRing, name: str, shards: int) -> None:
     to = () if shards == 2 * agent.shards else ("--to", str(shards))
     ring.change(name, "ring", "shards", shards)
     ring.change(name, "ring", "machines", [agent.url])
-    line = ("ring", "split", "--config", str(agent.config), *to)
+    # Starting a second worker takes longer than splitting this little data.
+    line = ("ring", "split", "--config", str(agent.config), "--jobs", "1", *to)
     assert "Nothing was changed." in (await Cli().call(*line, "--dry-run")).output
     said = (await Cli().call(*line)).output
     assert f"shard {shards - 1} of {shards} has" in said, said
