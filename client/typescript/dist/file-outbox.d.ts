@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0ed8797b5ef73aab
+// Made by `make typescript` from db4346c3b5bb55f1
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /**
@@ -13,6 +13,7 @@ export declare class FileOutbox extends MemoryOutbox {
     size(): Promise<number>;
     after(number: number, limit: number): Promise<[number, Entry][]>;
     numbersLike(entry: Entry): Promise<number[]>;
+    /** Concurrent calls share one lock and one sync. */
     put(entries: Entry[]): Promise<void>;
     remove(numbers: number[]): Promise<void>;
     claimSending(): Promise<boolean>;

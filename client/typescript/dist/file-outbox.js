@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0ed8797b5ef73aab
+// Made by `make typescript` from db4346c3b5bb55f1
 /// <reference types="node" />
 /** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
 import { open, readFile, rename, stat } from "node:fs/promises";
@@ -14,7 +14,7 @@ const RETRY_MS = 10; // the longest pause between two attempts to lock
 const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
 const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
 /**
- * The format has no header. Each line is one call: a put, `[[number, entry], ...]`, or a removal,
+ * The format has no header. Each line is a put, `[[number, entry], ...]`, or a removal,
  * `[number, ...]`. A line torn by a crash or a full disk is skipped, as its call never resolved.
  * Appends start with a newline, so the first line is either empty or a complete put.
  */
@@ -37,6 +37,7 @@ export class FileOutbox extends MemoryOutbox {
     #bytesRead = 0;
     #lines = 0;
     #isClosed = false;
+    #batch; // not yet written
     #last = Promise.resolve(); // one call runs at a time
     /** `path` must be on a local disk. */
     constructor(path) {
@@ -55,8 +56,22 @@ export class FileOutbox extends MemoryOutbox {
     numbersLike(entry) {
         return this.#reading(() => super.numbersLike(entry));
     }
+    /** Concurrent calls share one lock and one sync. */
     put(entries) {
-        return this.#changing(() => this.#append(entries.map((entry, index) => [this.newest + 1 + index, entry])));
+        if (!this.#batch) {
+            const puts = [];
+            const seal = () => {
+                if (this.#batch?.puts === puts)
+                    this.#batch = undefined;
+            };
+            const stored = this.#changing(() => {
+                seal();
+                return this.#append(puts.flat().map((entry, index) => [this.newest + 1 + index, entry]));
+            });
+            this.#batch = { puts, stored: stored.finally(seal) };
+        }
+        this.#batch.puts.push(entries);
+        return this.#batch.stored;
     }
     remove(numbers) {
         return this.#changing(async () => {

@@ -16,7 +16,7 @@ const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
 const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
 
 /**
- * The format has no header. Each line is one call: a put, `[[number, entry], ...]`, or a removal,
+ * The format has no header. Each line is a put, `[[number, entry], ...]`, or a removal,
  * `[number, ...]`. A line torn by a crash or a full disk is skipped, as its call never resolved.
  * Appends start with a newline, so the first line is either empty or a complete put.
  */
@@ -38,6 +38,7 @@ export class FileOutbox extends MemoryOutbox {
   #bytesRead = 0;
   #lines = 0;
   #isClosed = false;
+  #batch: { puts: Entry[][]; stored: Promise<void> } | undefined; // not yet written
   #last: Promise<unknown> = Promise.resolve(); // one call runs at a time
 
   /** `path` must be on a local disk. */
@@ -60,8 +61,21 @@ export class FileOutbox extends MemoryOutbox {
     return this.#reading(() => super.numbersLike(entry));
   }
 
+  /** Concurrent calls share one lock and one sync. */
   override put(entries: Entry[]): Promise<void> {
-    return this.#changing(() => this.#append(entries.map((entry, index) => [this.newest + 1 + index, entry])));
+    if (!this.#batch) {
+      const puts: Entry[][] = [];
+      const seal = () => {
+        if (this.#batch?.puts === puts) this.#batch = undefined;
+      };
+      const stored = this.#changing(() => {
+        seal();
+        return this.#append(puts.flat().map((entry, index) => [this.newest + 1 + index, entry]));
+      });
+      this.#batch = { puts, stored: stored.finally(seal) };
+    }
+    this.#batch.puts.push(entries);
+    return this.#batch.stored;
   }
 
   override remove(numbers: number[]): Promise<void> {
