@@ -19,6 +19,7 @@ from tests.virtual_time import use_virtual_time
 QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store"}
 # These start early, so that no worker runs one alone at the end. .ci/run prints module times.
 LONG_MODULES = {
+    "test_backends",
     "test_chaos",
     "test_docs_growth",
     "test_docs_install",
