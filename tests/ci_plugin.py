@@ -1,14 +1,13 @@
 """The pytest plugin of .ci/run: unexpected skips fail, and the slowest modules are printed."""
 
-import re
 from collections import Counter
 
 import pytest
 
-# The tests that CI cannot run, and why. Do not add one whose dependency .ci/run could install.
+# The skip messages that CI accepts, and why. Do not add a dependency that .ci/run could install.
 ALLOWED_SKIPS = {
-    r"/test_ties_readers\.py::\w+\[go\]$": "Debian lacks go-redis 9, and CI has no Go module proxy",
-    r"/test_deploy_programs\.py::\w+\[Dockerfile\]$": "CI finds no Debian or conda-forge hadolint",
+    "go-redis/v9 is not in the cache": "Debian lacks go-redis 9, and CI has no Go module proxy",
+    "hadolint is not installed": "CI finds no Debian or conda-forge hadolint",
 }
 SLOWEST_MODULES = 25
 
@@ -18,7 +17,7 @@ _module_seconds = Counter()
 def _fail_unexpected_skip(report):
     if not report.skipped or hasattr(report, "wasxfail"):
         return report
-    if not any(re.search(pattern, report.nodeid) for pattern in ALLOWED_SKIPS):
+    if not any(message in report.longrepr[2] for message in ALLOWED_SKIPS):
         report.outcome = "failed"
         report.longrepr = f"{report.longrepr[2]}; not in ALLOWED_SKIPS of tests/ci_plugin.py"
     return report

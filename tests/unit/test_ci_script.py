@@ -25,7 +25,7 @@ import pytest
 
 @pytest.mark.parametrize("language", ["go", "javascript"])
 def test_call(language):
-    pytest.skip("not installed")
+    pytest.skip("go-redis/v9 is not in the cache" if language == "go" else "not installed")
 
 @pytest.mark.skipif(True, reason="not installed")
 def test_marker():
