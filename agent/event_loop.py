@@ -32,10 +32,12 @@ class _Loop(uvloop.Loop):
         """Log an unhandled error, except that of a connection attempt that was abandoned.
 
         If an attempt is cancelled just as its handshake fails, uvloop 0.23 leaves the failure in a
-        future that nobody awaits.
+        future that nobody awaits. If the handshake succeeds, it writes to the closed transport.
         """
-        is_plain_future = type(context.get("future")) is asyncio.Future
-        if not (is_plain_future and isinstance(context.get("exception"), OSError)):
+        error = context.get("exception")
+        has_failed = type(context.get("future")) is asyncio.Future and isinstance(error, OSError)
+        is_closed = "transport" in context and str(error).endswith("the handler is closed")
+        if not (has_failed or is_closed):
             super().default_exception_handler(context)
 
 

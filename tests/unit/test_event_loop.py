@@ -9,8 +9,10 @@ import struct
 from contextlib import suppress
 
 import pytest
+from click.testing import CliRunner
 
 from agent import event_loop
+from cluster.cli import main
 
 
 def is_open(descriptor):
@@ -100,3 +102,38 @@ def test_the_error_of_a_task_that_nobody_awaits_is_logged(caplog):
     event_loop.run(scenario())
     gc.collect()
     assert "ConnectionResetError: forgotten" in caplog.text
+
+
+@pytest.mark.parametrize("turns", range(1, 8))
+def test_a_cancelled_handshake_that_also_succeeded_logs_nothing(listener, caplog, tmp_path, turns):
+    assert CliRunner().invoke(main, ["tls", "init", "eu", "--dir", str(tmp_path)]).exit_code == 0
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(tmp_path / "eu.pem", tmp_path / "eu.key")
+    trusting = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    received, to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = context.wrap_bio(received, to_send, server_side=True)
+
+    async def scenario():
+        loop = asyncio.get_running_loop()
+        client = socket.create_connection(listener.getsockname())
+        connecting = asyncio.ensure_future(
+            loop.create_connection(
+                asyncio.Protocol, sock=client, ssl=trusting, server_hostname="localhost"
+            )
+        )
+        with listener.accept()[0] as accepted:
+            accepted.setblocking(False)
+            for _ in range(turns):
+                await asyncio.sleep(0)
+                with suppress(BlockingIOError, ssl.SSLWantReadError):
+                    received.write(accepted.recv(65_536))
+                    server.do_handshake()
+                accepted.sendall(to_send.read())
+            connecting.cancel()
+            await asyncio.wait([connecting])
+            if not connecting.cancelled():
+                connecting.result()[0].abort()
+
+    event_loop.run(scenario())
+    gc.collect()
+    assert caplog.text == ""
