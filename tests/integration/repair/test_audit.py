@@ -10,6 +10,7 @@ from typing import Any
 from redis.asyncio import Redis
 
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.file_damage import cells, edit
 from tests.waiting import eventually
@@ -43,10 +44,8 @@ async def fill(ring: LocalRing) -> None:
             assert added.exit_code == 0, added.output
         assert (await Cli(ring[name]).call("add", "kills", f"only-{name}", "7")).exit_code == 0
     assert (await Cli(ring["us"]).call("score", "laps", "ann", "61234")).exit_code == 0
-    # All that is to be damaged was read by the other one: it would stumble over it else.
-    await eventually(lambda: cells(file_of(ring, "eu")) == cells(file_of(ring, "us")))
-    for name in ring.agents:
-        await eventually(partial(_all_read, ring, name))
+    # The test edits the tables, so every write must be there, and its peer must have read it.
+    await settled(ring, flushed=True)
 
 
 def _notes(answer: dict[str, Any]) -> set[str]:
@@ -58,12 +57,6 @@ def _notes(answer: dict[str, Any]) -> set[str]:
 async def _clean(ring: LocalRing, name: str) -> bool:
     code, answer = await audit(ring, name)
     return (code, answer["found"]) == (0, 0)
-
-
-async def _all_read(ring: LocalRing, name: str) -> bool:
-    members = json.loads((await Cli(ring[name]).call("ring", "status", "--json")).stdout)["members"]
-    contacts = [member["contact"] for member in members if member["contact"]]
-    return bool(contacts) and all(contact["rows_behind"] == 0 for contact in contacts)
 
 
 async def _knows(ring: LocalRing, name: str, board: str) -> bool:
@@ -127,8 +120,8 @@ async def test_every_difference_is_named_and_mended() -> None:
         assert _notes(answer) <= {"taken from us"}
         for name in ring.agents:
             await eventually(partial(_clean, ring, name))
-        for path in (eu, us):
-            assert held.items() <= cells(path).items()
+        # Repairs reach the tables with the next flush.
+        await eventually(lambda: all(held.items() <= cells(path).items() for path in (eu, us)))
         await redis.aclose()
 
         async def noted() -> bool:
