@@ -19,7 +19,7 @@ from cluster.chaos.ranks import RankServer
 from cluster.commands.final_export import verify
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
-from tests.integration.fixtures.local_ring_rig import SETTINGS, TRACEBACK, ask
+from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, assert_no_traceback
 from tests.integration.fixtures.regions_rig import at
 from tests.waiting import eventually
 
@@ -142,7 +142,7 @@ async def region(request, tmp_path_factory):
         for path in (f"{BOARD}/windows/{YESTERDAY}/final", "/v1/boards/empty/entries"):
             await eventually(partial(status, path), equals=200, poll_s=0.1)
         yield region
-        assert TRACEBACK not in reader.log.read_text()
+        assert_no_traceback(reader.log)
 
 
 def timeless(document):

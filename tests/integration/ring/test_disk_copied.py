@@ -11,9 +11,9 @@ from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
     SUM,
-    TRACEBACK,
     all_met,
     answer,
+    assert_no_traceback,
     define,
     metric,
     refused_start,
@@ -125,7 +125,7 @@ async def test_a_copy_that_was_cut_off_gives_way_and_what_it_took_counts(
             await eventually(exact)
         await shown(session, ring, copy)
         for agent in everybody:
-            assert TRACEBACK not in agent.log.read_text()
+            assert_no_traceback(agent.log)
 
 
 async def start_alone(session: aiohttp.ClientSession, ring: LocalRing, copy: LocalAgent) -> None:

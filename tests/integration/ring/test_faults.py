@@ -26,6 +26,7 @@ from tests.integration.fixtures.local_ring_rig import (
     add,
     all_equal,
     answer,
+    assert_no_traceback,
     define,
     refused_start,
     remount,
@@ -155,7 +156,7 @@ async def test_a_full_disk_refuses_writes_and_serves_reads(
                     return status == 200
 
                 await eventually(taken)
-            assert TRACEBACK not in agent.log.read_text()
+            assert_no_traceback(agent.log)
             await show(session, ring, {"m": 3})
             await ring.stop("a")
 
@@ -374,7 +375,7 @@ async def test_an_agent_whose_own_entry_in_the_ring_is_damaged_starts_and_is_men
         await eventually(is_mended)
         await add(session, ring["a"], "m", 1)
         await show(session, ring, {"m": 6})
-        assert TRACEBACK not in ring["a"].log.read_text()
+        assert_no_traceback(ring["a"].log)
 
 
 async def test_a_start_on_a_disk_that_is_almost_full_never_ends_in_a_traceback(
@@ -399,7 +400,7 @@ async def test_a_start_on_a_disk_that_is_almost_full_never_ends_in_a_traceback(
                 except RingError:
                     assert "disk" in ring["a"].end_of_log
                 await ring.stop("a")
-                assert TRACEBACK not in ring["a"].log.read_text()
+                assert_no_traceback(ring["a"].log)
             (data / "ballast").unlink()
             await ring.start("a")
             await add(session, ring["a"], "m", 1)

@@ -31,7 +31,7 @@ from tests.integration.fixtures.either_client import (
     python,
     typescript,
 )
-from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, TRACEBACK
+from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, assert_no_traceback
 from tests.integration.fixtures.proxy_rig import CADDY, NGINX, reverse_proxy
 from tests.waiting import eventually
 
@@ -209,7 +209,7 @@ async def lose_each_process(tls_folder, *programs):
         for player in players:
             await player.sees(expected)
         for region in regions:
-            assert TRACEBACK not in region.agent.log.read_text() + region.reader.log.read_text()
+            assert_no_traceback(region.agent.log, region.reader.log)
 
 
 @pytest.mark.usefixtures("production_deadlines")
