@@ -1,81 +1,129 @@
-"""Rank estimates with a known error bound, from samples of each shard's sorted set.
+"""Maps a member's position in its own shard to its rank in the window, with an error bound.
 
-The two samples around a score bound its position in that shard, whatever the distribution. Their
-sums bound the rank, and the midpoint is used only if it is close enough to both bounds.
+Samples count, in every shard, the rows that outrank a common list of sort keys, the cuts. That
+gives the exact rank at each cut. In between, the rank is interpolated from the member's current
+position in its shard, so the estimate follows most changes since the samples were taken.
 
-Samples age. The member's live position in its own shard and the recent size of the window reveal
-most changes since they were taken; the read then falls back to an exact rank.
+An estimate is used if either of two bounds is within 1%. The cuts around the member's key bound its
+rank on any distribution. Further down, where cuts are far apart, the bound is statistical: names
+are hashed to shards, so each shard is a random sample of the window.
 """
 
 from __future__ import annotations
 
 import math
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
 
 EXACT_RANKS = 10_000  # ranks up to here are never estimated
-STEP = 1.005  # between sampled positions
-ERROR_MAX = 0.008  # leaves part of the promised 1% for changes that the checks cannot see
+ERROR_MAX = 0.0095
+DEVIATIONS = 4.5  # standard deviations in the statistical bound
+GAP_MIN, GAP_MAX = 0.004, 0.1  # between cuts, relative to their rank
+GAP_DEVIATION = 0.0008  # relative standard deviation of an estimate midway between two cuts
 POSITION_MAX = 100_000_000
+CHECKPOINTS = 32  # at least this many cuts are counted again in the next samples
 
 
 @cache
 def sample_positions(shards: int) -> Sequence[int]:
-    """The zero-based positions to sample in each shard."""
+    """The zero-based positions in one shard whose keys become the cuts."""
     positions = [EXACT_RANKS * 3 // (4 * shards)]
-    while positions[-1] < POSITION_MAX:
-        positions.append(int(positions[-1] * STEP) + 1)
+    while (position := positions[-1]) < POSITION_MAX:
+        gap = min(max(GAP_MIN, 4 * GAP_DEVIATION**2 * position), GAP_MAX)
+        positions.append(position + max(1, round(gap * position)))
     return positions
 
 
-class Sample(NamedTuple):
-    """A shard's size and its sort keys at `sample_positions`. A lower key is better."""
+class Samples(NamedTuple):
+    """The distribution of a window. A lower sort key is better.
 
-    keys: Sequence[int]
-    size: int
+    cuts: distinct sort keys, in ascending order.
+    counts: by shard: 0, the number of rows that outrank each cut, and the shard's size.
+    rates: for each interval between two counts, the rows that pass it per second, relative to its
+        rank. Empty if there were no earlier samples to compare with.
+    """
+
+    cuts: Sequence[int]
+    counts: Sequence[Sequence[int]]
+    rates: Sequence[float] = ()
+
+    def checkpoints(self) -> Sequence[int]:
+        """The cuts that the next samples must include for `with_rates`."""
+        return self.cuts[:: max(1, len(self.cuts) // CHECKPOINTS)]
+
+    def with_rates(self, earlier: Samples, elapsed_s: float) -> Samples:
+        """Add the rates of movement since earlier samples."""
+        keys, rates = [*earlier.checkpoints(), math.inf], []
+        for key in keys:
+            now, then = bisect_left(self.cuts, key) + 1, bisect_left(earlier.cuts, key) + 1
+            changes = [a[now] - b[then] for a, b in zip(self.counts, earlier.counts, strict=True)]
+            # Moves in both directions cancel in the sum, but show in the variance between shards.
+            net = sum(changes)
+            gross = sum((each - net / len(changes)) ** 2 for each in changes)
+            rank = max(EXACT_RANKS, sum(counts[now] for counts in self.counts))
+            rates.append(max(abs(net), gross) / rank / elapsed_s)
+        following = (bisect_left(keys, cut) for cut in (*self.cuts, math.inf))
+        return self._replace(rates=[max(rates[max(0, at - 1) : at + 1]) for at in following])
 
 
 class Histogram:
-    """The samples of all shards. They are not merged, which would block the event loop."""
+    """Estimates ranks from samples that have rates."""
 
-    def __init__(self, samples: Sequence[Sample], *, shared: bool) -> None:
-        self._samples, self._shared = samples, shared
-        self._positions = sample_positions(len(samples))
-        self._total = sum(sample.size for sample in samples)
-        self._bounds: dict[tuple[int, float], tuple[int, int]] = {}
+    def __init__(self, samples: Samples, *, shared: bool) -> None:
+        self._cuts, self._counts, self._rates = samples
+        self._shared = shared
+        self._ahead = [*map(sum, zip(*samples.counts, strict=True))]
 
-    def _ahead_of(self, best: int, worst: float) -> tuple[int, int]:
-        """The least and the most rows that outrank a row whose key is in this range."""
-        if (best, worst) not in self._bounds:
-            search, least, most = bisect_left if self._shared else bisect_right, 0, 0
-            for keys, size in self._samples:
-                start, end = bisect_left(keys, best), search(keys, worst)
-                least += self._positions[start - 1] + 1 if start else 0
-                most += self._positions[end] if end < len(keys) else size
-            self._bounds[best, worst] = least, most
-        return self._bounds[best, worst]
+    def estimate(
+        self, shard: int, rows: Iterable[tuple[int, int]], sizes: Mapping[int, int], age_s: float
+    ) -> list[int] | None:
+        """Estimate the ranks of rows of one shard; None if any must be read exactly.
 
-    def estimate(self, key: int, shard: int, local_rank: int, total: int) -> int | None:
-        """Estimate a member's rank; None if it must be read exactly.
+        A higher local rank always gets a higher estimate.
 
         Args:
-            local_rank: the member's current rank within its own shard.
-            total: the current size of the window.
+            rows: each row's sort key and its current rank within the shard.
+            sizes: of all shards, at one recent moment.
         """
-        keys = self._samples[shard].keys
-        at = bisect_left(self._positions, local_rank - 1, hi=len(keys))
-        if not at or bisect_right(keys, key) < at - 2 or bisect_left(keys, key) > at + 2:
-            return None  # near the top, or too far from where its key was sampled
-        if self._shared and keys[at - 1] < key and [*keys[at : at + 2]] == [key, key]:
-            least, most = self._ahead_of(key, key)
-        else:
-            # The bounds cover both the member's key and the keys that were sampled around its
-            # position, so they widen with any movement in its shard since then.
-            worst = max(key, keys[at]) if at < len(keys) else math.inf
-            least, most = self._ahead_of(min(key, keys[at - 1]), worst)
-        error = (most - least + 1) // 2 + abs(total - self._total)
-        if least * (1 - ERROR_MAX) < EXACT_RANKS or error > ERROR_MAX * least:
-            return None
-        return min(total, (least + most) // 2 + 1)
+        counts, ahead, shards = self._counts[shard], self._ahead, len(self._counts)
+        growth = sum(sizes.values()) - ahead[-1]
+        # The growth that this shard does not reflect, for example because it has stalled.
+        skew = abs(growth - shards * (sizes[shard] - counts[-1]))
+        ranks = []
+        for key, local_rank in rows:
+            rank, variance = self._interpolate(counts, local_rank)
+            start = bisect_right(self._cuts, key)
+            end = start if self._shared and start and self._cuts[start - 1] == key else start + 1
+            moved = max(
+                rank * self._rates[start] * age_s,
+                rank * abs(growth) / max(1, ahead[-1]),
+                shards * max(counts[start] + 1 - local_rank, local_rank - 1 - counts[end]),
+            )
+            by_key = max(rank - ahead[start], ahead[end] + 1 - rank) + 2 * moved
+            by_position = DEVIATIONS * math.sqrt(variance + 2 * shards * moved)
+            error = min(by_key, by_position) + skew
+            if rank - error <= EXACT_RANKS or error > ERROR_MAX * rank:
+                return None
+            ranks.append(rank)
+        return ranks
+
+    def _interpolate(self, counts: Sequence[int], local_rank: int) -> tuple[int, float]:
+        """The expected rank of a shard's row at the time of sampling, and its variance."""
+        ahead, shards, at = self._ahead, len(self._counts), bisect_left(counts, local_rank)
+        if at == len(counts):
+            offset = shards * (local_rank - counts[-1])
+            return ahead[-1] + offset, shards * offset
+        gap, local_gap = ahead[at] - ahead[at - 1] + 1, counts[at] - counts[at - 1] + 1
+        offset = (local_rank - counts[at - 1]) * gap // local_gap
+        variance = max(shards, gap / local_gap) * (offset * (gap - offset) / gap + shards)
+        if gap > 2 * GAP_MAX * ahead[at]:
+            variance *= 4  # a large tie is in name order, and consecutive names hash less evenly
+        # A shard is not a random sample where it has missed writes. Interpolating the two adjacent
+        # cuts, whose ranks are known, reveals about half of the resulting error.
+        for cut in range(max(1, at - 1), min(at + 1, len(counts) - 1)):
+            share = (counts[cut] - counts[cut - 1]) / (counts[cut + 1] - counts[cut - 1])
+            miss = ahead[cut - 1] + share * (ahead[cut + 1] - ahead[cut - 1]) - ahead[cut]
+            variance = max(variance, (2 * miss / DEVIATIONS) ** 2)
+        return ahead[at - 1] + offset, variance

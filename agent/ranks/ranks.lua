@@ -222,20 +222,21 @@ local function anchored(step)
   end
   local slices, ahead = {}, 0
   local composite, composite_b = stored, stored and b
-  for _, set in ipairs(kind == 'local_rank' and {home} or sets) do
+  local has_slices = kind == 'around' or kind == 'local_around'
+  for _, set in ipairs((kind == 'local_rank' or kind == 'local_around') and {home} or sets) do
     if stored or set ~= home then
       if set.b ~= composite_b then
         composite, composite_b = string.format('%.17g', recode(score, tie, b, set.b)), set.b
       end
       local count
-      if kind == 'better' or (shared and kind ~= 'around') then
+      if kind == 'better' or (shared and not has_slices) then
         count = count_better(set, composite)
       elseif set == home then
         count = call(RANK, set.key, member)
       else
         count = count_before(set, composite, member)
       end
-      if kind == 'around' then
+      if has_slices then
         slices[#slices + 1] = slice_around(set, count, above, below)
       end
       ahead = ahead + count
@@ -313,13 +314,13 @@ local function shown_in(set)
 end
 
 -- Notes the members of a part for the lookup of details and profiles. A split read does not know
--- yet which rows of its slices it will show.
+-- yet which rows of its slices it will show, unless they are all from one shard.
 local function note_shown(part, step)
-  if step.kind ~= 'range' and step.kind ~= 'around' then
+  if step.kind ~= 'range' and step.kind ~= 'around' and step.kind ~= 'local_around' then
     if part[OWN_KEY] then
       table.insert(shown_in(step.home), step.subject)
     end
-  elseif not is_split then
+  elseif not is_split or step.kind == 'local_around' then
     if #part[SLICES] > 1 and not step.is_narrowed then
       narrow(part, step)
     end
@@ -348,6 +349,10 @@ for i, fields in ipairs(steps) do
       end
       local index = string.format('%d', position)
       parts[k] = call(RANGE, home.key, index, index, 'WITHSCORES')[2]
+    end
+  elseif kind == 'counts' then
+    for k, cut in ipairs(home and subject or {}) do
+      parts[k] = count_better(home, string.format('%.17g', recode(cut[1], cut[2], declared_b, home.b)))
     end
   elseif is_grouped then
     parts = group_step(step, sets, low, shared)

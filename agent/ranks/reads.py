@@ -138,10 +138,16 @@ class Ranks:
         return view
 
     async def estimate(
-        self, board_window: BoardWindow, member: str, *, profiles: bool = False
+        self, board_window: BoardWindow, member: str, neighbors: int = 0, *, profiles: bool = False
     ) -> View:
-        """A member without neighbors; over several shards its rank may be an estimate."""
-        return await self.member(board_window, member, 0, profiles=profiles)
+        """As `member`, but over several shards the ranks may be estimates."""
+        return await self.member(board_window, member, neighbors, profiles=profiles)
+
+    async def estimates(
+        self, board_window: BoardWindow, members: Sequence[str], *, profiles: bool = False
+    ) -> list[View]:
+        """As `members`, but over several shards the ranks may be estimates."""
+        return await self.members(board_window, members, profiles=profiles)
 
     def members(
         self,

@@ -8,84 +8,122 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import accumulate
+from statistics import median
 from typing import NamedTuple
 
 import msgspec
 
 from agent.boards.catalog import BoardWindow
 from agent.ranks.client import RankClient
-from agent.ranks.histogram import Histogram, Sample, sample_positions
+from agent.ranks.histogram import Samples, sample_positions
 from agent.ranks.keys import Keys, least_as_of, meta_of
 from agent.ranks.scripts import Script
 from agent.ranks.sorted_sets import SortedSets
 from agent.ranks.steps import Step
 
-FORMAT = 1  # part of the key; change it with `_Stored` or the sampled positions
-REFRESH_MS, AGE_MAX_MS = 3_500, 5_000  # of samples: when they are replaced, and when they expire
+FORMAT = 2  # part of the key; change it with `Samples`
+AGE_MAX_MS = 5_000
+# Samples are replaced once a typical rank has moved by MOVEMENT_MAX, within these limits.
+REFRESH_MIN_MS, REFRESH_MS, MOVEMENT_MAX = 500, 3_500, 0.005
 CLAIM_MS = 2_000  # after which another process samples instead
-# A call samples one shard, so that Redis serves reads in between. An overloaded process would not
-# finish in time that way, so after HURRY_S it samples the rest in a few calls.
-HURRY_S, HURRIED_CALLS = 0.5, 4
+# Calls are short, so that Redis serves reads in between. An overloaded process would not finish in
+# time that way, so after HURRY_S it counts the remaining shards in a few calls.
+LOOKUPS_MAX, HURRY_S, HURRIED_CALLS = 128, 0.75, 4
 SHARE = Script("samples.lua")
 
-
-class _Stored(NamedTuple):
-    sample: Sample
-    as_of: dict[str, int | None]
+_AsOf = Mapping[str, int | None]
 
 
 class Sampled(NamedTuple):
-    """A histogram, what it includes, and when sampling began by this process's clock."""
+    """Samples, what they include, and when sampling began by this process's clock."""
 
-    histogram: Histogram
-    as_of: Mapping[str, int | None]
+    samples: Samples
+    as_of: _AsOf
     taken_s: float
+
+    @property
+    def due_s(self) -> float:
+        """When the samples should be replaced."""
+        rates = self.samples.rates
+        interval_ms = 1000 * MOVEMENT_MAX / max(median(rates), 1e-9) if rates else 0
+        return self.taken_s + min(max(REFRESH_MIN_MS, interval_ms), REFRESH_MS) / 1000
 
 
 async def fetch_samples(
-    sets: SortedSets, client: RankClient, board_window: BoardWindow, clock: Callable[[], float]
+    sets: SortedSets,
+    client: RankClient,
+    board_window: BoardWindow,
+    latest: Sampled | None,
+    clock: Callable[[], float],
 ) -> Sampled | None:
-    """Load recent samples, or take new ones; None while another process is taking them.
+    """Load the shared samples, and replace them if they are due and no other process does.
 
+    `latest` are the caller's own, which serve for comparison if Redis has none.
     Raises as `SortedSets.read` and `RankClient`.
     """
     meaning = repr((FORMAT, sets.owners, board_window.encoding.b, meta_of(board_window)))
     digest = hashlib.sha256(meaning.encode()).hexdigest()[:16]
     key = Keys().samples(board_window.board.name, board_window.redis_id, digest)
     ((node, _),) = await client.by_node([0])
-    taken_s, stored = clock(), list[_Stored]()
-    ttl_ms, packed, is_claimed = await SHARE.call(
-        node, (key, f"{key}:claim"), ("get", AGE_MAX_MS - REFRESH_MS, CLAIM_MS)
-    )
-    if is_claimed:
-        return None
+    keys, started_s = (key, f"{key}:claim"), clock()
+    ttl_ms, packed, is_due = await SHARE.call(node, keys, ("get", CLAIM_MS))
     with suppress(msgspec.DecodeError):
-        stored = msgspec.msgpack.decode(packed, type=list[_Stored])
-    if len(stored) == len(sets.shards) and ttl_ms <= AGE_MAX_MS:
-        taken_s -= (AGE_MAX_MS - ttl_ms) / 1000
-    else:
-        stored = []
-        while rest := sets.shards[len(stored) :]:
-            count = 1 if clock() < taken_s + HURRY_S else max(1, len(sets.shards) // HURRIED_CALLS)
-            stored += await _sample(sets, board_window, rest[:count])
-        if (ttl_ms := int(AGE_MAX_MS - 1000 * (clock() - taken_s))) > 0:
-            await SHARE.call(node, (key,), ("put", ttl_ms, msgspec.msgpack.encode(stored)))
-    histogram = Histogram(
-        [each.sample for each in stored], shared=board_window.encoding.ties == "shared"
-    )
-    return Sampled(histogram, least_as_of(*(each.as_of for each in stored)), taken_s)
+        samples, as_of = msgspec.msgpack.decode(packed, type=tuple[Samples, _AsOf])
+        if 0 < ttl_ms <= AGE_MAX_MS and _is_well_formed(samples, len(sets.shards)):
+            latest = Sampled(samples, as_of, started_s - (AGE_MAX_MS - ttl_ms) / 1000)
+    if not is_due:
+        return latest
+    sampled = await _sample(sets, board_window, latest, clock)
+    if (ttl_ms := int(AGE_MAX_MS - 1000 * (clock() - sampled.taken_s))) > 0:
+        due_ms = max(1, int(1000 * (sampled.due_s - clock())))
+        await SHARE.call(node, keys, ("put", ttl_ms, due_ms, msgspec.msgpack.encode(sampled[:2])))
+    return sampled
+
+
+def _is_well_formed(samples: Samples, shards: int) -> bool:
+    lengths = [len(counts) - 1 for counts in samples.counts]
+    return lengths == [len(samples.cuts) + 1] * shards and len(samples.rates) in (0, lengths[0])
 
 
 async def _sample(
-    sets: SortedSets, board_window: BoardWindow, shards: Sequence[int]
-) -> list[_Stored]:
-    steps = [Step("sample", shard, sample_positions(len(sets.shards))) for shard in shards]
-    reading = await sets.read(sets.source(board_window), steps, shards=shards)
-    stored, sign = [], 1 if board_window.encoding.low else -1
-    for shard, scores in zip(shards, reading.results, strict=True):
-        keys, its_set = (
-            [sign * reading.composite(shard, each) for each in scores],
-            reading.sets[shard],
-        )
-        stored.append(_Stored(Sample(keys, its_set.size), dict(its_set.as_of)))
-    return stored
+    sets: SortedSets, board_window: BoardWindow, earlier: Sampled | None, clock: Callable[[], float]
+) -> Sampled:
+    taken_s, source, encoding = clock(), sets.source(board_window), board_window.encoding
+    cuts = await _choose_cuts(sets, board_window)
+    cuts = sorted({*cuts, *(earlier.samples.checkpoints() if earlier else ())})
+    anchors = [divmod(cut if encoding.low else -cut, 1 << encoding.b) for cut in cuts]
+    counts, times = list[Sequence[int]](), []
+    while rest := sets.shards[len(counts) :]:
+        shards, size = rest[:1], LOOKUPS_MAX
+        if clock() >= taken_s + HURRY_S:
+            shards, size = rest[: max(1, len(sets.shards) // HURRIED_CALLS)], len(cuts) + 1
+        parts, sizes = [[0] for _ in shards], dict[int, int]()
+        for start in range(0, max(1, len(cuts)), size):
+            steps = [Step("counts", shard, anchors[start : start + size]) for shard in shards]
+            reading = await sets.read(source, steps, shards=shards)
+            times.append(reading.as_of)
+            sizes = {shard: each.size for shard, each in reading.sets.items()}
+            for part, result in zip(parts, reading.results, strict=True):
+                part.extend(result or [0] * len(steps[0].subject))  # a shard without a set
+        for shard, part in zip(shards, parts, strict=True):
+            # Rows may have left between two calls.
+            counts.append([*accumulate((*part, sizes[shard]), max)])
+    samples = Samples(cuts, counts)
+    if earlier and taken_s > earlier.taken_s:
+        samples = samples.with_rates(earlier.samples, taken_s - earlier.taken_s)
+    return Sampled(samples, least_as_of(*times), taken_s)
+
+
+async def _choose_cuts(sets: SortedSets, board_window: BoardWindow) -> list[int]:
+    """The sort keys at `sample_positions` in the largest shard."""
+    source, sign = sets.source(board_window), 1 if board_window.encoding.low else -1
+    by_shard = (await sets.read(source, ())).sets
+    shard = max(by_shard, key=lambda each: by_shard[each].size)
+    positions = [each for each in sample_positions(len(by_shard)) if each < by_shard[shard].size]
+    cuts = []
+    for start in range(0, len(positions), LOOKUPS_MAX):
+        step = Step("sample", shard, positions[start : start + LOOKUPS_MAX])
+        reading = await sets.read(source, [step], shards=[shard])
+        cuts += [sign * reading.composite(shard, each) for each in reading.results[0]]
+    return cuts

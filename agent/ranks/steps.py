@@ -35,17 +35,19 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 
     range: a slice of each set, which skips `above` rows and has up to `below`, for the page at the
         offset `subject`.
-    around: a slice of each set, with `above` rows before the anchor and `below` after it.
+    around, local_around: a slice of each set or only of `home`, with `above` rows before the anchor
+        and `below` after it.
     rank, local_rank: how many rows outrank the anchor, in all shards or only in `home`.
     better: how many rows have a better composite than the anchor.
     scores: the composites of the members `subject` in shard `home`.
     lookup: only the details and profiles of those members.
     sample: the composites at the positions `subject` in shard `home`.
+    counts: how many rows of shard `home` are better than each (score, tie) in `subject`.
     groups: the name, size and vacant seats of up to `below` groups that follow the value `subject`.
 
     The anchor is the row of the member `subject`, or else the one given by `score` and `tie`.
 
-    The first five kinds return one `Part` per script call, or none for an unranked member.
+    The first six kinds return one `Part` per script call, or none for an unranked member.
     """
 
     kind: str

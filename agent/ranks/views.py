@@ -29,7 +29,7 @@ class View(msgspec.Struct):
     total: the size of the window or group. first: how many members precede the first row.
     ranks: of the rows, from 1. With ties `shared`, equal scores share the best (1, 2, 2, 4).
     member_at: the index of the requested member's row; None if it is not ranked.
-    exact: false if the rank is an estimate.
+    exact: false if the ranks are estimates. The rows are then consecutive only within one shard.
     vacant_seats: the members of a division that are not ranked, such as banned ones.
     """
 
@@ -68,7 +68,7 @@ class View(msgspec.Struct):
 
 
 def view_of(reading: Reading, step: Step, parts: Sequence[Part]) -> View:
-    """The view that a step of the kinds `range`, `around`, `rank` or `local_rank` requested."""
+    """The view that a `range`, `around` or `rank` step requested, or a local one."""
     view = View(reading, reading.total)
     if step.group is not None:
         if not parts or step.group.name not in (b"", parts[0].group):
@@ -80,7 +80,7 @@ def view_of(reading: Reading, step: Step, parts: Sequence[Part]) -> View:
         return view
     key = parts[0].own_key
     own = (reading.composite(step.home, key), step.subject, step.home) if key else None
-    if step.kind in ("range", "around"):
+    if step.kind in ("range", "around", "local_around"):
         _select(view, step, [each for part in parts for each in part.slices], own)
     elif own:
         ahead = sum(part.ahead for part in parts)

@@ -1,8 +1,9 @@
 """A reader's exact and estimated ranks over sorted sets that the test writes itself."""
 
 import asyncio
-from bisect import bisect_left
-from contextlib import AsyncExitStack, suppress
+import math
+from bisect import bisect_left, insort
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
@@ -11,14 +12,22 @@ import pytest
 
 from agent.errors import Unavailable
 from agent.ranks.client import ACL_RULES, RankClient
-from agent.ranks.estimates import CHECK_MAX_S, READS_MIN, EstimatingRanks
+from agent.ranks.estimates import CHECK_MAX_S, CHECK_S, READS_MIN, EstimatingRanks
 from agent.ranks.histogram import EXACT_RANKS
 from agent.ranks.keys import Claim, Keys, Watermark, meta_of
-from agent.ranks.samples import AGE_MAX_MS, HURRIED_CALLS, HURRY_S, fetch_samples
+from agent.ranks.samples import (
+    AGE_MAX_MS,
+    HURRIED_CALLS,
+    HURRY_S,
+    LOOKUPS_MAX,
+    REFRESH_MIN_MS,
+    REFRESH_MS,
+    fetch_samples,
+)
+from agent.ranks.scripts import RANKS
 from agent.shards import name_of_shard, shard_of
 from cluster.local_ring import rank_servers
 from tests.integration.fixtures.projection_rig import NOW_MS
-from tests.waiting import eventually
 
 SHARDS = 8
 LARGE = {f"m{n}": n // 5 for n in range(20_000)}
@@ -51,18 +60,20 @@ class Region:
     async def estimating(self, url=None, member=FAR):
         """A reader that has samples, and no longer refreshes them."""
         ranks = self.reader(url)
-
-        async def is_estimated():
-            return not (await ranks.estimate(self.placed, member)).exact
-
-        task = asyncio.create_task(ranks.run())
-        try:
-            await eventually(is_estimated)
-        finally:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
+        for now_s in (self.now_s - REFRESH_MIN_MS / 1000, self.now_s):
+            self.now_s = now_s
+            for _ in range(READS_MIN + 1):
+                assert (await ranks.estimate(self.placed, member)).exact
+            await self.refresh(ranks)
+        assert not (await ranks.estimate(self.placed, member)).exact
         return ranks
+
+    async def refresh(self, ranks):
+        """Take the samples that are due. Shared ones are deleted, as they age by Redis's clock."""
+        while not ranks._due.empty():
+            for key in await self.command(0, "KEYS", "tr:*:samples:*"):
+                await self.command(0, "UNLINK", key)
+            await ranks._refresh(ranks._due.get_nowait())
 
     async def command(self, shard, *parts):
         ((node, _),) = await self.redis.by_node([shard])
@@ -182,11 +193,135 @@ async def test_an_estimate_reads_one_shard_and_has_the_age_of_its_samples(region
     assert (unranked.member, unranked.total) == (None, len(LARGE))
     await region.write({})
     assert (await ranks.estimate(region.placed, FAR)).as_of == {"eu": 1}
-    for region.now_s in (AGE_MAX_MS / 2000, AGE_MAX_MS / 1000):
-        assert (await ranks.estimate(region.placed, FAR)).exact  # checks the other shards
+    region.now_s = AGE_MAX_MS / 2000
+    assert not (await ranks.estimate(region.placed, FAR)).exact
+    region.now_s = AGE_MAX_MS / 1000
     for _ in range(2 * READS_MIN):
         view = await ranks.estimate(region.placed, FAR)
         assert (view.exact, view.as_of) == (True, {"eu": 2})
+
+
+@pytest.mark.parametrize("split", [False, True])
+async def test_neighbors_and_batches_read_only_their_members_shards(region, split):
+    await region.fill(LARGE)
+    ranks, top = await region.estimating(), region.expected()[0][1]
+    ranks.sets.must_split = split
+    commands = await region.commands_of(ranks.estimate(region.placed, FAR, 2))
+    assert (commands["evalsha"], commands["hmget"], commands["zrevrange"]) == (1, 1, 1)
+    commands = await region.commands_of(ranks.estimates(region.placed, [FAR, "m2001", "m2002"]))
+    assert (commands["zrevrank"], commands.get("zcount")) == (3, None)
+    views = await ranks.estimates(region.placed, [FAR, top, "unranked", FAR])
+    assert [view.member and (view.member.member, view.exact) for view in views] == [
+        (FAR, False),
+        (top, True),
+        None,
+        (FAR, False),
+    ]
+
+
+class Game:
+    """Players who join and add points at fixed rates, with their ranks from one sorted list."""
+
+    def __init__(self, region, joins_per_s, plays_per_s):
+        self.region, self.rates = region, (joins_per_s, plays_per_s)
+        self.random, self.scores, self.order = Random(5), [], []
+
+    def key(self, player):
+        return self.scores[player], b"%d" % player
+
+    async def play(self, seconds):
+        joins, plays = (int(rate * seconds) for rate in self.rates)
+        players = self.random.sample(range(len(self.scores)), min(plays, len(self.scores)))
+        for player in players:
+            del self.order[bisect_left(self.order, self.key(player))]
+        players += range(len(self.scores), len(self.scores) + joins)
+        self.scores += [0] * joins
+        for player in players:
+            self.scores[player] += int(self.random.lognormvariate(6, 1))
+        if self.order:
+            for player in players:
+                insort(self.order, self.key(player))
+        else:
+            self.order = sorted(map(self.key, players))
+        await self.region.write({str(player): self.scores[player] for player in players})
+
+    def rank(self, player):
+        encoding, key = self.region.placed.encoding, self.key(player)
+        if encoding.ties == "shared":
+            key = (key[0] + (not encoding.low),)
+        ahead = bisect_left(self.order, key)
+        return ahead + 1 if encoding.low else len(self.order) - ahead + (len(key) == 1)
+
+    async def check(self, ranks, reads):
+        """Check random reads with neighbors, and return whether each far one was estimated."""
+        players = self.random.sample(range(len(self.scores)), reads)
+        placed, estimated = self.region.placed, []
+        views = await asyncio.gather(*(ranks.estimate(placed, str(each), 2) for each in players))
+        for player, view in zip(players, views, strict=True):
+            rows = [int(entry.member) for entry in view.entries]
+            expected = [*map(self.rank, rows)]
+            assert rows[view.member_at] == player
+            assert [entry.score for entry in view.entries] == [self.scores[row] for row in rows]
+            assert [*view.ranks] == pytest.approx(expected, rel=0 if view.exact else 0.01)
+            assert [*map(sorted({*view.ranks}).index, view.ranks)] == [
+                *map(sorted({*expected}).index, expected)
+            ]
+            assert expected == sorted(expected)
+            assert view.ranks[-1] <= view.total
+            assert view.exact or expected[0] > EXACT_RANKS
+            if self.rank(player) > EXACT_RANKS:
+                estimated.append(not view.exact)
+        return estimated
+
+
+@pytest.mark.parametrize(
+    ("age_s", "ties", "order", "share_min"),
+    [
+        (60, "member", "high", 0.3),
+        (60, "shared", "low", 0.3),
+        (3_600, "shared", "high", 0.9),
+    ],
+)
+async def test_estimates_stay_within_1_percent_while_a_window_grows(
+    region, age_s, ties, order, share_min
+):
+    await region.fill({}, ties=ties, order=order)
+    game, ranks = Game(region, 100_000 / age_s, 100_000 / age_s), region.reader()
+    await game.play(age_s)
+    estimated = []
+    for _ in range(16):
+        region.now_s += 0.25
+        await game.play(0.25)
+        estimated += await game.check(ranks, 60)
+        await region.refresh(ranks)
+    assert sum(estimated[200:]) / len(estimated[200:]) > share_min
+
+
+async def test_estimates_stop_while_the_other_shards_do_not_respond(region, monkeypatch):
+    await region.fill(LARGE)
+    ranks, fetch = await region.estimating(), RANKS.call
+    hanging, failure = asyncio.Event(), asyncio.Event()
+
+    async def call(client, keys, arguments):
+        if Keys(OTHER).watermark.encode() in keys:
+            hanging.set()
+            await failure.wait()
+            raise TimeoutError
+        return await fetch(client, keys, arguments)
+
+    monkeypatch.setattr(RANKS, "call", call)
+    region.now_s += CHECK_S
+    check = asyncio.create_task(ranks.estimate(region.placed, FAR))
+    await hanging.wait()
+    assert not (await ranks.estimate(region.placed, FAR)).exact
+    failure.set()
+    with pytest.raises(Unavailable):
+        await check
+    region.now_s += CHECK_MAX_S
+    for read in (ranks.estimate(region.placed, FAR, 2), ranks.estimates(region.placed, [FAR])):
+        with pytest.raises(Unavailable) as raised:
+            await read
+        assert raised.value.code == "rank_store_down"
 
 
 @pytest.mark.parametrize("key", ["wm", "b:all", "b:all:meta"])
@@ -212,33 +347,75 @@ async def test_a_lost_key_fails_exact_reads_at_once_and_estimates_within_a_secon
 
 async def test_processes_share_samples(region, monkeypatch):
     def fetch():
-        return fetch_samples(region.reader().sets, region.redis, region.placed, region.clock)
+        return fetch_samples(region.reader().sets, region.redis, region.placed, None, region.clock)
 
-    for name, ms in (("AGE_MAX_MS", 900_000), ("REFRESH_MS", 600_000), ("CLAIM_MS", 600_000)):
-        monkeypatch.setattr(f"agent.ranks.samples.{name}", ms)
+    for name in ("REFRESH_MIN_MS", "REFRESH_MS", "CLAIM_MS"):
+        monkeypatch.setattr(f"agent.ranks.samples.{name}", 600_000)
+    monkeypatch.setattr("agent.ranks.samples.AGE_MAX_MS", 900_000)
     await region.fill(LARGE)
     redis = region.agent.redis
     assert "zrevrange" in await region.commands_of(fetch())
     assert "zrevrange" not in await region.commands_of(fetch())
     key, claim = sorted(await redis.keys("tr:*"))
     await redis.pexpire(key, 800_000)
-    assert (await fetch()).taken_s <= -100
-    await redis.pexpire(key, 200_000)
-    assert await fetch() is None
+    shared = await fetch()
+    assert (shared.taken_s <= -100, shared.samples.rates) == (True, [])
     await redis.unlink(claim)
     await region.write({})
-    assert (await fetch()).as_of == {"eu": 2}
+    replaced = await fetch()
+    assert (replaced.as_of, {*replaced.samples.rates}) == ({"eu": 2}, {0})
     await redis.set(key, "corrupt", keepttl=True)
+    assert await fetch() is None
+    await redis.unlink(claim)
     assert "zrevrange" in await region.commands_of(fetch())
+
+
+async def test_samples_are_due_sooner_while_ranks_move(region):
+    async def sample_after(scores, earlier):
+        region.now_s += 1
+        await region.write(scores)
+        await region.redis.command("UNLINK", "none", *await region.agent.redis.keys("tr:*"))
+        sets = region.reader().sets
+        return await fetch_samples(sets, region.redis, region.placed, earlier, region.clock)
+
+    await region.fill(LARGE)
+    first = await sample_after({}, None)
+    steady = await sample_after({}, first)
+    moving = await sample_after({f"new{n}": 9_999 for n in range(500)}, steady)
+    intervals_ms = [1000 * (each.due_s - each.taken_s) for each in (first, steady, moving)]
+    assert intervals_ms == [REFRESH_MIN_MS, REFRESH_MS, REFRESH_MIN_MS]
+
+
+async def test_a_sampling_call_makes_a_bounded_number_of_lookups(region, monkeypatch):
+    await region.fill({f"m{n}": n for n in range(40_000)})
+    sets, lookups = region.reader().sets, []
+    read = sets.read
+
+    def counting(source, steps, **options):
+        lookups.append(sum(len(step.subject) for step in steps))
+        return read(source, steps, **options)
+
+    monkeypatch.setattr(sets, "read", counting)
+    sampled = await fetch_samples(sets, region.redis, region.placed, None, region.clock)
+    assert max(lookups) == LOOKUPS_MAX < len(sampled.samples.cuts)
+    ahead = [*map(sum, zip(*sampled.samples.counts, strict=True))]
+    scores = [-cut >> region.placed.encoding.b for cut in sampled.samples.cuts]
+    assert ahead == [0, *(39_999 - score for score in scores), 40_000]
 
 
 async def test_a_slow_process_samples_several_shards_per_call(region):
     await region.fill(LARGE)
-    ranks, times_s = region.reader(), iter([0.0])
+    ranks, times_s = region.reader(), iter([0.0, 0.0])
     await ranks.member(region.placed, FAR, 0)
-    fetch = fetch_samples(ranks.sets, region.redis, region.placed, lambda: next(times_s, HURRY_S))
-    assert (await region.commands_of(fetch))["evalsha"] == HURRIED_CALLS + 2  # to claim and store
-    assert await assert_estimates(region, await region.estimating()) > 0.9
+    parts = ranks.sets, region.redis, region.placed, None
+    expected = (await fetch_samples(*parts, region.clock)).samples
+    await region.agent.redis.unlink(*await region.agent.redis.keys("tr:*"))
+
+    async def sample():
+        assert (await fetch_samples(*parts, lambda: next(times_s, HURRY_S))).samples == expected
+
+    other_calls = 3 + math.ceil(len(expected.cuts) / LOOKUPS_MAX)  # claim, sizes, store, cuts
+    assert (await region.commands_of(sample()))["evalsha"] == HURRIED_CALLS + other_calls
 
 
 @pytest.mark.parametrize("restriction", ["documented ACL", "no SET", "full"])
