@@ -155,6 +155,7 @@ class ApiSection:
     shard_read_s: float = 1.0
     cache_top_pages: bool = True
     player_reads_per_s: int = 0
+    ranks: str = "exact"
 
 
 @dataclass(frozen=True, slots=True)
@@ -380,6 +381,8 @@ def _check(config: Config) -> None:
         raise ConfigError(
             "redis.read", f"expected 'primary' or 'replica', got {config.redis.read!r}"
         )
+    if config.api.ranks not in ("exact", "estimated"):
+        raise ConfigError("api.ranks", f"expected 'exact' or 'estimated', got {config.api.ranks!r}")
     if redis == EMBEDDED and not 0 <= config.redis.port < 2**16:
         raise ConfigError("redis.port", f"{config.redis.port} is outside 0..65535")
     _check_origins(config)

@@ -65,6 +65,9 @@ GENERATION = Query("generation", "integer", "Board generation. Defaults to the c
 RANK_WINDOW = Query(
     "window", "string", "Window name or ID for `rank=true`. Defaults to the board's first window."
 )
+RANK_EXACT = Query(
+    "exact", "boolean", "With `rank=true`, `true` forbids the estimates that `api.ranks` allows."
+)
 RANK = Query(
     "rank",
     "boolean",
@@ -119,7 +122,7 @@ EXACT = Query(
     "exact",
     "boolean",
     "`false` allows an estimated rank far down a sharded board; `true` forbids it. By default,"
-    " ranks are estimated only during overload.",
+    " ranks are estimated with the setting `api.ranks`, and during overload.",
 )
 DETAILS = Query(
     "details",

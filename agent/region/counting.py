@@ -37,8 +37,9 @@ class EntryAnswer(msgspec.Struct):
     the event time. `superseded` lists windows in which another entry wins: a newer one (`latest`)
     or one at least as good (`best`). `duplicate` means that the idempotency key was already
     counted, at `counted_at`. `rounded` abbreviates counts for display (12K). `rank` is included if
-    it was requested and available in time. `board_closed` means that the entry has `skip_closed`
-    and was skipped, because no window of its board accepts it.
+    it was requested and available in time, with `exact: false` if it is an estimate. `board_closed`
+    means that the entry has `skip_closed` and was skipped, because no window of its board accepts
+    it.
     """
 
     member: str
@@ -50,6 +51,7 @@ class EntryAnswer(msgspec.Struct):
     rounded: dict[str, str] | UnsetType = UNSET
     rank: int | UnsetType = UNSET
     board_closed: bool | UnsetType = UNSET
+    exact: bool | UnsetType = UNSET
 
 
 class Counted(NamedTuple):

@@ -24,7 +24,7 @@ from agent.service.groups import page_group
 from agent.service.profile_rows import add_profiles
 from agent.service.rank_change import compare_ranks
 from agent.service.rank_rows import entries_of
-from agent.service.ranks import member_answer, member_answers, page_answer
+from agent.service.ranks import member_answer, member_answers, must_be_exact, page_answer
 from agent.service.services import RankServices
 
 READS_MAX = 100
@@ -58,6 +58,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     reads, and `group_of` selects the page of that member's group.
     With `final`, returns the certified rank, score and band of `member`.
     `compare` adds the ranks in a certified window, as in the single reads.
+    `exact` forbids or allows an estimate of `member`'s rank; by default, `api.ranks` decides.
     """
 
     board: str
@@ -72,6 +73,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     final: bool = False
     group_of: Name | None = None
     compare: str | None = None
+    exact: bool | None = None
 
     @property
     def rows(self) -> int:
@@ -114,7 +116,7 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
         raise TooLarge(f"reads: {friends} `members` in total; the maximum is {AMONG_MAX}")
     groups: dict[object, list[int]] = {}  # plain ranks are read together, by window
     for at, read in enumerate(reads):
-        subject = read.board, read.window, read.compare, read.profiles
+        subject = read.board, read.window, read.compare, read.profiles, read.exact
         groups.setdefault(subject if read.is_plain_rank else at, []).append(at)
     answers: list[object] = [None] * len(reads)
     rows = sum(read.rows for read in reads)
@@ -170,6 +172,7 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
             read.member,
             read.neighbors,
             previous=read.previous,
+            exact=must_be_exact(services, read.exact, after, read.neighbors),
             group=read.group,
             compare=read.compare,
             profiles=read.profiles,
@@ -217,6 +220,7 @@ async def _members(context: RankContext, reads: Sequence[Read], after: str | Non
             board_window,
             [*names.values()],
             reads[0].compare,
+            exact=must_be_exact(context.services, reads[0].exact, after),
             profiles=reads[0].profiles,
         )
     except Refused as error:

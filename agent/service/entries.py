@@ -52,6 +52,7 @@ class WriteEntries(WriteRequest):
     entries: Entry | list[Entry]
     rank: bool = False
     window: str | None = None
+    exact: bool | None = None
 
 
 @action("submit", writes=True)
@@ -127,9 +128,12 @@ async def _add_ranks(services: RankServices, request: WriteEntries, counted: Cou
     """Add each member's new rank to the answers, if Redis includes the write in time."""
     accepted = [answer for answer in counted.answers if answer is not None]
     members = {answer.member for answer in accepted}
-    ranks = await ranks_of(services, request.board, request.window, members, counted.position)
+    ranks = await ranks_of(
+        services, request.board, request.window, members, counted.position, exact=request.exact
+    )
     for answer in accepted:
-        answer.rank = ranks.get(answer.member, UNSET)
+        answer.rank, is_exact = ranks.get(answer.member, (UNSET, True))
+        answer.exact = UNSET if is_exact else False
 
 
 def _acknowledgement(request: WriteRequest, counted: Counted) -> WriteAnswer:

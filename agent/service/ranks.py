@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
+from itertools import compress
 from typing import Any, NamedTuple
 
 from msgspec import UNSET, UnsetType
@@ -45,9 +46,10 @@ class MemberAnswer(WindowAnswer):
     included on request and is null if the member was unranked in the previous window or that window
     has expired.
 
-    `exact` is false if the rank or the underlying scores are estimates. On boards that count actors
-    or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a page's
-    entries, and makes `exact` false.
+    `exact` is false if any rank in the response or the underlying scores are estimates. The
+    `neighbors` of an estimated rank are nearby members, which need not be adjacent. On boards that
+    count actors or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a
+    page's entries, and makes `exact` false.
 
     With `group`, ranks and `total` refer to that group; pass it to a page read. `band`, `tier`,
     `move` and `compared_rank` are as in a page's entries.
@@ -193,7 +195,7 @@ class ShowMember(RankRead):
     """The member to rank.
 
     previous: include its rank in the previous window.
-    exact: whether to forbid an estimated rank; by default, one is allowed only during overload.
+    exact: whether to forbid an estimated rank; by default, `api.ranks` and the load decide.
     details: read `data` and the exact `reached_at` from the database.
     """
 
@@ -215,22 +217,31 @@ async def show_member(context: RankContext, request: ShowMember) -> MemberAnswer
     """Get a member's rank, score and neighbors."""
     services, exact = context.services, request.exact
     name_bytes(request.member)
-    if request.after or (request.max_lag_ms is not None and request.max_lag_ms <= AGE_MAX_MS):
+    if request.max_lag_ms is not None and request.max_lag_ms <= AGE_MAX_MS:
         exact = True  # the samples may be too old
-    elif exact is None:
-        exact = not services.overload.gives_way(Reads.FAR_RANKS)
+    elif exact is None and services.overload.gives_way(Reads.FAR_RANKS):
+        exact = False
     return await member_answer(
         services,
         services.window(request.board, request.window),
         request.member,
         request.neighbors,
         previous=request.previous,
-        exact=exact,
+        exact=must_be_exact(services, exact, request.after, request.neighbors),
         details=request.details,
         group=request.group,
         compare=request.compare,
         profiles=request.profiles,
     )
+
+
+def must_be_exact(
+    services: RankServices, exact: bool | None, after: str | None, neighbors: int = 0
+) -> bool:
+    """Whether a read forbids estimates, given its arguments and `api.ranks`."""
+    if services.config.api.ranks == "estimated":
+        return bool(exact)
+    return exact is not False or bool(after or neighbors)
 
 
 async def member_answer(  # noqa: PLR0913 -- keyword-only options
@@ -240,21 +251,25 @@ async def member_answer(  # noqa: PLR0913 -- keyword-only options
     neighbors: int,
     *,
     previous: bool,
-    exact: bool = True,
+    exact: bool,
     details: bool = True,
     group: str | None = None,
     compare: str | None = None,
     profiles: bool = False,
 ) -> MemberAnswer:
     """A member's rank, and on request its rank in the previous window. Raises NotRanked."""
-    if exact or neighbors or group is not None:
+    if exact or group is not None:
         selection = selected(board_window, group)
         view = await services.ranks.member(
             board_window, member, neighbors, selection, profiles=profiles
         )
     else:
-        view = await services.ranks.estimate(board_window, member, profiles=profiles)
-    before = await _previous(services, board_window, member, group) if previous else UNSET
+        view = await services.ranks.estimate(board_window, member, neighbors, profiles=profiles)
+    before: PreviousRank | UnsetType | None = UNSET
+    if previous:
+        # A response whose own rank is exact, or missing, contains no estimate.
+        may_estimate = services.config.api.ranks == "estimated" and not view.exact
+        before = await _previous(services, board_window, member, group, exact=not may_estimate)
     if view.member_at is None:
         error = _not_ranked(services, board_window, member, view.total, group)
         error.previous = before
@@ -279,12 +294,21 @@ async def member_answers(
     members: Sequence[str],
     compare: str | None,
     *,
+    exact: bool,
     profiles: bool = False,
 ) -> list[MemberAnswer | NotRanked]:
     """Read several members of a window together, without neighbors."""
-    views = await services.ranks.members(board_window, members, profiles=profiles)
+    read = services.ranks.members if exact else services.ranks.estimates
+    views = await read(board_window, members, profiles=profiles)
     rows = await entries_of(services, board_window, *views)
-    compared, shown = await compare_ranks(services, board_window, compare, rows), iter(rows)
+    are_exact = [view.exact for view in views if view.rows]
+    exact_rows, shown = [*compress(rows, are_exact)], iter(rows)
+    compared = {
+        is_exact: await compare_ranks(
+            services, board_window, compare, exact_rows, is_exact=is_exact
+        )
+        for is_exact in {True, *are_exact}
+    }
     answers: list[MemberAnswer | NotRanked] = []
     for member, view in zip(members, views, strict=True):
         if view.member_at is None:
@@ -293,7 +317,7 @@ async def member_answers(
             fresh, own = services.freshness.shown(view.as_of), next(shown)
             add_bands(board_window, view, [own])
             answer = _answer(board_window, own, view.total, [], fresh)
-            answer.compared = compared
+            answer.exact, answer.compared = answer.exact and view.exact, compared[view.exact]
             answers.append(answer)
     return answers
 
@@ -330,7 +354,12 @@ def _answer(
 
 
 async def _previous(
-    services: RankServices, board_window: BoardWindow, member: str, group: str | None
+    services: RankServices,
+    board_window: BoardWindow,
+    member: str,
+    group: str | None,
+    *,
+    exact: bool,
 ) -> PreviousRank | None:
     """A member's rank in the previous window; None if it has none there."""
     before = board_window.counted.series.before(board_window.window) if board_window.ends else None
@@ -339,8 +368,11 @@ async def _previous(
     earlier = board_window.board.place(before)
     if is_gone(services.state, earlier, services.board_now_ms()):
         return None
-    selection = selected(earlier, group and group.partition(":")[0])
-    view = await services.ranks.member(earlier, member, 0, selection)
+    if exact:
+        selection = selected(earlier, group and group.partition(":")[0])
+        view = await services.ranks.member(earlier, member, 0, selection)
+    else:
+        view = await services.ranks.estimate(earlier, member)
     if (own := view.member) is None:
         return None
     score = board_window.definition.score_format.show(own.score)
@@ -348,12 +380,17 @@ async def _previous(
 
 
 async def ranks_of(
-    services: RankServices, board: str, window: str | None, members: Collection[str], after: str
-) -> dict[str, int]:
-    """The ranks of members in a window (by name or id; None: the board's first one), once the rank
-    store includes a write (by its position); none where that takes too long, or under load.
+    services: RankServices,
+    board: str,
+    window: str | None,
+    members: Collection[str],
+    after: str,
+    *,
+    exact: bool | None,
+) -> dict[str, tuple[int, bool]]:
+    """Each member's rank and whether it is exact, once Redis includes the write at `after`.
 
-    The write was stored already when this is asked, so nothing here is an error.
+    The write is already stored, so a timeout, overload or failed read returns no ranks.
     """
     if len(members) > RANK_ENTRIES_MAX or services.overload.gives_way(Reads.RANKS):
         return {}
@@ -361,8 +398,10 @@ async def ranks_of(
     try:
         async with asyncio.timeout_at(until_s):
             board_window = await shown_after(services, after, board, window, until_s)
-            views = await services.ranks.members(board_window, [*members])
-            return {entry.member: entry.rank for view in views for entry in view.entries}
+            is_exact = must_be_exact(services, exact, after)
+            read = services.ranks.members if is_exact else services.ranks.estimates
+            views = await read(board_window, [*members])
+            return {row.member: (row.rank, view.exact) for view in views for row in view.entries}
     except (TimeoutError, Refused):
         return {}
 

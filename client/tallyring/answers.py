@@ -217,6 +217,8 @@ class PreviousRank:
 class Rank(Read):
     """A member's rank; `neighbors` are those just ahead and behind.
 
+    exact: False if the score or the ranks are estimates. The neighbors of an estimated rank are
+        nearby, but need not be adjacent.
     clamped: as in RankedEntry. If it is set, `exact` is False.
     previous: set on request, if the member was ranked in the previous window and that is retained.
     """

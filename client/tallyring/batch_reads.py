@@ -17,6 +17,7 @@ class ReadRequest(TypedDict, total=False):
     """One read: the rank of `member`, the ranks among `members`, or the top `limit` members.
 
     With `final`, the certified result of `member`. With `group_of`, the top of its group.
+    `exact` is as in `rank`.
     """
 
     board: Required[str]
@@ -31,6 +32,7 @@ class ReadRequest(TypedDict, total=False):
     profiles: bool
     final: bool
     compare: str | None
+    exact: bool | None
 
 
 ReadResult: TypeAlias = Page | Rank | Among | FinalRank | Refused

@@ -234,3 +234,10 @@ def test_huge_file_is_rejected_without_reading_it(tmp_path: Path) -> None:
         assert tracemalloc.get_traced_memory()[1] < 32 * 2**20
     finally:
         tracemalloc.stop()
+
+
+def test_ranks_are_exact_unless_the_setting_allows_estimates() -> None:
+    assert _parsed().api.ranks == "exact"
+    assert _parsed(api={"ranks": "estimated"}).api.ranks == "estimated"
+    with pytest.raises(ConfigError, match=r"api\.ranks"):
+        _parsed(api={"ranks": "estimate"})

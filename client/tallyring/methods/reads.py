@@ -46,7 +46,7 @@ class ReadMethods(BaseClient):
         Args:
             previous: add its rank in the previous window.
             exact: False allows an estimate far down a sharded board, and True forbids one. By
-                default, ranks are estimated only during overload.
+                default, ranks are estimated with the setting `api.ranks`, and during overload.
             details: False is faster: it omits `data` and rounds `reached_at` to the tie resolution.
 
         Raises:

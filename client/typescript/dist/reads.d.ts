@@ -1,4 +1,4 @@
-// Made by `make typescript` from 887765a762052d23
+// Made by `make typescript` from 6acab0c647033921
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
@@ -53,7 +53,7 @@ export type RankReading = ReadingGroup & Comparing & {
     around?: number;
     /** Add the member's rank in the previous window. */
     previous?: boolean;
-    /** False allows an estimate far down a sharded board, and true forbids one during overload. */
+    /** False allows an estimate far down a sharded board, and true forbids one. */
     exact?: boolean;
     /** False is faster: it omits `data` and rounds `reached_at`. */
     details?: boolean;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 887765a762052d23
+// Made by `make typescript` from 6acab0c647033921
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";

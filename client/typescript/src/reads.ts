@@ -48,7 +48,7 @@ export type RankReading = ReadingGroup & Comparing & {
   around?: number;
   /** Add the member's rank in the previous window. */
   previous?: boolean;
-  /** False allows an estimate far down a sharded board, and true forbids one during overload. */
+  /** False allows an estimate far down a sharded board, and true forbids one. */
   exact?: boolean;
   /** False is faster: it omits `data` and rounds `reached_at`. */
   details?: boolean;

@@ -26,7 +26,7 @@ test("writes and ranks", async () => {
   ]);
   const ann = await game.rank("b", "ann", { previous: true, exact: true, after });
   assert.deepEqual([ann.rank, ann.previous], [2, { window: DAY, rank: 1, score: 9, total: 4 }]);
-  const [bob] = await game.read([{ board: "b", member: "bob", previous: true }]);
+  const [bob] = await game.read([{ board: "b", member: "bob", previous: true, exact: true }]);
   assert.deepEqual([bob.rank, bob.previous.rank], [1, 2]);
   assert.deepEqual(members(await game.top("b")), ["bob", "ann"]);
   assert.deepEqual((await game.among("b", ["ann", "zoe"])).missing, ["zoe"]);

@@ -78,9 +78,11 @@ async def test_under_load_far_ranks_may_be_estimates_unless_exact_ones_are_asked
         ranks, estimated = api.services.ranks, list[str]()
         read = ranks.estimate
 
-        async def estimate(placed: BoardWindow, member: str, *, profiles: bool) -> View:
+        async def estimate(
+            placed: BoardWindow, member: str, neighbors: int, *, profiles: bool
+        ) -> View:
             estimated.append(member)
-            return await read(placed, member, profiles=profiles)
+            return await read(placed, member, neighbors, profiles=profiles)
 
         monkeypatch.setattr(ranks, "estimate", estimate)
         for late_ms in (120, 130):

@@ -340,6 +340,11 @@ async def test_a_rank_far_down_may_be_an_estimate(
         if rank > 10_000:
             await eventually(is_exact, equals=False)
             assert (await ask(session, "GET", f"{where}&max_lag_ms=5000"))[1].get("exact", True)
+            for query in (f"after={said['position']}", "neighbors=1"):
+                assert (await ask(session, "GET", f"{where}&{query}"))[1]["exact"]
+            reads = [{"board": "long", "member": about["member"]}]
+            _, batch = await ask(session, "POST", f"{region.url}/v1/ranks", {"reads": reads})
+            assert batch["reads"][0]["exact"]
         else:
             assert await is_exact()
         assert abs(about["rank"] - rank) < 0.01 * rank
