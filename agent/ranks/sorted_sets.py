@@ -38,6 +38,7 @@ TRIES_MAX = 2  # per read; the second uses a new connection
 REPLICA_LAG_MS = 5_000  # beyond this, the primary is read instead
 SOURCES_MAX = 1_024
 STAMP_S = 0.5  # until shards are reported in full again, which reveals changes by other clients
+_NO_SETS: Mapping[int, ShardSet] = {}
 
 
 class Source:
@@ -45,6 +46,8 @@ class Source:
 
     sets: each shard as it was last read. It is replaced, never modified, because calls in flight
         rely on the stamps that they sent.
+    reported, summary: the shards, known sets and heads of the last reply, which seldom differ from
+        the next one's, and the last four fields of its `Reading`.
     """
 
     def __init__(
@@ -58,6 +61,8 @@ class Source:
         self.board_window, self.shards = board_window, shards
         self.has_details, self.has_profiles, self.is_grouped = has_details, has_profiles, is_grouped
         self.sets: Mapping[int, ShardSet] = {}
+        self.reported: tuple[object, ...] = ()
+        self.summary: tuple[Mapping[int, ShardSet], int, int, Mapping[str, int | None]]
         self._cleared_s = time.monotonic()
         self._keys: list[list[bytes]] = []
         has_weights = board_window.encoding.is_fractional and not is_grouped
@@ -75,13 +80,14 @@ class Source:
             self._keys.append([*map(str.encode, names)])
         order = board_window.encoding.b, board_window.encoding.low, board_window.encoding.ties
         self._options = pack((*order, has_details, has_profiles, is_grouped, has_weights))
+        self._unstamped = self._prefix(shards, _NO_SETS)
 
     def known(self) -> Mapping[int, ShardSet]:
         """The sets whose stamps a call may send. A single shard is always reported in full."""
         if len(self.shards) == 1:
-            return {}
+            return _NO_SETS
         if (now_s := time.monotonic()) - self._cleared_s >= STAMP_S:
-            self.sets, self._cleared_s = {}, now_s
+            self.sets, self.reported, self._cleared_s = {}, (), now_s
         return self.sets
 
     def call(
@@ -92,11 +98,19 @@ class Source:
         *flags: str,
     ) -> ScriptCall:
         """The keys and arguments of ranks.lua."""
-        keys, stamps = list[bytes](), list[object]()
+        is_single = len(self.shards) == 1
+        keys, prefix = self._unstamped if is_single else self._prefix(shards, known)
+        return keys, (prefix + pack([*map(astuple, steps)]), *flags)
+
+    def _prefix(
+        self, shards: Iterable[int], known: Mapping[int, ShardSet]
+    ) -> tuple[list[bytes], bytes]:
+        keys: list[bytes] = []
+        stamps: list[object] = []
         for shard in shards:
             keys += self._keys[shard]
             stamps += shard, *(known[shard].stamp if shard in known else NO_STAMP)
-        return keys, (self._options + pack(stamps) + pack([*map(astuple, steps)]), *flags)
+        return keys, self._options + pack(stamps)
 
 
 class _Reply(msgspec.Struct):
@@ -400,14 +414,22 @@ class SortedSets:
         is_split: bool,
     ) -> Reading:
         """Decode a reply to a call that had the stamps of `known`."""
-        changed = {
-            shard: shard_set_in(source.board_window, self.owners[shard], watermark, meta, size)
-            for shard, watermark, meta, size in reply.heads
-        }
-        if changed:
-            source.sets = {**source.sets, **changed}
-        sets = {shard: changed.get(shard) or known[shard] for shard in shards}
-        times = [each.as_of for each in sets.values()]
+        if source.reported != (reported := (shards, known, reply.heads)):
+            changed = {
+                shard: shard_set_in(source.board_window, self.owners[shard], watermark, meta, size)
+                for shard, watermark, meta, size in reply.heads
+            }
+            if changed:
+                source.sets = {**source.sets, **changed}
+            sets = {shard: changed.get(shard) or known[shard] for shard in shards}
+            times = [each.as_of for each in sets.values()]
+            source.reported = reported
+            source.summary = (
+                sets,
+                sum(each.size for each in sets.values()),
+                sets[self.own].progress.lsn if self.own in sets else 0,
+                times[0] if len(times) == 1 else least_as_of(*times),
+            )
         return Reading(
             reply.results,
             reply.details or {},
@@ -415,10 +437,7 @@ class SortedSets:
             is_split,
             source.is_grouped,
             source.board_window.encoding,
-            sets,
-            sum(each.size for each in sets.values()),
-            sets[self.own].progress.lsn if self.own in sets else 0,
-            times[0] if len(times) == 1 else least_as_of(*times),
+            *source.summary,
         )
 
     async def _is_complete(self, board_window: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
