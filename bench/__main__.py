@@ -21,6 +21,7 @@ from bench.background import background
 from bench.backups import backups
 from bench.catch_up import catch_up
 from bench.counters import counters
+from bench.design_load.parts import PARTS, design_load, parse_parts
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
 from bench.figures import Figure, show
@@ -40,7 +41,7 @@ from bench.readers import readers
 from bench.reads import reads
 from bench.replication import peer, regions
 from bench.rewind import rewind
-from bench.scale import DAILY, FULL, QUICK, SEARCH_ROUNDS, Scale
+from bench.scale import DAILY, DATA_DIR, FULL, QUICK, SEARCH_ROUNDS, Scale
 from bench.shard_costs import shard_costs
 from bench.shards import shards
 from bench.small_writes import small_writes
@@ -62,6 +63,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "small-writes": small_writes,
     "shards": shards,
     "shard-costs": shard_costs,
+    "design-load": design_load,
     "footprint": footprint,
     "imports": imports,
     "rewind": rewind,
@@ -78,6 +80,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "yesterday": yesterday,
 }
 DAILY_GROUPS = ("match", "expiry", "peer")
+DESIGN_PLAYERS_MIN = 1_000  # so that every shard has members
 
 
 async def run(
@@ -99,7 +102,9 @@ def _parser() -> argparse.ArgumentParser:
         "--daily", action="store_true", help="match, expiry and peer in about two minutes"
     )
     parser.add_argument(
-        "--players", type=int, help="default 1,000,000; 200,000 in groups with a mix"
+        "--players",
+        type=int,
+        help="default 1,000,000; 200,000 in groups with a mix; 25,000,000 in design-load",
     )
     parser.add_argument("--rows", type=int, help="finals: of the larger list; default 10,000,000")
     parser.add_argument("--seconds", type=float, help="time unit of all rounds; default 2")
@@ -122,7 +127,10 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--cluster", action="store_true", help="the same groups: use Redis Cluster")
     parser.add_argument(
-        "--rate", type=int, metavar="RESULTS", help="groups with a mix: results per second"
+        "--rate",
+        type=int,
+        metavar="RESULTS",
+        help="groups with a mix: results per second; design-load: replaces each planned rate",
     )
     parser.add_argument(
         "--serial", action="store_true", help="game: only CPU per request, one at a time"
@@ -145,7 +153,25 @@ def _parser() -> argparse.ArgumentParser:
         "--sustain",
         type=float,
         metavar="SECONDS",
-        help="game: length of a long round; default 300; 0 reports the short rounds' rates",
+        help="game, design-load: length of a long round; default 300;"
+        " in game, 0 reports the short rounds' rates",
+    )
+    parser.add_argument(
+        "--no-after", action="store_true", help="game: no rank read with `after` follows a write"
+    )
+    parser.add_argument(
+        "--parts",
+        type=parse_parts,
+        default=(),
+        metavar="NAME,...",
+        help=f"design-load: any of {', '.join(PARTS)}; default all",
+    )
+    parser.add_argument(
+        "--data-dir",
+        type=Path,
+        default=DATA_DIR,
+        metavar="FOLDER",
+        help="design-load: where generated data is kept; default %(default)s",
     )
     parser.add_argument("--json", action="store_true", help="print JSON; progress to stderr")
     parser.add_argument(
@@ -179,6 +205,10 @@ def main() -> int:
         systems=options.systems,
         search_rounds=options.search_rounds,
         sustain_s=options.sustain,
+        reads_back=not options.no_after,
+        design_players=options.players or preset.design_players,
+        parts=options.parts,
+        data_dir=options.data_dir,
     )
     if scale.search_rounds < 0 or (scale.sustain_s or 0) < 0:
         parser.error("--search-rounds and --sustain must not be negative")
@@ -198,6 +228,8 @@ def main() -> int:
         parser.error(f"--compare-with: {scale.compare_with} is not a Tallyring checkout")
     console = Console(stderr=options.json)
     groups = set(options.groups) or set(DAILY_GROUPS if options.daily else GROUPS)
+    if "design-load" in groups and scale.design_players < DESIGN_PLAYERS_MIN:
+        parser.error(f"design-load needs at least {DESIGN_PLAYERS_MIN:,} --players")
     figures: list[Figure] = []
     failed = ""
     try:

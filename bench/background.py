@@ -72,6 +72,7 @@ class MixLoad:
                     Aim(limit_ms, at_least=False),
                 )
                 for kind, limit_ms in P99_LIMITS_MS.items()
+                if kind in part.samples
             )
 
     async def until(self, name: str, finished: Callable[[], Awaitable[bool]]) -> None:

@@ -22,7 +22,6 @@ from statistics import fmean
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.mix import (
-    P99_LIMITS_MS,
     PER_RESULT,
     RANK,
     TOP,
@@ -239,7 +238,7 @@ class _Turns:
         held = {system: rounds[-1] for system, rounds in attempts.items()}
         highest = {system: [each.rate] for system, each in held.items()}
         figures = [*compared(name, "results/s", highest, RATE_AIMS, _stolen_note(attempts))]
-        for kind in P99_LIMITS_MS:
+        for kind in held[self.systems[0].name].played.samples:
             p99 = {system: [each.played.latency_ms(kind, 0.99)] for system, each in held.items()}
             figures += compared(f"{kind} at that rate, p99", "ms", p99)
         name = "CPU per result and its reads at that rate"
@@ -253,7 +252,7 @@ class _Turns:
         rounds = {system.name: system.rounds for system in self.systems}
         played = {system: [each.played for each in own] for system, own in rounds.items()}
         figures, note = list[Figure](), _stolen_note(rounds)
-        for kind in P99_LIMITS_MS:
+        for kind in self.systems[0].rounds[0].played.samples:
             medians = {s: [each.latency_ms(kind, 0.5) for each in own] for s, own in played.items()}
             p99 = {s: [pooled(own).latency_ms(kind, 0.99)] for s, own in played.items()}
             figures += compared(f"{kind} at {rate} results/s, median", "ms", medians, note=note)
@@ -268,6 +267,7 @@ class _Turns:
         warm_up_s = 0.0 if long_s else WARM_UP * self.scale.seconds
         seconds = warm_up_s + (long_s or TURN * self.scale.seconds)
         mix = Mix(system.targets, self.scale.mix_population, rate, seconds, gives_up=bool(long_s))
+        mix = replace(mix, reads_back=self.scale.reads_back)
         system.switch_to(self.systems, self._suspended)
         return await system.play(self.clients, mix, warm_up_s)
 

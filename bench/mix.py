@@ -8,12 +8,14 @@ rounded to milliseconds, which would add to every latency and hide differences b
 from __future__ import annotations
 
 import gc
+import re
 import socket
 import time
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from itertools import accumulate
 from math import inf
 from pathlib import Path
 from random import Random
@@ -24,12 +26,15 @@ from agent.config import SHARDS
 from agent.shards import shard_of
 from bench import requests
 from bench.load import LoadError, http_complete, percentile_ms
+from bench.shard_calls import ShardCalls, is_counted
 from bench.workload import BOARD
 
 WRITE, TOP, RANK, AGE = "write", "top-100 page", "rank with neighbors", "rank age"
+AFTER = "rank after a write"  # waits until the write is ranked, so it has the limit of AGE
+NEIGHBORS = "neighbors=2"
 RESULTS_PER_WRITE, READS_PER_RESULT = 4, 3.5
 PER_RESULT = {WRITE: 1 / RESULTS_PER_WRITE, TOP: READS_PER_RESULT / 2, RANK: READS_PER_RESULT / 2}
-P99_LIMITS_MS = {WRITE: 100, TOP: 30, RANK: 30, AGE: 1_000}
+P99_LIMITS_MS = {WRITE: 100, TOP: 30, RANK: 30, AGE: 1_000, AFTER: 1_000}
 CONNECTIONS = 64  # per port; twice as many for writes alone, which wait longer than reads
 MARKER_S = 0.05  # between writes that include a new member, whose rank age is measured
 POLL_S = 0.02  # between looks for those members in Valkey; the resolution of rank age
@@ -38,8 +43,10 @@ DRAIN_S_MAX = 120.0
 _ENTRIES = f"/v1/boards/{BOARD}/entries"
 _RESULT = b'{"member":"%b","add":%d,"key":"%016x","at":%d}'
 _TOP = requests.http("GET", f"{_ENTRIES}?limit=100")
-_RANK = requests.http("GET", f"{_ENTRIES}/{requests.MEMBER}?neighbors=2")
+_RANK = requests.http("GET", f"{_ENTRIES}/%b?%b")
 _MEMBER = requests.MEMBER.encode()
+_LAST_MEMBER = re.compile(rb'.*"member":"([^"]+)"', re.DOTALL)
+_POSITION = re.compile(rb'"position":"([^"]+)"')
 
 
 class Target(NamedTuple):
@@ -61,7 +68,9 @@ class Mix:
 
     stop_file: the round ends early when this file exists.
     gives_up: it also ends once it cannot hold, because a request failed or too many were slow.
-    estimates: ranks are read with `exact=false`, without neighbors.
+    has_markers: rank age is measured, if there are writes.
+    reads_back: each write is followed by a rank read with `after`, in place of another rank read.
+    calls: by target, the merged writes that it gets instead of clients' writes.
     """
 
     targets: tuple[Target, ...]
@@ -72,18 +81,27 @@ class Mix:
     has_reads: bool = True
     gives_up: bool = False
     has_writes: bool = True
-    estimates: bool = False
+    has_markers: bool = True
+    reads_back: bool = False
+    rank_query: str = NEIGHBORS
+    calls: tuple[ShardCalls, ...] = ()
 
     @property
     def shares(self) -> dict[str, float]:
-        """The requests per result, for the kinds that are sent."""
+        """The requests per result, for the kinds that arrive at random times."""
         kinds = [WRITE] * self.has_writes + [TOP, RANK] * self.has_reads
-        return {kind: PER_RESULT[kind] for kind in kinds}
+        shares = {kind: PER_RESULT[kind] for kind in kinds}
+        if self.calls:
+            shares[WRITE] = sum(each.per_s for each in self.calls) / self.results_per_s
+        if self.reads_back:
+            shares[RANK] -= shares[WRITE]
+        return shares
 
     def is_lost(self, slow: Mapping[str, int]) -> bool:
         """Whether requests over their limit, by kind, exceed 1% of those of the whole round."""
-        results = self.seconds * self.results_per_s
-        return any(count > results * PER_RESULT[kind] / 100 for kind, count in slow.items())
+        results, shares = self.seconds * self.results_per_s, self.shares
+        shares[AFTER] = PER_RESULT[WRITE]
+        return any(count > results * shares[kind] / 100 for kind, count in slow.items())
 
 
 class Sample(NamedTuple):
@@ -94,6 +112,7 @@ class Sample(NamedTuple):
 
     at_s: float
     latency_s: float
+    is_estimate: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,17 +161,18 @@ class Played:
 
 def pooled(rounds: Sequence[Played]) -> Played:
     """Return the samples of several rounds as one."""
-    return Played(
-        {kind: [s for each in rounds for s in each.samples[kind]] for kind in P99_LIMITS_MS}
-    )
+    kinds = rounds[0].samples if rounds else ()
+    return Played({kind: [s for each in rounds for s in each.samples[kind]] for kind in kinds})
 
 
-def request_of(kind: str, random: Random, players: range, marker: bytes = b"") -> bytes:
+def request_of(
+    kind: str, random: Random, players: range, marker: bytes = b"", query: str = NEIGHBORS
+) -> bytes:
     """Build a request for random players; in a write, `marker` replaces the first of them."""
     if kind == TOP:
         return _TOP
     if kind == RANK:
-        return _RANK % random.choice(players)
+        return _RANK % (_MEMBER % random.choice(players), query.encode())
     members = [_MEMBER % number for number in random.choices(players, k=RESULTS_PER_WRITE)]
     members[0] = marker or members[0]
     at_ms = time.time_ns() // 1_000_000
@@ -161,6 +181,13 @@ def request_of(kind: str, random: Random, players: range, marker: bytes = b"") -
         for member in members
     )
     return requests.http("POST", _ENTRIES, b'{"entries":[%b]}' % b",".join(results))
+
+
+def read_back(write: bytes, response: bytes, query: str) -> bytes:
+    """Build the rank read of a write's last member. The baseline has no position to wait for."""
+    member, position = _LAST_MEMBER.match(write), _POSITION.search(response)
+    assert member is not None
+    return _RANK % (member[1], query.encode() + (b"&after=" + position[1] if position else b""))
 
 
 def _marker(random: Random) -> bytes:
@@ -199,11 +226,12 @@ class _Region:
 
 @dataclass(slots=True)
 class _Call:
+    region: _Region
     pool: _Pool
     kind: str
     planned_s: float
     request: bytes
-    marker: bytes
+    marker: bytes = b""
     response: bytes = b""
 
 
@@ -216,22 +244,22 @@ class _Round:
         self._polls: dict[socket.socket, _Region] = {}
         self._marker_s = 0.0
         self.first_error = ""
-        self._slow = dict.fromkeys(PER_RESULT, 0)
-        kinds = [*mix.shares, *[AGE] * mix.has_writes]
+        kinds = [*mix.shares, *[AFTER] * mix.reads_back]
+        self._slow = dict.fromkeys(kinds, 0)
+        kinds += [AGE] * (mix.has_writes and mix.has_markers)
         self.samples: dict[str, list[Sample]] = {kind: [] for kind in kinds}
 
     def run(self, began_s: float) -> None:
         """Send until the time is up, then wait for all responses and markers."""
         mix = self._mix
-        per_result = sum(mix.shares.values())
-        least_draw = 0 if mix.has_writes else PER_RESULT[WRITE]
+        kinds, weights = [*mix.shares], [*accumulate(mix.shares.values())]
         planned_s = poll_s = began_s
         end_s = began_s + mix.seconds
         while planned_s < end_s or self._calls or any(each.unranked for each in self._regions):
             now_s = time.monotonic()
             while planned_s <= now_s and planned_s < end_s:
-                self._arrive(planned_s, least_draw + self._random.random() * per_result)
-                planned_s += self._random.expovariate(mix.results_per_s * per_result)
+                self._arrive(planned_s, *self._random.choices(kinds, cum_weights=weights))
+                planned_s += self._random.expovariate(mix.results_per_s * weights[-1])
             if poll_s <= now_s:
                 poll_s = now_s + POLL_S
                 self._poll()
@@ -251,23 +279,20 @@ class _Round:
                 else:
                     self._receive_scores(self._polls[connection], data)
 
-    def _arrive(self, planned_s: float, draw: float) -> None:
-        region, marker = self._random.choice(self._regions), b""
-        kind = (
-            WRITE
-            if draw < PER_RESULT[WRITE]
-            else TOP
-            if draw < PER_RESULT[WRITE] + PER_RESULT[TOP]
-            else RANK
-        )
-        if kind == WRITE and planned_s >= self._marker_s:
+    def _arrive(self, planned_s: float, kind: str) -> None:
+        mix, random, marker = self._mix, self._random, b""
+        weights = [each.per_s for each in mix.calls] or None
+        (home,) = random.choices(range(len(self._regions)), weights)
+        region = self._regions[home]
+        if kind == WRITE and mix.has_markers and planned_s >= self._marker_s:
             self._marker_s = planned_s + MARKER_S
-            marker = _marker(self._random)
-        request = request_of(kind, self._random, region.players, marker)
-        if self._mix.estimates:
-            request = request.replace(b"neighbors=2", b"exact=false")
+            marker = _marker(random)
+        if kind == WRITE and mix.calls:
+            request = mix.calls[home].request(random, region.players, marker)
+        else:
+            request = request_of(kind, random, region.players, marker, mix.rank_query)
         pool = region.writes if kind == WRITE else region.reads
-        pool.waiting.append(_Call(pool, kind, planned_s, request, marker))
+        pool.waiting.append(_Call(region, pool, kind, planned_s, request, marker))
         self._send(pool)
 
     def _send(self, pool: _Pool) -> None:
@@ -282,10 +307,12 @@ class _Round:
         if not http_complete(True, call.response):
             return
         now_s, succeeded = time.monotonic(), call.response.startswith(b"HTTP/1.1 200")
-        if call.kind == WRITE and b'"refused"' in call.response:  # by one of its shards
-            succeeded = False
+        if call.kind == WRITE and succeeded:
+            body = call.response.partition(b"\r\n\r\n")[2]
+            succeeded = is_counted(body) if self._mix.calls else b'"refused"' not in body
         latency_s = now_s - call.planned_s if succeeded else inf
-        self.samples[call.kind].append(Sample(call.planned_s, latency_s))
+        is_estimate = call.kind == RANK and b'"exact":false' in call.response
+        self.samples[call.kind].append(Sample(call.planned_s, latency_s, is_estimate))
         self._slow[call.kind] += latency_s * 1_000 > P99_LIMITS_MS[call.kind]
         if not (succeeded or self.first_error):
             body = call.response.partition(b"\r\n\r\n")[2]
@@ -296,6 +323,11 @@ class _Round:
         del self._calls[connection]
         call.pool.idle.append(connection)
         self._send(call.pool)
+        if call.kind == WRITE and succeeded and self._mix.reads_back:
+            request = read_back(call.request, call.response, self._mix.rank_query)
+            reads = call.region.reads
+            reads.waiting.append(_Call(call.region, reads, AFTER, now_s, request))
+            self._send(reads)
 
     def _poll(self) -> None:
         for region in self._regions:

@@ -15,9 +15,9 @@ _RESULT = b'{"member":"m%08d","add":%d,"key":"%016x","at":%d}'
 _SPREAD = 7_368_787  # a prime: has no factor in common with any round number
 
 
-def http(method: str, path: str, body: bytes = b"") -> bytes:
-    """Return an HTTP request; `body` is JSON."""
-    head = f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n"
+def http(method: str, path: str, body: bytes = b"", headers: str = "") -> bytes:
+    """Return an HTTP request; `body` is labeled as JSON, and each header ends with CRLF."""
+    head = f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n{headers}"
     if body:
         head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
     return head.encode() + b"\r\n" + body

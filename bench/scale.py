@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-SEARCH_ROUNDS = 12
+SEARCH_ROUNDS, SHORT_ROUNDS = 12, 3
+DESIGN_PLAYERS = 25_000_000
+DATA_DIR = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tallyring-bench"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,9 +29,20 @@ class Scale:
     serial: bool = False  # game: only the CPU time of requests that are sent one at a time
     systems: Mapping[str, int | None] | None = None  # game: those to run, with their first rates
     search_rounds: int = SEARCH_ROUNDS  # game: short rounds per system
-    sustain_s: float | None = None  # game: the length of a long round
+    sustain_s: float | None = None  # game, design-load: the length of a long round
+    reads_back: bool = True  # game: each write is followed by a rank read with `after`
+    design_players: int = DESIGN_PLAYERS  # design-load: daily players
+    parts: Sequence[str] = ()  # design-load: those to run; empty for all
+    short_rounds: int = SHORT_ROUNDS  # design-load: of each kind of read
+    data_dir: Path = DATA_DIR  # design-load: where generated data is kept
 
 
 FULL = Scale(seconds=2.0, population=1_000_000, mix_population=200_000, final_rows=10_000_000)
-QUICK = Scale(seconds=0.7, population=100_000, mix_population=100_000, final_rows=500_000)
+QUICK = Scale(
+    seconds=0.7,
+    population=100_000,
+    mix_population=100_000,
+    final_rows=500_000,
+    design_players=1_000_000,
+)
 DAILY = Scale(seconds=0.3, population=50_000, mix_population=50_000, final_rows=100_000)

@@ -54,7 +54,7 @@ async def shard_costs(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             reads = Mix(system.targets, players, READ_RATE, seconds, has_writes=False)
             mixes = {EXACT: reads}
             if count == MANY:
-                mixes[ESTIMATES] = replace(reads, estimates=True)
+                mixes[ESTIMATES] = replace(reads, rank_query="exact=false")
                 before = system.cpu_s()
                 await asyncio.sleep(scale.seconds)
                 idle_us.append(sum(system.cost_since(before, count * scale.seconds).each_us(SHARD)))

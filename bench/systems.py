@@ -68,6 +68,13 @@ class Round(NamedTuple):
     stolen: str  # a warning, or empty
 
 
+def note_of(rounds: Sequence[Round]) -> str:
+    """Return what makes rounds unreliable: failed requests and stolen CPU time."""
+    failures = sum(each.played.failures for each in rounds)
+    warnings = (f"{failures} requests FAILED" * bool(failures), *(each.stolen for each in rounds))
+    return "; ".join(filter(None, warnings))
+
+
 @dataclass(slots=True)
 class System:
     """A layout of the agents, or the service, with the rounds that it has played.
@@ -97,6 +104,10 @@ class System:
         """Return the CPU time per unit since an earlier `cpu_s`."""
         now = self.cpu_s()
         return Cost({name: 1e6 * (now[name] - before[name]) / units for name in now}, units)
+
+    async def warm_up(self, clients: Clients, mix: Mix, seconds: float) -> Played:
+        """Send a mix without recording it."""
+        return await clients.run(play, replace(mix, seconds=seconds))
 
     async def play(self, clients: Clients, mix: Mix, warm_up_s: float = 0.0) -> Round:
         """Play, record and print a round."""
@@ -143,7 +154,7 @@ async def start_system(
     ring = await workload.start_ring(
         stack, folder, names, settings=settings, links=len(names) > 1, cluster=scale.cluster
     )
-    agents, pids, processes = [*ring.agents.values()], [], {}
+    agents, pids = [*ring.agents.values()], []
     for agent in agents:
         while len(agent.proxies) > 1:
             await agent.proxies.pop().stop()
@@ -157,8 +168,15 @@ async def start_system(
             pids[-1] = (await start_agent_of(stack, tree, agent)).pid
             for url in agent.urls:
                 await workload.call(f"{url}/readyz?for=ranks")
-        for shard in range(agent.shards):
-            processes[f"{agent.name} {SHARD} {shard}"] = listener_of(pids[-1], agent.port + shard)
+    return await system_of(agents, pids)
+
+
+async def system_of(agents: Sequence[LocalAgent], pids: Sequence[int]) -> System:
+    """Describe running agents, given the root of each one's process tree."""
+    processes = {}
+    for agent, pid in zip(agents, pids, strict=True):
+        for shard in agent.served:
+            processes[f"{agent.name} {SHARD} {shard}"] = listener_of(pid, agent.port + shard)
         for number, port in enumerate(workload.valkey_ports(agent)):
             async with Redis(host="127.0.0.1", port=port) as redis:
                 info = await redis.info()

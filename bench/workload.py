@@ -49,12 +49,17 @@ START_S = 1_800.0  # enough to project ten million players
 POLL_S = 0.1
 MIB = 2**20
 UNFLUSHED_BYTES_MAX = 4096  # of a journal that holds no results
-SCORE_STEP, SCORES = 7_919, 10_007  # player n starts with 1 + n * SCORE_STEP % SCORES points
+SCORE_STEP, SCORES = 7_919, 10_007
 
 Owns: TypeAlias = Callable[[bytes], bool]
 """Whether a member belongs to a shard."""
 ShardRows: TypeAlias = Callable[[Path, Owns], Iterator[Row]]
 """Yields the new rows for a shard's database."""
+
+
+def first_score(player: int) -> int:
+    """Return the score with which a player is stored before a benchmark."""
+    return 1 + player * SCORE_STEP % SCORES
 
 
 def match_results(players: int, seed: int, size: int = BATCH, **options: Any) -> Load:
@@ -144,13 +149,13 @@ async def start_ring(
             urls[name] = (await rank_servers.start_server(stack, folder / name, "--save", "")).url
     ring = LocalRing(names, folder=folder / "ring", links=links, redis_urls=urls, settings=settings)
     await stack.enter_async_context(ring)
-    stack.callback(_kill, ring)
+    stack.callback(kill_agents, ring)
     await call(f"{ring[names[0]].url}/v1/boards/{BOARD}", "PUT", definition)
     await drain(*ring.agents.values())
     return ring
 
 
-def _kill(ring: LocalRing) -> None:
+def kill_agents(ring: LocalRing) -> None:
     """Kill the agents: a clean stop would flush data that is about to be deleted."""
     for name, agent in ring.agents.items():
         if agent.process is not None:
@@ -198,7 +203,7 @@ def _rows(players: range, keys: int, at_ms: int, database: Path, owns: Owns) -> 
     board = state.catalog.board(BOARD)
     routes = WindowRouting(board.counted, state.marks, state.agent, at_ms).at(at_ms).open
     inc, seq = state.inc, state.seq + 1
-    scores = {requests.member(n).encode(): 1 + n * SCORE_STEP % SCORES for n in players}
+    scores = {requests.member(n).encode(): first_score(n) for n in players}
     space = keys_space(BOARD, at_ms, board.generation)
 
     @cache

@@ -101,11 +101,11 @@ async def start_server(
 
 
 @asynccontextmanager
-async def cluster(folder: Path) -> AsyncIterator[RankServers]:
-    """Three primaries, each with a replica."""
+async def cluster(folder: Path, *, has_replicas: bool = True) -> AsyncIterator[RankServers]:
+    """Three primaries, by default each with a replica."""
     async with AsyncExitStack() as stack:
         servers, buses = list[Server](), list[int]()
-        for number in range(2 * PRIMARIES):
+        for number in range((1 + has_replicas) * PRIMARIES):
             buses.append(free_port())
             settings = {
                 "cluster-enabled": "yes",
@@ -123,7 +123,7 @@ async def cluster(folder: Path) -> AsyncIterator[RankServers]:
             await server.ask("CLUSTER", "ADDSLOTSRANGE", first, last - 1)
         for server, bus in zip(servers[1:], buses[1:], strict=True):
             await servers[0].ask("CLUSTER", "MEET", "127.0.0.1", server.port, bus)
-        for primary, replica in zip(primaries, replicas, strict=True):
+        for primary, replica in zip(primaries, replicas, strict=has_replicas):
             name = (await primary.ask("CLUSTER", "MYID")).decode()
             await _until(_succeeds(replica, "CLUSTER", "REPLICATE", name))
 
@@ -132,7 +132,7 @@ async def cluster(folder: Path) -> AsyncIterator[RankServers]:
                 if b"cluster_state:ok" not in await server.ask("CLUSTER", "INFO"):
                     return False
                 slots = await server.ask("CLUSTER", "SLOTS")
-                if [len(each) for each in slots] != [4] * PRIMARIES:
+                if [len(each) for each in slots] != [3 + has_replicas] * PRIMARIES:
                     return False
             return True
 

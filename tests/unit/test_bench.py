@@ -6,17 +6,23 @@ import asyncio
 import json
 from argparse import ArgumentTypeError
 from math import inf
+from random import Random
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from rich.console import Console
 
+from agent.region.counting import ShardEntries
 from bench import mix, requests, usage
+from bench.design_load.kept import kept
+from bench.design_load.parts import parse_parts
 from bench.figures import Aim, Figure, show
 from bench.game import compared, parse_systems
 from bench.load import Clients, Load, LoadError, integer_complete
 from bench.rate_search import RateSearch
 from bench.scale import SEARCH_ROUNDS
+from bench.shard_calls import ShardCalls, is_counted
 
 
 def test_a_ratio_is_the_median_of_the_rounds() -> None:
@@ -116,6 +122,54 @@ def test_a_round_holds_within_the_p99_limits_and_without_failures(kind, latencie
 )
 def test_a_long_round_is_lost_once_a_hundredth_of_its_requests_were_slow(kind, slow, is_lost):
     assert mix.Mix((), 1, results_per_s=100, seconds=300).is_lost({kind: slow}) is is_lost
+
+
+def test_reads_after_writes_replace_other_rank_reads():
+    shares = mix.Mix((), 1, 100, 300, reads_back=True).shares
+    assert shares[mix.RANK] + shares[mix.WRITE] == mix.PER_RESULT[mix.RANK]
+
+
+@pytest.mark.parametrize(
+    ("response", "query"),
+    [(b'{"position":"0:a-1-2,1:b-3-4"}', b"&after=0:a-1-2,1:b-3-4"), (b"{}", b"")],
+)
+def test_the_read_after_a_write_names_its_member_and_position(response, query):
+    write = mix.request_of(mix.WRITE, Random(0), range(7, 8), marker=b"new")
+    path = mix.read_back(write, response, mix.NEIGHBORS).split()[1]
+    assert path == b"/v1/boards/match/entries/m00000007?neighbors=2" + query
+
+
+def test_shard_calls_carry_the_planned_results():
+    calls, random, results = ShardCalls("token", per_s=100, results_per_s=175), Random(0), 0
+    for _ in range(2_000):
+        body = calls.request(random, range(10)).partition(b"\r\n\r\n")[2]
+        (call,) = msgspec.msgpack.decode(body, type=list[ShardEntries])
+        results += len(call.groups[0][1])
+    assert results == pytest.approx(3_500, rel=0.02)
+    assert is_counted(msgspec.msgpack.encode([(True, [])]))
+    assert not is_counted(msgspec.msgpack.encode([(False, [])]))
+
+
+async def test_data_is_built_once_and_a_failed_build_is_not_kept(tmp_path):
+    drafts = []
+
+    async def build(draft):
+        drafts.append(draft)
+        (draft / "file").write_text(str(len(drafts)))
+        if len(drafts) == 1:
+            raise LoadError
+
+    with pytest.raises(LoadError):
+        await kept(tmp_path / "data", build)
+    for _ in range(2):
+        assert (await kept(tmp_path / "data", build) / "file").read_text() == "2"
+    assert [each.name for each in tmp_path.iterdir()] == ["data"]
+
+
+def test_parts_are_selected_by_name():
+    assert parse_parts("shard,reads,shard") == ["shard", "reads"]
+    with pytest.raises(ArgumentTypeError, match="'shards'"):
+        parse_parts("reads,shards")
 
 
 def test_systems_have_optional_first_rates():

@@ -1,0 +1,1 @@
+"""Runs each kind of process at its share of the design load."""

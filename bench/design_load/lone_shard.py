@@ -1,0 +1,39 @@
+"""Starts shard 0 of a region without its other shards, which would not fit on a small machine."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from itertools import count
+from pathlib import Path
+
+from agent.shards import shard_of
+from bench import requests, workload
+from cluster.local_ring.ring import LocalRing
+
+REGION = "eu"
+
+
+async def start_lone_shard(
+    stack: AsyncExitStack,
+    folder: Path,
+    redis_url: str,
+    settings: Mapping[str, Mapping[str, object]],
+    definition: Mapping[str, object],
+) -> LocalRing:
+    """Return a ring whose agent REGION runs shard 0 and knows the board."""
+    settings = {**settings, "agent": {"run": "0"}}
+    ring = LocalRing((), folder=folder, redis_urls={REGION: redis_url}, settings=settings)
+    await stack.enter_async_context(ring)
+    stack.callback(workload.kill_agents, ring)
+    agent = await ring.add(REGION, start=False)
+    ring.launch(REGION)
+    await workload.call(f"{agent.url}/v1/boards/{workload.BOARD}", "PUT", definition)
+    return ring
+
+
+def first_member(shards: int) -> str:
+    """Return a member of shard 0."""
+    return next(
+        name for name in map(requests.member, count()) if not shard_of(name.encode(), shards)
+    )

@@ -1,0 +1,97 @@
+"""Measures a receiver that divides the game's writes among the shards.
+
+Only shard 0 is real, because all of them would need several more cores. The others are simulated:
+they decode each call, and acknowledge it after a random delay without storing it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from random import uniform
+
+import msgspec
+from aiohttp import web
+
+from agent.region.consistency import Freshness
+from agent.region.counting import Counted, EntryAnswer, ShardEntries
+from bench import workload
+from bench.design_load import shares
+from bench.design_load.lone_shard import REGION, first_member, start_lone_shard
+from bench.figures import Aim, Figure
+from bench.load import Clients
+from bench.mix import P99_LIMITS_MS, WRITE, Mix
+from bench.scale import Scale
+from bench.shard_calls import COUNT_PATH
+from bench.systems import RECEIVER, Round, note_of, system_of, with_readers
+from cluster.local_ring.rank_servers import start_server
+from cluster.process_plan import calls_per_s
+
+FEW = 4  # shards in a second round, whose calls carry more results each
+FEW_TURN = 5  # in multiples of `Scale.seconds`
+COMMIT_S = 0.002, 0.02  # the range of a simulated shard's delay
+_calls = msgspec.msgpack.Decoder(list[ShardEntries])
+
+
+async def receiver(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Sustain the receiver's rate, and divide its CPU time between results and calls."""
+    rate = scale.rate or shares.TRAFFIC.local / shares.RECEIVERS
+    with Clients() as clients:
+        few = await _play(clients, folder, scale, FEW, rate, FEW_TURN * scale.seconds)
+        many = await _play(clients, folder, scale, shares.SHARDS, rate, shares.long_s(scale))
+    (few_us,), (many_us,) = (each.cost.each_us(RECEIVER) for each in (few, many))
+    few_calls, many_calls = (calls_per_s(rate, count) / rate for count in (FEW, shares.SHARDS))
+    call_us, note = (many_us - few_us) / (many_calls - few_calls), note_of([few, many])
+    load = f"{rate:.0f} results/s, {rate * many_calls:.0f} calls/s"
+    yield Figure("sustained receiver: CPU use", "%", (many_us * rate / 1e4,), note=load)
+    p99_ms, aim = many.played.latency_ms(WRITE, 0.99), Aim(P99_LIMITS_MS[WRITE], at_least=False)
+    yield Figure("sustained receiver: p99 of write", "ms", (p99_ms,), aim, note=note)
+    yield Figure("receiver CPU per result", "µs", (many_us - many_calls * call_us,), note=note)
+    yield Figure("receiver CPU per merged write", "µs", (call_us,), note=note)
+
+
+async def _play(
+    clients: Clients, folder: Path, scale: Scale, shards: int, rate: float, seconds: float
+) -> Round:
+    folder /= str(shards)
+    async with AsyncExitStack() as stack:
+        valkey = await start_server(stack, folder / "valkey", "--save", "")
+        settings = {"ring": {"shards": shards}}
+        ring = await start_lone_shard(
+            stack, folder / "ring", valkey.url, settings, workload.DEFINITION
+        )
+        agent, entry = ring[REGION], {"member": first_member(shards), "add": 1}
+        real = await workload.call(f"{agent.url}/v1/boards/{workload.BOARD}/entries", "POST", entry)
+        fresh = Freshness(real["as_of"], real["max_lag_ms"])
+        counted = Counted(
+            [EntryAnswer("", real["entries"][0]["score"])], (), real["position"], fresh
+        )
+        runner = web.ServerRunner(web.Server(partial(_acknowledge, counted), access_log=None))
+        await runner.setup()
+        stack.push_async_callback(runner.cleanup)
+        for shard in range(1, shards):
+            await web.TCPSite(runner, "127.0.0.1", agent.port + shard).start()
+        system = await system_of([agent], [workload.pid_of(agent)])
+        system = replace(await with_readers(stack, system, RECEIVER), name=f"{shards} shards")
+        mix = Mix(system.targets, scale.design_players, rate, seconds, has_reads=False)
+        mix = replace(mix, has_markers=False)
+        await system.warm_up(clients, mix, shares.WARM_UP * scale.seconds)
+        return await system.play(clients, mix)
+
+
+async def _acknowledge(template: Counted, request: web.BaseRequest) -> web.Response:
+    """Respond to a call as shard 0 responded to one result."""
+    if request.path != COUNT_PATH:
+        return web.Response(status=404)
+    (answer,), results = template.answers, []
+    assert answer is not None
+    for call in _calls.decode(await request.read()):
+        entries = (entry for _, entries, _ in call.groups for entry in entries)
+        answers = [EntryAnswer(entry.member, answer.score) for entry in entries]
+        results.append((True, template._replace(answers=answers)))
+    await asyncio.sleep(uniform(*COMMIT_S))
+    return web.Response(body=msgspec.msgpack.encode(results))

@@ -1,0 +1,18 @@
+"""The layout that `tallyring size` plans for the design load, and each process's share of it."""
+
+from __future__ import annotations
+
+from bench.game import SUSTAINED_TURN
+from bench.scale import DESIGN_PLAYERS, Scale
+from cluster.sizing import Workload, traffic_of
+
+SHARDS, RECEIVERS = 32, 6
+TRAFFIC = traffic_of(Workload(DESIGN_PLAYERS))
+RANKS_PER_S = 1_000  # of one reader, each with a top-100 page
+EXACT_RANKS_PER_S = 500  # what one Valkey can serve from 32 shards
+SHORT_TURN, WARM_UP = 1.75, 0.6  # in multiples of `Scale.seconds`
+
+
+def long_s(scale: Scale) -> float:
+    """Return the length of a part's long round."""
+    return scale.sustain_s or SUSTAINED_TURN * scale.seconds
