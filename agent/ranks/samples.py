@@ -6,6 +6,7 @@ Their age follows from the key's time to live, so the processes' clocks need not
 from __future__ import annotations
 
 import hashlib
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
@@ -29,7 +30,9 @@ REFRESH_MIN_MS, REFRESH_MS, MOVEMENT_MAX = 500, 3_500, 0.005
 CLAIM_MS = 2_000  # after which another process samples instead
 # Calls are short, so that Redis serves reads in between. An overloaded process would not finish in
 # time that way, so after HURRY_S it counts the remaining shards in a few calls.
-LOOKUPS_MAX, HURRY_S, HURRIED_CALLS = 128, 0.75, 4
+LOOKUPS_MAX, HURRY_S, HURRIED_CALLS = 96, 0.75, 4
+# Most cuts serve the best 100,000 ranks, so a window with far more members gets every second one.
+SPARSE_MEMBERS_MIN = 1_000_000
 SHARE = Script("samples.lua")
 
 _AsOf = Mapping[str, int | None]
@@ -118,9 +121,11 @@ async def _sample(
 async def _choose_cuts(sets: SortedSets, board_window: BoardWindow) -> list[int]:
     """The sort keys at `sample_positions` in the largest shard."""
     source, sign = sets.source(board_window), 1 if board_window.encoding.low else -1
-    by_shard = (await sets.read(source, ())).sets
+    reading = await sets.read(source, ())
+    by_shard, stride = reading.sets, 2 if reading.total >= SPARSE_MEMBERS_MIN else 1
     shard = max(by_shard, key=lambda each: by_shard[each].size)
-    positions = [each for each in sample_positions(len(by_shard)) if each < by_shard[shard].size]
+    positions = sample_positions(len(by_shard))
+    positions = positions[: bisect_left(positions, by_shard[shard].size) : stride]
     cuts = []
     for start in range(0, len(positions), LOOKUPS_MAX):
         step = Step("sample", shard, positions[start : start + LOOKUPS_MAX])

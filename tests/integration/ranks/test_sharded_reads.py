@@ -403,6 +403,19 @@ async def test_a_sampling_call_makes_a_bounded_number_of_lookups(region, monkeyp
     assert ahead == [0, *(39_999 - score for score in scores), 40_000]
 
 
+async def test_a_very_large_window_has_half_as_many_cuts(region, monkeypatch):
+    async def cuts():
+        ranks = await region.estimating()
+        assert await assert_estimates(region, ranks) > 0.8
+        sampled = await fetch_samples(ranks.sets, region.redis, region.placed, None, region.clock)
+        return sampled.samples.cuts
+
+    await region.fill({f"m{n}": n * 7 % 40_000 for n in range(40_000)})
+    dense = await cuts()
+    monkeypatch.setattr("agent.ranks.samples.SPARSE_MEMBERS_MIN", 40_000)
+    assert await cuts() == dense[::2]
+
+
 async def test_a_slow_process_samples_several_shards_per_call(region):
     await region.fill(LARGE)
     ranks, times_s = region.reader(), iter([0.0, 0.0])
