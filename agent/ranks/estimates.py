@@ -35,10 +35,8 @@ from agent.shards import shard_of
 WINDOWS_MAX = 100
 READS_MIN = 10  # of a window before it is sampled again, which costs more than they do
 RETRY_S = 0.2  # after sampling failed, or was left to another process
-CHECK_S, CHECK_MAX_S = (
-    0.5,
-    1.0,
-)  # after a read of all shards: until the next, and until ranks are exact
+# After a read of all shards: the time until the next one, and until ranks are exact without it.
+CHECK_S, CHECK_MAX_S = 0.5, 1.0
 
 logger = structlog.get_logger()
 
