@@ -216,8 +216,10 @@ class Ranks:
 
     async def _read(self, source: Source, steps: Sequence[Step], *, split: bool) -> Reading:
         """Run steps. A split read finds members in their own shards, then locates them in all."""
-        homes = {step.home for step in steps} if split or self.sets.must_split else set()
-        shards = () if NO_SHARD in homes else sorted(homes)
+        shards: Sequence[int] = ()
+        if split or self.sets.must_split:
+            homes = {step.home for step in steps}
+            shards = () if NO_SHARD in homes else sorted(homes)
         first = await self.sets.read(source, steps, shards=shards, split=split or bool(shards))
         if not first.is_split:
             return first

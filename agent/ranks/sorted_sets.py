@@ -329,7 +329,7 @@ class SortedSets:
                 floors[self.own] = Progress.of(known) if known else None
             reading = await self._fetch(self._client, source, shards, steps, split)
             sets = reading.sets
-            moved = [each for each in sets if sets[each].progress is not floors.get(each)]
+            moved = [each for each in sets if sets[each].progress != floors.get(each)]
             stale = moved and [n for n in moved if sets[n].progress.is_behind(floors.get(n))]
             if not stale:
                 for shard in moved:

@@ -78,12 +78,15 @@ def view_of(reading: Reading, step: Step, parts: Sequence[Part]) -> View:
         view.vacant_seats = sum(part.vacant_seats for part in parts)
     if not parts:
         return view
-    key = parts[0].own_key
+    key, ahead = parts[0].own_key, 0
+    slices: list[Slice] = []
+    for part in parts:
+        ahead += part.ahead
+        slices += part.slices
     own = (reading.composite(step.home, key), step.subject, step.home) if key else None
     if step.kind in ("range", "around", "local_around"):
-        _select(view, step, [each for part in parts for each in part.slices], own)
+        _select(view, step, slices, own)
     elif own:
-        ahead = sum(part.ahead for part in parts)
         view.first, view.rows, view.ranks, view.member_at = ahead, (own,), (ahead + 1,), 0
     return view
 
