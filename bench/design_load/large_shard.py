@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from agent.boards.windows.routing import WindowRouting
+from agent.config import RepairSection
 from agent.crdt.cell import Row, row_of
 from agent.crdt.slot import Kind, slot_of_replica
 from bench import requests, workload
@@ -33,7 +34,12 @@ DEFINITION = {
     **workload.DEFINITION,
     "windows": [{**workload.SEASON, "name": name} for name in MEMBERS_PER_PLAYER],
 }
-SETTINGS: dict[str, dict[str, object]] = {"ring": {"shards": 1}, "redis": {"details": True}}
+SETTINGS: dict[str, dict[str, object]] = {
+    "ring": {"shards": 1, "confirm_s": 0.1},  # agents that start together confirm nothing
+    "redis": {"details": True},
+    # The daily recount first runs ten minutes after a start, which may fall into a round.
+    "repair": {"fast_cells_per_s": RepairSection().cells_per_s},
+}
 
 
 async def kept_shard(data_dir: Path, players: int) -> Path:
@@ -82,4 +88,15 @@ async def start_shard(stack: AsyncExitStack, source: Path, folder: Path) -> Loca
         await asyncio.to_thread(shutil.copytree, source / name, agent.data_dir)
     await asyncio.gather(*(ring.start(name, workload.START_S) for name in REGIONS))
     await workload.drain(*ring.agents.values())
+    await logs_read(ring)
     return ring
+
+
+async def logs_read(ring: LocalRing) -> None:
+    """Wait until each agent has read the others' logs, which are new after a start from a copy."""
+    for agent in ring.agents.values():
+        while True:
+            members = (await workload.call(f"{agent.url}/v1/ring"))["members"]
+            if all(each["contact"]["rows_left"] == 0 for each in members if each["contact"]):
+                break
+            await asyncio.sleep(workload.POLL_S)

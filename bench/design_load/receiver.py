@@ -73,6 +73,7 @@ async def _play(
         runner = web.ServerRunner(web.Server(partial(_acknowledge, counted), access_log=None))
         await runner.setup()
         stack.push_async_callback(runner.cleanup)
+        stack.callback(workload.kill_agents, ring)  # first, or it may connect during the cleanup
         for shard in range(1, shards):
             await web.TCPSite(runner, "127.0.0.1", agent.port + shard).start()
         system = await system_of([agent], [workload.pid_of(agent)])

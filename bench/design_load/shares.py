@@ -1,4 +1,4 @@
-"""The layout that `tallyring size` plans for the design load, and each process's share of it."""
+"""The layout in which the design load is measured, and each process's share of it."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from bench.game import SUSTAINED_TURN
 from bench.scale import DESIGN_PLAYERS, Scale
 from cluster.sizing import Workload, traffic_of
 
-SHARDS, RECEIVERS = 32, 6
+SHARDS, RECEIVERS = 32, 4
 TRAFFIC = traffic_of(Workload(DESIGN_PLAYERS))
 RANKS_PER_S = 1_000  # of one reader, each with a top-100 page
-EXACT_RANKS_PER_S = 500  # what one Valkey can serve from 32 shards
+EXACT_RANKS_PER_S = 400  # what one Valkey can serve from 32 shards
 SHORT_TURN, WARM_UP = 1.75, 0.6  # in multiples of `Scale.seconds`
 
 
