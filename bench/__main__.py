@@ -42,7 +42,6 @@ from bench.reads import reads
 from bench.replication import peer, regions
 from bench.rewind import rewind
 from bench.scale import DAILY, DATA_DIR, FULL, QUICK, SEARCH_ROUNDS, Scale
-from bench.shard_costs import shard_costs
 from bench.shards import shards
 from bench.small_writes import small_writes
 from cluster.local_ring.ring import RingError
@@ -62,7 +61,6 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "regions": regions,
     "small-writes": small_writes,
     "shards": shards,
-    "shard-costs": shard_costs,
     "design-load": design_load,
     "footprint": footprint,
     "imports": imports,

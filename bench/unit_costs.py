@@ -1,6 +1,6 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match small-writes shards shard-costs footprint |
+python -m bench --json game match small-writes shards design-load footprint |
     python -m bench.unit_costs
 """
 
@@ -13,13 +13,31 @@ from bench.game import GAME_RATE, GAME_READER_RATE, READ_COST, RESULT_COST
 from bench.small_writes import COPY_COST
 from cluster.unit_costs import COSTS_FILE
 
+DESIGN_LOAD_FIGURES = {
+    "flush_us": "flush CPU per result of a large shard",
+    "written_bytes": "disk writes per result of a large shard",
+    "redis_update_us": "Valkey CPU per update of a large shard",
+    "idle_us": "CPU per second of an idle shard",
+    "shard_result_us": "shard CPU per result",
+    "shard_call_us": "shard CPU per merged write",
+    "receiver_result_us": "receiver CPU per result",
+    "receiver_call_us": "receiver CPU per merged write",
+    "reader_read_us": "reader CPU per exact read, first shard",
+    "reader_shard_us": "reader CPU per exact read and additional shard",
+    "reader_primary_us": "reader CPU per exact read and additional primary",
+    "reader_estimate_us": "sustained estimates: reader CPU per read",
+    "reader_cluster_us": "estimated ranks on 32 shards and Cluster: reader CPU per read",
+    "redis_read_us": "Valkey CPU per exact read, first shard",
+    "redis_shard_us": "Valkey CPU per exact read and additional shard",
+    "redis_primary_us": "Valkey CPU per exact read and additional primary",
+    "redis_estimate_us": "sustained estimates: Valkey CPU per read",
+    "redis_cluster_us": "estimated ranks on 32 shards and Cluster: Valkey CPU per read",
+}
 FIGURES = {
     "game_per_s": GAME_RATE,
     "game_reader_per_s": GAME_READER_RATE,
     "result_us": RESULT_COST,
-    "flush_us": "CPU per batched result, flush process",
     "merge_us": COPY_COST,
-    "written_bytes": "disk writes per batched result",
     "agent_mib": "peak memory of the main process",
     "rank_bytes": "Redis memory per score",
     "details_bytes": "Redis memory per score for details, besides data",
@@ -34,22 +52,9 @@ FIGURES = {
     "group_update_us": "Redis CPU per rank update and grouping",
     "profile_redis_bytes": "Redis memory per profile, besides its JSON",
     "profile_disk_bytes": "disk per profile, besides its JSON",
-    "redis_update_us": "Redis CPU per rank update",
     "read_us": READ_COST,
     "writing_percent": "1 shard: CPU use of the busiest shard near that rate",
-    "idle_us": "CPU per second of an idle shard",
-    "shard_result_us": "shard CPU per result",
-    "shard_call_us": "shard CPU per merged write",
-    "receiver_result_us": "receiver CPU per result",
-    "receiver_call_us": "receiver CPU per merged write",
-    "reader_read_us": "reader CPU per read, exact ranks on 1 shard",
-    "reader_shard_us": "reader CPU per read and additional shard",
-    "reader_primary_us": "reader CPU per read and additional primary",
-    "reader_estimate_us": "reader CPU per read, estimates on 16 shards and Cluster",
-    "redis_read_us": "Valkey CPU per read, exact ranks on 1 shard",
-    "redis_shard_us": "Valkey CPU per read and additional shard",
-    "redis_primary_us": "Valkey CPU per read and additional primary",
-    "redis_estimate_us": "Valkey CPU per read, estimates on 16 shards and Cluster",
+    **DESIGN_LOAD_FIGURES,
 }
 
 

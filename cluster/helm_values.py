@@ -6,7 +6,13 @@ import math
 from dataclasses import replace
 
 from cluster.process_plan import BUSY_MAX, SHARD_COUNTS
-from cluster.sizing import MEMORY_USED_MAX, SHARDS_RESOURCE, Workload, ring_size_of
+from cluster.sizing import (
+    MEMORY_USED_MAX,
+    SHARDS_RESOURCE,
+    Workload,
+    ring_size_of,
+    size_with_estimates,
+)
 from cluster.unit_costs import UnitCosts
 
 MIB, GIB = 2**20, 2**30
@@ -43,6 +49,8 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
     ]
     if size.rings > 1:
         lines.insert(0, f"# For each of {size.rings} rings, with an equal share of the players.")
+    if size_with_estimates(replace(load, details=True), costs):
+        lines.insert(0, '# api.ranks = "estimated" would save servers; add --estimates for it.')
     if size.receiver_processes:
         lines.append(f"receivers: {max(READERS_MIN, size.receiver_processes)}")
     if size.reader_processes:
@@ -52,13 +60,15 @@ def helm_values(load: Workload, costs: UnitCosts) -> str:
             f"  min: {READERS_MIN}",
             f"  max: {READERS_PEAK_FACTOR * size.reader_processes}",
         ]
+    settings = ["TALLYRING_API_RANKS: estimated"] * (load.estimates and size.shards > 1)
+    settings += ["TALLYRING_REDIS_READ: replica"] * bool(size.redis_read_replicas)
+    if settings:
+        lines.append(f"settings: {{{', '.join(settings)}}}")
     redis_mib = max(REDIS_MEMORY_MIB_MIN, math.ceil(size.redis_bytes / MEMORY_USED_MAX / MIB))
     if size.redis_servers > 1 or load.redundant:
         replicas = size.redis_read_replicas // size.redis_primaries + load.redundant
         needed = f"primaries: {size.redis_primaries}; replicas of each: {replicas}"
         needed += f"; maxmemory of all primaries: {redis_mib}mb"
-        if size.redis_read_replicas:
-            lines.append("settings: {TALLYRING_REDIS_READ: replica}")
         lines += ["redis:", "  details: true", f"  external: true # {needed}"]
     else:
         milli_cpu = max(REDIS_MILLI_CPU_MIN, _milli_cpu(size.busy["Redis"]))

@@ -23,7 +23,7 @@ class Traffic(NamedTuple):
 
     local, remote: results from its clients, and from other regions.
     work: the cost of storing a result, relative to one of the benchmark.
-    reads: ranks, each with a top-100 page. estimates: whether they send `exact=false`.
+    reads: ranks, each with a top-100 page. estimates: whether far ranks are estimated.
     """
 
     local: float
@@ -79,7 +79,7 @@ def one_shard(traffic: Traffic, costs: UnitCosts, *, serves_reads: bool) -> Writ
 def sharded(traffic: Traffic, costs: UnitCosts, shards: int, receivers: int) -> Writers:
     """Shards behind some receivers, or with 0 behind the base port."""
     calls = calls_per_s(traffic.local, shards, max(1, receivers))
-    result_us = traffic.local * costs.shard_result_us + traffic.remote * costs.merge_us
+    result_us = (traffic.local + traffic.remote) * costs.shard_result_us
     cores = (traffic.work * result_us + calls * costs.shard_call_us + shards * costs.idle_us) / 1e6
     receiving = (traffic.local * costs.receiver_result_us + calls * costs.receiver_call_us) / 1e6
     if receivers:
@@ -104,22 +104,34 @@ def writers(traffic: Traffic, costs: UnitCosts) -> Iterator[Writers]:
                 break
 
 
+def read_us(
+    costs: UnitCosts, shards: int, primaries: int, *, estimates: bool
+) -> tuple[float, float]:
+    """The CPU time of a rank and a page, in a reader and in Redis.
+
+    An exact rank queries every shard, and so every primary. An estimate queries one shard.
+    """
+    if estimates and primaries > 1:
+        return costs.reader_cluster_us, costs.redis_cluster_us
+    if estimates and shards > 1:
+        return costs.reader_estimate_us, costs.redis_estimate_us
+    reader_us = costs.reader_read_us + (shards - 1) * costs.reader_shard_us
+    redis_us = costs.redis_read_us + (shards - 1) * costs.redis_shard_us
+    return (
+        reader_us + (primaries - 1) * costs.reader_primary_us,
+        redis_us + (primaries - 1) * costs.redis_primary_us,
+    )
+
+
 def rankings(
     traffic: Traffic, costs: UnitCosts, shards: int, update_cores: float
 ) -> Iterator[Ranking]:
     """A layout for each number of primaries that keeps up with the updates. Several are a Cluster.
 
-    An exact rank queries every shard, and so every primary. Replicas divide those reads, but each
-    repeats its primary's updates.
+    Replicas divide the reads, but each repeats its primary's updates.
     """
     for primaries in SHARD_COUNTS[: SHARD_COUNTS.index(shards) + 1]:
-        if traffic.estimates and shards > 1:
-            reader_us, redis_us = costs.reader_estimate_us, costs.redis_estimate_us
-        else:
-            reader_us = costs.reader_read_us + (shards - 1) * costs.reader_shard_us
-            reader_us += (primaries - 1) * costs.reader_primary_us
-            redis_us = costs.redis_read_us + (shards - 1) * costs.redis_shard_us
-            redis_us += (primaries - 1) * costs.redis_primary_us
+        reader_us, redis_us = read_us(costs, shards, primaries, estimates=traffic.estimates)
         read_cores, spare_cores = (
             traffic.reads * redis_us / 1e6,
             BUSY_MAX * primaries - update_cores,

@@ -67,6 +67,7 @@ class Size:
     shard_0_disk_bytes: of the machine that runs shard 0, which stores all final standings.
     other_disk_bytes: of each other machine; 0 if no other runs a shard.
     machines: all of them, including `reader_machines`. Memory and disk are those of one copy.
+    redis_copies_bytes: the memory of all Redis servers, including every replica.
     direct_reads: always false; kept for programs that read the JSON.
     busy: utilization at the peak, by resource.
     cores: in use at the peak, by all processes of one copy.
@@ -108,6 +109,7 @@ class Size:
     redis_primaries: int
     redis_read_replicas: int
     cores: float
+    redis_copies_bytes: int
     rings: int = 1
 
     @property
@@ -135,6 +137,16 @@ def size_of(load: Workload, costs: UnitCosts) -> Size:
         name: value * ring.rings for name, value in asdict(ring).items() if name not in _PER_RING
     }
     return replace(ring, **totals)
+
+
+def size_with_estimates(load: Workload, costs: UnitCosts) -> Size | None:
+    """The size with `api.ranks = "estimated"`, if that saves machines or Redis servers.
+
+    It is None if the load already assumes the setting, or if either number would grow.
+    """
+    planned, estimated = (size_of(each, costs) for each in (load, replace(load, estimates=True)))
+    saved = planned.machines - estimated.machines, planned.redis_servers - estimated.redis_servers
+    return estimated if min(saved) >= 0 and any(saved) else None
 
 
 def ring_size_of(load: Workload, costs: UnitCosts) -> Size:
@@ -233,6 +245,7 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
     is_apart = processes > machines * CORES - cores / BUSY_MAX
     reader_machines = math.ceil(processes / CORES) + load.redundant if is_apart else 0
     copies = 2 if load.redundant else 1
+    redis_servers = ranking.servers + load.redundant * ranking.primaries
     spare_keys = shards * load.facts_max - live_keys
     backups_bytes = copies * live_bytes * costs.backup_percent / 100  # each copy uploads it
     list_bytes = costs.final_bytes + load.groupings * costs.group_final_bytes  # without the index
@@ -241,7 +254,7 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         results_a_s=results_per_s,
         reads_per_s=traffic.reads,
         shards=shards,
-        redis_servers=ranking.servers + load.redundant * ranking.primaries,
+        redis_servers=redis_servers,
         machines=copies * machines + reader_machines,
         agents_bytes=round(agents_bytes),
         redis_bytes=round(redis_bytes),
@@ -279,6 +292,7 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         redis_primaries=ranking.primaries,
         redis_read_replicas=ranking.servers - ranking.primaries,
         cores=cores + stateless_cores,
+        redis_copies_bytes=round(redis_bytes) * redis_servers // ranking.primaries,
     )
 
 

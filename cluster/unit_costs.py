@@ -17,6 +17,9 @@ class UnitCosts:
     game_per_s, game_reader_per_s: the most results per second at which one shard held the latency
         limits under a game's mix of small requests, alone and with a reader.
     result_us, read_us: under that mix. A read includes one top-100 page.
+    shard_result_us: of a result from any region. *_call_us: of a merged write.
+    *_read_us: of an exact rank on one shard; each further shard and primary adds to it.
+    *_estimate_us: of an estimated rank on one server, and *_cluster_us on a Cluster.
     group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
     """
 
@@ -52,10 +55,12 @@ class UnitCosts:
     reader_shard_us: float
     reader_primary_us: float
     reader_estimate_us: float
+    reader_cluster_us: float
     redis_read_us: float
     redis_shard_us: float
     redis_primary_us: float
     redis_estimate_us: float
+    redis_cluster_us: float
 
     @property
     def full_agent_cores(self) -> float:

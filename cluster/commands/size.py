@@ -11,7 +11,7 @@ import click
 
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
 from cluster.helm_values import helm_values
-from cluster.sizing import SHARDS_RESOURCE, Size, Workload, size_of
+from cluster.sizing import SHARDS_RESOURCE, Size, Workload, size_of, size_with_estimates
 from cluster.unit_costs import measured_costs
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -68,7 +68,7 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
 @_option("profile_bytes", click.IntRange(1, 10_000), "Mean size of a profile as JSON.")
 @_option("reads", click.FloatRange(0), "Rank reads per player per day.")
 @click.option(
-    "--estimates", is_flag=True, help="Plan for rank reads with exact=false and no neighbors."
+    "--estimates", is_flag=True, help='Plan for estimated ranks, as with api.ranks = "estimated".'
 )
 @_option("days", click.IntRange(1), "Daily windows retained, including the current one.")
 @_option("weeks", click.IntRange(1), "Weekly windows retained, including the current one.")
@@ -106,7 +106,7 @@ def size(
     game, costs = Workload(**workload, profiles=profiles or 0), measured_costs()
     costs = replace(costs, rank_bytes=rank_bytes or costs.rank_bytes)
     try:
-        found = size_of(game, costs)
+        found, estimated = size_of(game, costs), size_with_estimates(game, costs)
     except (ValueError, OverflowError) as error:
         raise CommandError(str(error), "check --players, --matches and --reads") from None
     if helm:
@@ -116,12 +116,21 @@ def size(
         what, times = found.full_first
         waits = {"at_peak": found.wait_ms(1.0), "at_twice": found.wait_ms(2.0)}
         document = asdict(found) | {"full_first": what, "full_at": times, "wait_ms": waits}
+        document["with_estimates"] = estimated and asdict(estimated)
         click.echo(json.dumps(document))
         return
     made = Table("", "")
     for row in rows_of(found):
         made.add_row(*row)
     show_table(made)
+    if estimated:
+        say(
+            f'Recommended: with api.ranks = "estimated", {plural(estimated.machines, "machine")},'
+            f" {estimated.cores:,.1f} cores and {plural(estimated.redis_servers, 'Redis server')}"
+            " suffice. Add --estimates for that plan."
+        )
+    if game.estimates and found.shards > 1:
+        say('Set api.ranks = "estimated". Ranks within a group remain exact, and cost more.')
     if found.rings > 1:
         say(f"Divide the players among {found.rings} rings. No ranking can span two of them.")
     if found.receiver_processes:
@@ -158,6 +167,7 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         "receiver processes": found.receiver_processes,
     }
     primaries = [("of which primaries", str(found.redis_primaries))]
+    copies = [("Redis memory of all copies", gigabytes(found.redis_copies_bytes))]
     return [
         ("peak results per second, all regions", f"{found.results_a_s:,.0f}"),
         ("peak rank reads per second, this region", f"{found.reads_per_s:,.0f}"),
@@ -171,6 +181,7 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("Redis", plural(found.redis_servers, "server")),
         *(primaries if found.redis_servers > 1 else ()),
         ("Redis memory", gigabytes(found.redis_bytes)),
+        *(copies if found.redis_servers > found.redis_primaries else ()),
         ("agent memory", gigabytes(found.agents_bytes)),
         ("disk", gigabytes(found.disk_bytes)),
         ("of which final standings", gigabytes(found.finals_bytes)),

@@ -16,7 +16,7 @@ from bench.unit_costs import FIGURES
 from cluster import sizing
 from cluster.commands.size import gigabytes, size
 from cluster.process_plan import GAME_RESULTS, calls_per_s
-from cluster.sizing import Workload, size_of
+from cluster.sizing import Workload, size_of, size_with_estimates
 from cluster.unit_costs import GAME_READS, UnitCosts, measured_costs
 from tests.unit.documents import page
 
@@ -36,17 +36,26 @@ COSTS = replace(
     backup_percent=20,
 )
 PLAYERS = {"100,000": 10**5, "1 million": 10**6, "5 million": 5 * 10**6, "25 million": 25 * 10**6}
+LOADS = {text: Workload(players) for text, players in PLAYERS.items()}
+LOADS["25 million, `--estimates`"] = Workload(25 * 10**6, estimates=True)
 
 
-@pytest.mark.parametrize("text", PLAYERS)
+@pytest.mark.parametrize("text", LOADS)
 def test_the_page_has_the_table(text: str) -> None:
-    found = size_of(Workload(PLAYERS[text]), measured_costs())
+    found = size_of(LOADS[text], measured_costs())
     numbers = found.shards, found.receiver_processes, found.reader_processes, found.redis_servers
     numbers += f"{found.cores:.1f}", found.machines
     row = (text, f"{found.results_a_s:,.0f}", *numbers, gigabytes(found.redis_bytes))
+    row += (gigabytes(found.redis_copies_bytes),)
     assert f"| {' | '.join(map(str, row))} | {gigabytes(found.disk_bytes)} |" in page(
         "docs/operations/sizing.md"
     )
+
+
+def test_the_readme_has_the_plan_for_the_design_load():
+    plan = size_of(Workload(25_000_000, estimates=True), measured_costs())
+    summary = f"{plan.shards} shards, {plan.cores:.0f} busy cores and {plan.redis_servers} Redis"
+    assert summary in " ".join(page("README.md").split())
 
 
 def test_the_published_rates_are_those_of_the_plan():
@@ -183,12 +192,69 @@ def test_calls_match_simulated_arrivals(rate, shards):
 def test_exact_ranks_cost_more_per_shard_and_primary_but_estimates_do_not():
     costs = replace(COSTS, reader_shard_us=20, reader_estimate_us=100, redis_estimate_us=40)
     costs = replace(costs, redis_read_us=40, redis_shard_us=20, redis_primary_us=60)
+    costs = replace(costs, reader_cluster_us=100, redis_cluster_us=40)
     exact, estimated = (size_of(at_rate(9_000, 10_000, estimates=on), costs) for on in (0, 1))
     assert (exact.shards, exact.reader_processes, estimated.reader_processes) == (4, 7, 4)
     assert (exact.redis_primaries, exact.redis_read_replicas, estimated.redis_servers) == (1, 2, 1)
     clustered = size_of(at_rate(9_000, 10_000), replace(costs, rank_bytes=300_000))  # 75 GB
     assert (clustered.redis_primaries, clustered.redis_read_replicas) == (2, 4)
     assert clustered.cores > exact.cores + 0.6
+
+
+def test_estimates_on_a_cluster_have_their_own_costs():
+    load = at_rate(9_000, 1_000, estimates=True)
+    dearer = replace(COSTS, reader_cluster_us=201, redis_cluster_us=101)
+    assert size_of(load, dearer) == size_of(load, COSTS)
+    plain, priced = (size_of(load, replace(each, rank_bytes=300_000)) for each in (COSTS, dearer))
+    assert priced.redis_primaries == 2
+    assert priced.cores - plain.cores == pytest.approx(1_000 * 300e-6)
+
+
+def test_a_shard_pays_for_the_results_of_all_regions():
+    one, three = (size_of(replace(at_rate(9_000), regions=count), COSTS) for count in (1, 3))
+    assert one.shards == three.shards
+    assert three.shard_load == pytest.approx(one.shard_load, rel=0.01)
+
+
+def test_estimates_are_recommended_only_where_they_save_servers():
+    costs = replace(COSTS, redis_read_us=40, redis_shard_us=20, redis_estimate_us=40)
+    large = at_rate(9_000, 10_000)
+    assert size_with_estimates(large, costs) == size_of(replace(large, estimates=True), costs)
+    for load in (replace(large, estimates=True), at_rate(9_000, 100), at_rate(100, 100_000)):
+        assert size_with_estimates(load, costs) is None
+    assert (
+        size_with_estimates(
+            large, replace(costs, reader_estimate_us=10_000, reader_cluster_us=10_000)
+        )
+        is None
+    )
+
+
+def test_the_command_recommends_estimates_for_the_design_load():
+    def printed(options):
+        return CliRunner().invoke(size, options).output
+
+    assert "--estimates" in printed("--players 25M")
+    assert "api.ranks" not in printed("--players 1M")
+    exact, estimated = (
+        json.loads(printed(f"--players 25M --json {f}")) for f in ("", "--estimates")
+    )
+    assert exact["with_estimates"].items() <= estimated.items()
+    assert estimated["with_estimates"] is None
+
+
+@pytest.mark.parametrize(("reads", "redundant", "copies"), [(0, 0, 1), (0, 1, 2), (10_000, 1, 4)])
+def test_every_redis_replica_needs_the_memory_of_its_primary(reads, redundant, copies):
+    costs = replace(COSTS, redis_read_us=100, redis_primary_us=1_000)
+    planned = size_of(at_rate(9_000, reads, redundant=redundant), costs)
+    assert planned.redis_copies_bytes == copies * planned.redis_bytes
+
+
+def test_the_command_prints_the_memory_of_all_copies():
+    planned = size_of(Workload(25_000_000), measured_costs())
+    output = CliRunner().invoke(size, "--players 25M").output
+    (row,) = (line for line in output.splitlines() if "of all copies" in line)
+    assert gigabytes(planned.redis_copies_bytes) in row
 
 
 def test_the_design_load_needs_no_direct_reads():
@@ -201,7 +267,9 @@ def test_the_design_load_needs_no_direct_reads():
 def test_details_add_only_redis_memory():
     costs = replace(COSTS, details_bytes=COSTS.rank_bytes)
     plain, detailed = (size_of(Workload(1_000, details=on), costs) for on in (False, True))
-    assert detailed == replace(plain, redis_bytes=2 * plain.redis_bytes)
+    assert detailed == replace(
+        plain, redis_bytes=2 * plain.redis_bytes, redis_copies_bytes=2 * plain.redis_copies_bytes
+    )
     assert "details=false" not in CliRunner().invoke(size, "--players=25M --details").output
 
 
