@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 import weakref
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
@@ -16,8 +17,8 @@ from tallyring import process
 from tallyring.errors import TallyringError
 
 T = TypeVar("T")
-PAUSE_S = 10.0  # the longest that a fork waits for a busy loop
-THREADS_MAX = 8  # for name resolution and `on_refused`
+PAUSE_S = 10.0  # the longest that a fork waits for a busy loop, and then for name resolution
+THREADS_MAX = 8  # for name resolution, and for `on_refused`
 
 
 class Background:
@@ -26,6 +27,7 @@ class Background:
     Its threads exit on `stop`, or when nothing refers to it and it has no work.
 
     disk: runs blocking calls in order.
+    callbacks: runs the application's functions, which a fork does not wait for.
     """
 
     def __init__(self, owner: str = "client") -> None:
@@ -39,11 +41,15 @@ class Background:
         self._lock = process.unpatched("_thread", "RLock")()  # a signal handler may call `close`
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: Thread | None = None
-        self.disk = DaemonExecutor(1)
+        self.disk, self.callbacks = DaemonExecutor(1), DaemonExecutor(THREADS_MAX)
+        self._resolver = DaemonExecutor(THREADS_MAX)
 
     @contextmanager
     def _paused(self) -> Iterator[None]:
-        """Hold the loop between two callbacks, where it has no lock, such as that of an import."""
+        """Hold the loop between two callbacks, and wait for the names that it is resolving.
+
+        A child would otherwise inherit a held lock, such as that of an import or of `getaddrinfo`.
+        """
         arrived, gate = process.new_lock(), process.new_lock()
 
         def pause() -> None:
@@ -56,6 +62,7 @@ class Background:
                 with suppress(RuntimeError):  # it has just closed
                     self._loop.call_soon_threadsafe(pause)
                     arrived.acquire(timeout=PAUSE_S)
+                self._resolver.wait_until_idle(PAUSE_S)
             yield
 
     @property
@@ -115,7 +122,8 @@ class Background:
     def _start(self) -> asyncio.AbstractEventLoop:
         self._closed, created = Future[None](), process.unpatched("queue", "SimpleQueue")()
         self._closed.set_running_or_notify_cancel()
-        self._thread = _start_thread(partial(_serve, created.put, self.disk, self._closed))
+        executors = self._resolver, self.disk, self.callbacks
+        self._thread = _start_thread(partial(_serve, created.put, executors, self._closed))
         loop: asyncio.AbstractEventLoop | OSError = created.get()
         if isinstance(loop, OSError):
             raise loop
@@ -125,15 +133,20 @@ class Background:
         return loop
 
 
-def _serve(created: Callable[[object], None], disk: DaemonExecutor, closed: Future[None]) -> None:
-    """Run a loop until it is stopped. `asyncio.Runner` would start a thread to close it."""
+def _serve(
+    created: Callable[[object], None], executors: Sequence[DaemonExecutor], closed: Future[None]
+) -> None:
+    """Run a loop until it is stopped. `asyncio.Runner` would start a thread to close it.
+
+    The first executor is the loop's default. All are shut down at the end.
+    """
     try:
         loop = asyncio.new_event_loop()  # gevent binds its sockets to the thread that creates them
     except OSError as error:
         created(error)
         return
     created(loop)
-    loop.set_default_executor(DaemonExecutor(THREADS_MAX))
+    loop.set_default_executor(executors[0])
     try:
         with closing(loop):
             loop.run_forever()
@@ -143,7 +156,8 @@ def _serve(created: Callable[[object], None], disk: DaemonExecutor, closed: Futu
                 loop.run_until_complete(asyncio.wait(tasks))
             loop.run_until_complete(loop.shutdown_asyncgens())
     finally:
-        disk.shutdown()
+        for executor in executors:
+            executor.shutdown()
         closed.set_result(None)
 
 
@@ -202,6 +216,12 @@ class DaemonExecutor(ThreadPoolExecutor):
                 return future
         call()
         return future
+
+    def wait_until_idle(self, timeout_s: float) -> None:
+        """Block until no call is queued or running, without yielding to other greenlets."""
+        sleep, deadline_s = process.unpatched("time", "sleep"), time.monotonic() + timeout_s
+        while self._call_count and time.monotonic() < deadline_s:
+            sleep(0.001)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: ARG002
         """Let the threads exit after the queued calls. Later calls run in their caller."""

@@ -10,6 +10,7 @@ import time
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
@@ -349,7 +350,8 @@ class Delivery:
             if inspect.iscoroutinefunction(self._on_refused):
                 await _run_on(self._application_loop, self._on_refused(entry, error))
             else:
-                await asyncio.to_thread(self._on_refused, entry, error)
+                call = partial(copy_context().run, self._on_refused, entry, error)
+                await asyncio.get_running_loop().run_in_executor(self._background.callbacks, call)
         except Exception:  # noqa: BLE001 -- of the caller's own function, which is called again
             _log.exception("on_refused failed for %s", entry)
             return False

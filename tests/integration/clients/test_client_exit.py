@@ -104,6 +104,21 @@ if os.fork() == 0:
 else:
     assert os.wait()[1] == 0
 """,
+    "fork during name resolution": """
+import socket
+resolve, lock, resolving = socket.getaddrinfo, threading.Lock(), threading.Event()
+def slow_resolve(*arguments):
+    with lock:  # like that of the codec's import, or one in the C library
+        resolving.set(); time.sleep(0.5)
+        return resolve(*arguments)
+socket.getaddrinfo = slow_resolve
+game = Client(url, **options)
+game.tally.count(name, 2); assert resolving.wait(60)
+if os.fork() == 0:
+    signal.alarm(30); game.count(name, 3)
+else:
+    assert os.wait()[1] == 0
+""",
     "worker that joins its threads": """
 def work():
     blocking()
