@@ -18,7 +18,7 @@ async function loadWindow(board, window, member) {
   const query = new URLSearchParams({ window });
   try {
     const explained = await get(`${pathOf("explain", board, member)}?${query}`);
-    const path = `${pathOf("boards", board, "entries", member)}?neighbors=1&${query}`;
+    const path = `${pathOf("boards", board, "entries", member)}?neighbors=1&exact=true&${query}`;
     return { window, explained, ranked: explained.ranked ? await get(path) : null };
   } catch (problem) {
     if (problem.code === "unreachable") throw problem;

@@ -92,7 +92,7 @@ export function Current({ view, stage }) {
 
 export function Around({ view, member }) {
   const path = pathOf("boards", view.board, "entries", member);
-  const load = () => get(`${path}?${comparedQueryOf(view)}&neighbors=${AROUND}`);
+  const load = () => get(`${path}?${comparedQueryOf(view)}&neighbors=${AROUND}&exact=true`);
   const { data: own, problem } = usePolled(load, EVERY_MS);
   if (!own) return html`<${ProblemBox} problem=${problem} />`;
   const entries = [...own.neighbors, own].sort((one, two) => one.rank - two.rank);

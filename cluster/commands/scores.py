@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import click
@@ -210,7 +211,8 @@ def rank(  # noqa: PLR0913, PLR0917 -- one per option
         _rank_of_score(api, board, to_text(value), window)
         return
     path = f"/v1/boards/{segment(board)}/entries/{segment(member)}"
-    answer = api.get(
+    read = partial(
+        api.get,
         path,
         window=window,
         neighbors=neighbors,
@@ -219,6 +221,9 @@ def rank(  # noqa: PLR0913, PLR0917 -- one per option
         profiles=profiles,
         compare=comparison(api, board, window),
     )
+    answer = read()
+    if not answer["exact"]:  # the oldest agents reject the parameter
+        answer = read(exact="true")
     title = (
         f"{safe(member)} is {answer['rank']} of {answer['total']} on {_of_window(board, answer)}"
         f" (top {answer['top_percent']:.4g} %)"

@@ -1,11 +1,18 @@
 """`api.ranks = "estimated"` on the agents and a reader of one region."""
 
+import asyncio
+import json
+from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
 import pytest_asyncio
+from playwright.async_api import expect
 from tallyring import AsyncClient
 
+from tests.integration.clients.test_console import browser, page  # noqa: F401
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.console_rig import CHROMIUM
 from tests.integration.fixtures.history_rig import running_history
 from tests.waiting import eventually
 
@@ -125,3 +132,41 @@ async def test_ranks_stay_exact_with_one_shard(tmp_path):
             assert_rows(await ok(region, url, f"{ENTRIES}/{FAR}?neighbors=2"), 5, 0)
             reads = {"reads": [{"board": "b", "member": FAR}]}
             assert_rows((await ok(region, url, "/v1/ranks", reads))["reads"][0], 1, 0)
+
+
+@asynccontextmanager
+async def estimating(region):
+    """Keep the first shard's samples current; yields its URL."""
+    url = region.urls[0]
+    read = partial(ok, region, url, f"{ENTRIES}/{FAR}?neighbors=2")
+
+    async def keep_reading():
+        while True:
+            await read()
+            await asyncio.sleep(0.05)
+
+    await once_estimated(read)
+    async with asyncio.TaskGroup() as tasks:
+        reading = tasks.create_task(keep_reading())
+        yield url
+        reading.cancel()
+
+
+async def test_the_rank_command_shows_exact_ranks(region):
+    async with estimating(region) as url:
+        result = await Cli().call("rank", "b", FAR, "--json", "--url", url)
+    assert_rows(json.loads(result.stdout), 5, 0)
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
+async def test_the_console_shows_exact_ranks(region, page):  # noqa: F811
+    async with estimating(region) as url:
+        await page.goto(f"{url}/#/boards/b?member={FAR}")
+        for rank in range(FAR_RANK - 5, FAR_RANK + 6):
+            await expect(page.get_by_role("row", name=f"{rank:,} m{rank} ")).to_be_visible()
+        await page.goto(f"{url}/#/player/{FAR}")
+        await page.get_by_text("Details on b").click()
+        await expect(page.get_by_text(f"m{FAR_RANK - 1} with")).to_have_count(2)
+        places = page.get_by_role("row").filter(has_text=f"of {TOTAL:,}")
+        await expect(places).to_contain_text([f"{FAR_RANK:,} of {TOTAL:,}"] * 2)
+        await page.goto("about:blank")
