@@ -211,6 +211,8 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
     receipt = await services.queue.submit(
         Rewind(board.name, window, batch.space, interval, members, by, request.dry_run, batch.last)
     )
+    if batch.last:  # a backup counts the rewind as finished only if every shard has its record
+        await services.policy.copied()
     outcome = receipt.answer
     assert isinstance(outcome, Rewound)
     show = board.scoring.format.show

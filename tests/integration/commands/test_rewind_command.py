@@ -7,18 +7,23 @@ import os
 import signal
 import sys
 from itertools import count
+from threading import Timer
 
 import aiohttp
 import pytest
 import pytest_asyncio
 
+from agent.boards.catalog import Catalog
+from agent.boards.rules.rewind import finished_rewinds
+from agent.crdt.space import BOARDS_SPACE
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
-from agent.store.backup import write_backup
+from agent.store.backup import opened, write_backup
 from cluster.commands.rewind.job import RewindJob
 from cluster.commands.terminal import CommandError
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.local_ring_rig import process_at
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -216,6 +221,25 @@ async def test_correction_is_undone_only_if_the_start_includes_earlier_rewinds(g
     await game.holds(
         {board: {"all": {"ann": 42, "bob": 7} if is_in_start else {"ann": 1, "bob": 1}}}
     )
+
+
+async def test_a_slow_shard_has_the_record_of_a_rewind_when_the_command_ends(game, monkeypatch):
+    agent, post = game.ring["a"], RewindJob._post
+    await game.define("slow", rule="sum")
+    start = await game.backup()
+    await game.play("slow", {"ann": 1})
+
+    def post_to_slow_shard(job, batch, **query):
+        if batch.get("last"):
+            os.kill(pid := process_at(agent.port + agent.served[-1]), signal.SIGSTOP)
+            Timer(0.3, os.kill, (pid, signal.SIGCONT)).start()
+        return post(job, batch, **query)
+
+    monkeypatch.setattr(RewindJob, "_post", post_to_slow_shard)
+    await game.rewind("slow", start)
+    with opened(agent.databases[-1]) as (_, tables):
+        board = Catalog().with_rows(tables.rows_in(BOARDS_SPACE)).find("slow")
+    assert len(finished_rewinds(board.cells)) == 1
 
 
 async def test_unusable_boards_and_backups_are_rejected(game, tmp_path):
