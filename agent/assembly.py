@@ -152,6 +152,7 @@ def assemble(
         lambda: peers.state.ring,
     )
     stack.push_async_callback(archiver.close)
+    stack.push_async_callback(lambda: services.backups.close())  # noqa: PLW0108
     record = archiver.record if config.archive.enabled else None
     queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting, record)
     queue.start()

@@ -177,11 +177,27 @@ class BackupSection:
     every: str = "15m"
     keep: str = "14d"
     restore: str = ""
+    continuous: bool = False
+    upload_every: str = "10s"
+    full_every: str = "1d"
+    pending_bytes_max: int = 64 * 2**20
 
     @property
     def every_ms(self) -> int:
-        """The interval between backups."""
+        """The interval between backups that are not continuous."""
         return parse_duration(self.every, "backup.every")
+
+    @property
+    def upload_every_ms(self) -> int:
+        """The interval between the uploads of a continuous backup."""
+        return parse_duration(self.upload_every, "backup.upload_every")
+
+    @property
+    def copy_every_ms(self) -> int:
+        """The interval between full copies."""
+        if self.continuous:
+            return parse_duration(self.full_every, "backup.full_every")
+        return self.every_ms
 
     @property
     def keep_ms(self) -> int:
@@ -412,7 +428,7 @@ def parse_listen(field_name: str, text: str) -> tuple[str, int]:
 
 
 def _check_positive(config: Config) -> None:
-    names = "ring", "redis", "gossip", "projection", "repair", "keeping", "api", "archive"
+    names = "ring", "redis", "gossip", "projection", "repair", "keeping", "api", "backup", "archive"
     for section_name in names:
         section = getattr(config, section_name)
         for setting in fields(section):
@@ -481,6 +497,8 @@ def _check_backup(backup: BackupSection, archive: ArchiveSection) -> None:
     for name, text in (
         ("backup.every", backup.every),
         ("backup.keep", backup.keep),
+        ("backup.upload_every", backup.upload_every),
+        ("backup.full_every", backup.full_every),
         ("archive.every", archive.every),
         ("archive.keep", archive.keep),
     ):
@@ -492,10 +510,13 @@ def _check_backup(backup: BackupSection, archive: ArchiveSection) -> None:
             f"expected a duration of at least 1s, got {text!r}",
             hint="for example 90s, 15m, 36h or 14d",
         )
-    if backup.keep_ms < backup.every_ms:
-        raise ConfigError(
-            "backup.keep", f"must be at least backup.every ({backup.every}), got {backup.keep}"
+    if backup.keep_ms < backup.copy_every_ms:
+        least = (
+            f"full_every ({backup.full_every})" if backup.continuous else f"every ({backup.every})"
         )
+        raise ConfigError("backup.keep", f"must be at least backup.{least}, got {backup.keep}")
+    if backup.continuous and not backup.to:
+        raise ConfigError("backup.to", "required when backup.continuous is set")
     if backup.restore and not backup.to:
         raise ConfigError("backup.to", "required when backup.restore is set")
     if archive.enabled and not backup.to:

@@ -20,6 +20,7 @@ from bench.archive import archive
 from bench.background import background
 from bench.backups import backups
 from bench.catch_up import catch_up
+from bench.continuous import continuous
 from bench.counters import counters
 from bench.design_load.parts import PARTS, design_load, parse_parts
 from bench.erasures import erasures
@@ -51,6 +52,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "game": game,
     "background": background,
     "backups": backups,
+    "continuous": continuous,
     "archive": archive,
     "match": match,
     "counters": counters,
@@ -151,7 +153,7 @@ def _parser() -> argparse.ArgumentParser:
         "--sustain",
         type=float,
         metavar="SECONDS",
-        help="game, design-load: length of a long round; default 300;"
+        help="game, design-load, continuous: length of a long round; default 300;"
         " in game, 0 reports the short rounds' rates",
     )
     parser.add_argument(

@@ -1,6 +1,6 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match small-writes shards design-load footprint |
+python -m bench --json game match small-writes shards design-load footprint continuous |
     python -m bench.unit_costs
 """
 
@@ -44,6 +44,8 @@ FIGURES = {
     "score_bytes": "disk per score and writing region",
     "key_bytes": "disk per idempotency key",
     "backup_percent": "size of a backup, relative to the database",
+    "journal_bytes": "journal per result",
+    "piece_bytes": "continuous backup per result",
     "final_bytes": "disk per row of final standings",
     "final_index_bytes": "index per row of final standings",
     "group_rank_bytes": "Redis memory per score and grouping",

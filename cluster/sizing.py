@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
 from itertools import chain, cycle, islice
 
-from agent.backups.kept_times import kept_times
+from agent.backups.kept_times import DAY_MS, PIECES_MS, REPLAY_BYTES_MAX, kept_times
 from cluster.process_plan import BUSY_MAX, Ranking, Traffic, Writers, one_shard, rankings, writers
 from cluster.unit_costs import UnitCosts
 
@@ -23,6 +23,7 @@ DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
 ARCHIVE_REQUESTS = 3  # per upload, besides one per board
+UPLOAD_S = 10  # the default of backup.upload_every
 GAME_WRITE_MS = 100  # the `game` benchmark's limit for the p99 of writes
 RINGS_MAX = 2**32
 SHARDS_RESOURCE = "the processes of the shards"
@@ -78,6 +79,7 @@ class Size:
     outage_disk_bytes_per_day: the spare disk that each day of an outage needs, for keys and for
         windows that cannot expire.
     backup_bytes, backup_bytes_per_day: what this region keeps in the backup store, and uploads.
+    continuous_*: the same with `backup.continuous`, and its upload requests if no shard is idle.
     archive_requests_per_day: to the store, if the archive is enabled and every board is active.
     """
 
@@ -99,6 +101,9 @@ class Size:
     outage_disk_bytes_per_day: int
     backup_bytes: int
     backup_bytes_per_day: int
+    continuous_bytes: int
+    continuous_bytes_per_day: int
+    continuous_requests_per_day: int
     archive_requests_per_day: int
     direct_reads: bool
     reader_processes: int
@@ -250,6 +255,10 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
     backups_bytes = copies * live_bytes * costs.backup_percent / 100  # each copy uploads it
     list_bytes = costs.final_bytes + load.groupings * costs.group_final_bytes  # without the index
     lists_bytes_per_day = final_rows * list_bytes / max(1, load.history_days)
+    results_per_day = load.players * load.matches
+    extra_chains = results_per_day * costs.journal_bytes / shards // REPLAY_BYTES_MAX  # per day
+    chain_bytes = extra_chains * backups_bytes + copies * results_per_day * costs.piece_bytes
+    chain_days = min(load.backup_days, PIECES_MS / DAY_MS) + 1  # they expire once a day
     return Size(
         results_a_s=results_per_s,
         reads_per_s=traffic.reads,
@@ -273,6 +282,13 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         backup_bytes_per_day=round(
             DAY_S / 60 / load.backup_minutes * backups_bytes + lists_bytes_per_day
         ),
+        continuous_bytes=round(
+            (load.backup_days + 1) * backups_bytes
+            + chain_days * chain_bytes
+            + final_rows * list_bytes
+        ),
+        continuous_bytes_per_day=round(backups_bytes + chain_bytes + lists_bytes_per_day),
+        continuous_requests_per_day=copies * shards * DAY_S // UPLOAD_S,
         archive_requests_per_day=round(
             copies * shards * (ARCHIVE_REQUESTS + load.modes) * DAY_S / 60 / load.archive_minutes
         ),

@@ -20,6 +20,7 @@ class UnitCosts:
     shard_result_us: of a result from any region. *_call_us: of a merged write.
     *_read_us: of an exact rank on one shard; each further shard and primary adds to it.
     *_estimate_us: of an estimated rank on one server, and *_cluster_us on a Cluster.
+    journal_bytes, piece_bytes: of a result in a continuous backup, before and after compression.
     group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
     """
 
@@ -35,6 +36,8 @@ class UnitCosts:
     score_bytes: float
     key_bytes: float
     backup_percent: float
+    journal_bytes: float
+    piece_bytes: float
     final_bytes: float
     final_index_bytes: float
     group_rank_bytes: float

@@ -3,6 +3,10 @@
     RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.backup   shard K (see backup_format.py), no lists
     RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.json     its manifest, written last
     RING/REGION/finals/NAME.SHA256                    a list of final standings
+    _journal/RING/REGION/K-of-N.STARTED.AGENT/NUMBER.SCHEDULED.TAKEN.COPY   a piece of a chain
+
+No ring can be named `_journal`, so listing full copies never lists pieces. All their times are in
+ms. The rest of this text is about full copies.
 
 SCHEDULED is a multiple of `backup.every`, and so the same on all machines. The backup after a
 restore adds a second if that time is taken. None of these objects ever changes. timelines.py and
@@ -21,6 +25,7 @@ import msgspec
 
 from agent.backups.bucket import Bucket
 from agent.backups.object_store import Stored
+from agent.backups.piece_format import read_piece
 from agent.config import NAME
 from agent.entry import rfc3339
 from agent.errors import StoreError
@@ -32,10 +37,47 @@ LIST_KEY = re.compile(rf"[^/]+/[^/]+/finals/{FILE_NAME.pattern}\.[0-9a-f]{{64}}"
 _PART_KEY = re.compile(
     r"([^/]+)/([^/]+)/(\d{8}T\d{6}Z)/(0|[1-9]\d?)-of-([1-9]\d?)\.([1-9]\d*)\.([^/]+)\.(backup|json)"
 )
+_CHAIN_NAME = re.compile(r"(0|[1-9]\d?)-of-([1-9]\d?)\.([1-9]\d*)\.(.+)")
+_PIECE_NAME = re.compile(r"(\d+)\.(\d+)\.(\d+)\.(\d+)")
+
+
+class Chain(NamedTuple):
+    """The pieces that continue one full copy of a shard (chains.py)."""
+
+    ring: str
+    region: str
+    shards: int
+    shard: int
+    agent: str
+    started_ms: int
+
+    @property
+    def series(self) -> tuple[str, str, int, int, str]:
+        """What all chains of one agent's shard have in common."""
+        return self[:5]
+
+    @property
+    def folder(self) -> str:
+        """The folder with its pieces."""
+        name = f"{self.shard}-of-{self.shards}.{self.started_ms}.{self.agent}"
+        return f"{chains_folder(self.ring, self.region)}/{name}"
+
+    def piece(self, number: int, scheduled_ms: int, taken_ms: int, copy_ms: int) -> Part:
+        """One of its pieces."""
+        ring, region, shards, shard, agent, started_ms = self
+        own = started_ms, number, copy_ms
+        return Part(ring, region, scheduled_ms, shard, shards, taken_ms, agent, *own)
 
 
 class Part(NamedTuple):
-    """One agent's backup of one shard. It has no write from after `taken_ms`."""
+    """One agent's backup of one shard: a full copy, or a piece with all that precedes it.
+
+    It has every write that its agent had at `scheduled_ms`, and none from after `taken_ms`. The
+    empty piece of an idle shard is therefore scheduled later than it is taken.
+
+    chain_ms, number: when a piece's chain started, and its place there from 1; 0 for a full copy.
+    copy_ms: the `taken_ms` of a piece's full copy; 0 if the piece is not a point to restore to.
+    """
 
     ring: str
     region: str
@@ -44,22 +86,40 @@ class Part(NamedTuple):
     shards: int
     taken_ms: int
     agent: str
+    chain_ms: int = 0
+    number: int = 0
+    copy_ms: int = 0
+
+    @property
+    def chain(self) -> Chain:
+        """That of a piece. For a full copy, only its `series` has a meaning."""
+        return Chain(self.ring, self.region, self.shards, self.shard, self.agent, self.chain_ms)
+
+    @property
+    def latest_ms(self) -> int:
+        """The last time at which the shard is known to have had this state."""
+        return max(self.scheduled_ms, self.taken_ms)
 
     @property
     def folder(self) -> str:
-        """The folder with all parts of its backup."""
+        """The folder with all parts of its backup, or with the pieces of its chain."""
+        if self.number:
+            return self.chain.folder
         scheduled = datetime.fromtimestamp(self.scheduled_ms // 1_000, UTC)
         return f"{self.ring}/{self.region}/{scheduled:%Y%m%dT%H%M%SZ}"
 
     @property
     def data_key(self) -> str:
-        """The key of its database."""
+        """The key of its database, or of the piece."""
+        if self.number:
+            times = f"{self.scheduled_ms}.{self.taken_ms}.{self.copy_ms}"
+            return f"{self.folder}/{self.number:06}.{times}"
         return f"{self.folder}/{self.shard}-of-{self.shards}.{self.taken_ms}.{self.agent}.backup"
 
     @property
     def manifest_key(self) -> str:
-        """The key of its manifest."""
-        return self.data_key.removesuffix("backup") + "json"
+        """The key of its manifest. A piece contains its own."""
+        return self.data_key if self.number else self.data_key.removesuffix("backup") + "json"
 
     def list_key(self, listed: ListFile) -> str:
         """The key of one of its lists."""
@@ -94,7 +154,7 @@ class Lineage(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """What belongs to a part. `sha256` is that of its whole `.backup` object.
+    """What belongs to a part. `sha256` is that of its `.backup` object; empty for a piece.
 
     `version` is that of the agent. Older versions neither write nor read it, `lineage` or `as_of`.
     """
@@ -125,7 +185,7 @@ class Scheduled(NamedTuple):
     @property
     def scheduled_ms(self) -> int:
         """Each part has every write that its agent had at this time."""
-        return self.parts[0].scheduled_ms
+        return min(part.scheduled_ms for part in self.parts)
 
     @property
     def taken_ms(self) -> int:
@@ -165,11 +225,36 @@ def complete_backups(keys: Collection[str]) -> list[Scheduled]:
     return sorted(backups, key=lambda backup: (backup.taken_ms, backup))
 
 
+def chains_folder(ring: str, region: str) -> str:
+    """The folder with a region's chains."""
+    return f"_journal/{ring}/{region}"
+
+
+def list_chains(bucket: Bucket, ring: str, region: str) -> list[Chain]:
+    """A region's chains, in no particular order."""
+    names = filter(None, map(_CHAIN_NAME.fullmatch, bucket.folders(chains_folder(ring, region))))
+    return [Chain(ring, region, int(it[2]), int(it[1]), it[4], int(it[3])) for it in names]
+
+
+def list_pieces(bucket: Bucket, chain: Chain) -> list[Part]:
+    """A chain's pieces, in their order."""
+    names = (key.rpartition("/")[2] for key in bucket.objects(chain.folder))
+    numbers = (tuple(map(int, it.groups())) for it in map(_PIECE_NAME.fullmatch, names) if it)
+    return [chain.piece(*each) for each in sorted(numbers) if each[0]]
+
+
 def read_manifest(bucket: Bucket, part: Part) -> Manifest:
     """A part's manifest; StoreError if it is missing, corrupt or from a newer version."""
+    key = part.manifest_key
+    content = read_piece(bucket, key).manifest if part.number else b"".join(bucket.read(key))
+    return parse_manifest(bucket, part, content)
+
+
+def parse_manifest(bucket: Bucket, part: Part, content: bytes) -> Manifest:
+    """As `read_manifest`, given its JSON."""
     where = f"{bucket.url}: {part.manifest_key}"
     try:
-        manifest = msgspec.json.decode(b"".join(bucket.read(part.manifest_key)), type=Manifest)
+        manifest = msgspec.json.decode(content, type=Manifest)
     except ValueError as error:
         raise StoreError(f"{where} is corrupt: {error}") from None
     if manifest.format > FORMAT:
@@ -208,14 +293,13 @@ def ring_objects(bucket: Bucket, ring: str | None) -> dict[str, Stored]:
 
 
 def select(
-    url: str, keys: Collection[str], ring: str | None, region: str | None
+    url: str, backups: Sequence[Scheduled], ring: str | None, region: str | None
 ) -> list[Scheduled]:
-    """The complete backups of one ring and, if given, one region.
+    """The backups of one ring and, if given, one region.
 
     Raises:
         StoreError: the store has backups but none of these, or `ring` is needed to choose.
     """
-    backups = complete_backups(keys)
     rings = sorted({backup.parts[0].ring for backup in backups})
     if rings and (len(rings) > 1 if ring is None else ring not in rings):
         problem = "has several rings" if ring is None else f"has no backup of ring {ring!r}"

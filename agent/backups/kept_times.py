@@ -1,4 +1,4 @@
-"""The retention rule of scheduled backups, which `tallyring size` also uses."""
+"""The retention rules of scheduled backups, which `tallyring size` also uses."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Collection
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 ALL_MS, HOURLY_MS = 6 * HOUR_MS, 2 * DAY_MS
+PIECES_MS = 2 * DAY_MS  # of continuous backups, unless `backup.keep` is shorter
+REPLAY_BYTES_MAX = 2**30  # of a chain's commits before compression; this bounds a restore's replay
 
 
 def kept_times(times_ms: Collection[int], now_ms: int, keep_ms: int) -> set[int]:

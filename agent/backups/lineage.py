@@ -9,13 +9,15 @@ regained all that it had is ignored.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from functools import cache
+from functools import cache, cached_property
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, Part, Scheduled, complete_backups, part_of, read_manifest
+from agent.backups.chains import Chains
 from agent.backups.timelines import Restore, Timeline, read_timelines, restores_in
 from agent.crdt.incarnation import began_ms
 from agent.errors import StoreError
+from agent.limits import TIME_MS_MAX
 from agent.shards import ShardId
 
 
@@ -45,19 +47,56 @@ class History:
     Its methods raise StoreError if the record of a restore cannot be read.
 
     Attributes:
-        backups: the complete ones, oldest first.
         lineage: `lineage_of`, cached.
         at: returns the history without the backups and restores after a time.
     """
 
-    def __init__(self, bucket: Bucket, keys: Collection[str]) -> None:
+    def __init__(
+        self,
+        bucket: Bucket,
+        keys: Collection[str],
+        until_ms: int = TIME_MS_MAX,
+        chains: Chains | None = None,
+    ) -> None:
         self._bucket, self._keys, self._restores = bucket, keys, restores_in(keys)
-        self.backups = complete_backups(keys)
+        self._until_ms = until_ms
+        self.chains = chains or Chains(bucket, keys)
         self.lineage = cache(lambda part: lineage_of(bucket, part))
-        self._heads = {(each.parts[0].ring, each.region): each for each in self.backups}
         self.at = cache(self._cut)
         self._rules = cache(self._read_rules)
         self._discarded = cache(self._find_discarded)
+
+    @cached_property
+    def backups(self) -> list[Scheduled]:
+        """The complete backups, oldest first, with the points at which a history can end.
+
+        Those are the newest, the last before each restore, and the one to which it went back.
+        """
+        copies = complete_backups(self._keys)
+        if not self.chains.all:
+            return copies
+        restores = [each for each in self._restores if each.decision_keys(self._keys)]
+        times_ms = {self._until_ms, *(each.restored_ms - 1 for each in self._restores)}
+        times_ms |= {each.until_ms for each in read_timelines(self._bucket, self._keys, restores)}
+        points = {(point, at_ms) for at_ms in times_ms for point in self.chains.before(at_ms)}
+        for point, at_ms in points:  # a later backup's shards may have been copied an hour apart
+            copies = [
+                each
+                for each in copies
+                if each.parts[0][:2] != point.parts[0][:2]
+                or not point.taken_ms <= each.taken_ms <= at_ms
+            ]
+        return sorted({*copies, *(it for it, _ in points)}, key=lambda it: (it.taken_ms, it))
+
+    @cached_property
+    def _heads(self) -> dict[tuple[str, str], Scheduled]:
+        return {(each.parts[0].ring, each.region): each for each in self.backups}
+
+    def around(self, at_ms: int | None) -> list[Scheduled]:
+        """As `backups`, also with each region's point at a time."""
+        if at_ms is None:
+            return self.backups
+        return [*self.at(at_ms).backups, *(it for it in self.backups if it.taken_ms > at_ms)]
 
     def abandoned_by(self, backup: Scheduled) -> Restore | None:
         """The restore that discarded writes of this backup, if any."""
@@ -65,6 +104,11 @@ class History:
         if restore and not any(self.includes(head, backup) for head in self._kept_heads(restore)):
             return restore
         return None
+
+    def is_abandoned_at(self, ring: str, region: str, at_ms: int) -> bool:
+        """Whether a region's point at a time is abandoned."""
+        points = self.chains.before(at_ms) if self._restores else ()
+        return any(self.abandoned_by(it) for it in points if it.parts[0][:2] == (ring, region))
 
     def database_abandoned_by(self, part: Part, lineage: Lineage) -> Restore | None:
         """As `abandoned_by`, for a running shard that would back up as `part`."""
@@ -98,7 +142,9 @@ class History:
     def _cut(self, until_ms: int) -> History:
         later = {each.key for each in self._restores if each.restored_ms > until_ms}
         later |= {key for key in self._keys if (part := part_of(key)) and part.taken_ms > until_ms}
-        return History(self._bucket, {*self._keys} - later)
+        return History(
+            self._bucket, {*self._keys} - later, min(until_ms, self._until_ms), self.chains
+        )
 
     def _includes_part(self, later: Scheduled, part: Part, lineage: Lineage | None) -> bool:
         """After a split, each shard continues the history of its parent."""

@@ -23,6 +23,7 @@ from agent.backups.catalog import Lineage, Part
 from agent.backups.download import download_part
 from agent.backups.lineage import History
 from agent.backups.merge_plan import plan_merges
+from agent.backups.region_wait import wait_for_regions
 from agent.config import Config
 from agent.crdt.incarnation import began_ms
 from agent.entry import rfc3339
@@ -83,12 +84,18 @@ class BackupMerge:
         """Whether there is a merge to finish."""
         return bool(self._config.backup.to and Checkpoint.MERGE_UNTIL.of(self._queue.state))
 
-    async def finish(self) -> None:
-        """Merge what can be merged, or raise StoreError."""
+    async def finish(self, peers_wait_s: float = 0.0) -> None:
+        """Merge what can be merged, or raise StoreError.
+
+        Args:
+            peers_wait_s: how long to wait for the writes of running peers, whose continuous
+                backups are only seconds old, and costly to merge.
+        """
         if not (self._config.backup.to and self._until_ms()):
             return
         try:
-            self.skipped, until_ms = await run_job(self._merge_all, REST_TIMES_MAX)
+            merge_all = partial(self._merge_all, peers_wait_s)
+            self.skipped, until_ms = await run_job(merge_all, REST_TIMES_MAX)
             skipped_ms = until_ms if self.skipped else 0
             await self._queue.submit(
                 SetCheckpoints({Checkpoint.MERGE_UNTIL: 0, Checkpoint.SKIPPED_UNTIL: skipped_ms})
@@ -105,11 +112,13 @@ class BackupMerge:
     def _was_removed(self, agent: str) -> bool:
         return self._queue.state.ring.was_removed(agent)
 
-    def _merge_all(self, job: Job) -> tuple[list[str], int]:
+    def _merge_all(self, peers_wait_s: float, job: Job) -> tuple[list[str], int]:
         """Returns what it skipped, and the time up to which it considered backups."""
         config, queue, now_ms = self._config, self._queue, self._now_ms()
         bucket, own, skipped = Bucket(config.backup.to), own_part(config, now_ms, now_ms), []
         history = History(bucket, bucket.objects(own.ring)).at(self._until_ms())
+        if any(part.number for backup in history.backups for part in backup.parts):
+            job.wait(partial(wait_for_regions, queue, self._now_ms, self._now_ms(), peers_wait_s))
         for backup, part, reason, is_abandoned in plan_merges(
             bucket,
             history,

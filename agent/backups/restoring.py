@@ -25,6 +25,8 @@ from agent.store.backup_format import Progress
 from agent.store.identity import identity_of
 from agent.store.lock import DATABASE, copy_owner, sync_file, sync_folder
 
+GAP_WARNING_MS = 60_000
+
 
 class RestoreNote(msgspec.Struct, frozen=True):
     """What a restored agent applies at its next start (agent/startup/restored.py).
@@ -62,8 +64,11 @@ def choose_backup(
         StoreError: there is none, or only another region's restore has abandoned the latest. That
             restore may have been meant for one agent, so the operator must choose.
     """
-    backups, history = select(bucket.url, keys, ring, region), History(bucket, keys)
+    history = History(bucket, keys)
+    backups = select(bucket.url, history.around(at_ms), ring, region)
     newest = choose(bucket.url, backups, at_ms)[region]
+    if at_ms is not None and history.chains.all and newest.scheduled_ms < at_ms - GAP_WARNING_MS:
+        warn(f"not every shard has an upload between {rfc3339(newest.scheduled_ms)} and that time")
     if (restore := history.abandoned_by(newest)) is None:
         return newest
     problem = f"the backup of {rfc3339(newest.taken_ms)} is abandoned: {restore}"
@@ -132,5 +137,5 @@ def record_restore(
     served = [ShardId(shard, shards) for shard in config.served]
     started_ms = history.started_ms(config.name, served)
     decision = Decision(shards, tuple(config.served), until_ms, dict(kept), started_ms)
-    restore = Restore(ring, config.agent.region, restored_ms, base_ms, config.name)
+    restore = Restore(ring, config.agent.region, restored_ms, min(base_ms, until_ms), config.name)
     write_restore(bucket, restore, decision if vectors else None)

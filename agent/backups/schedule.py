@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from agent.background_loop import BackgroundLoop
 from agent.backups.erasure_list import ErasureTask
 from agent.backups.merging import BackupMerge, own_lineage, own_part
+from agent.backups.region_wait import wait_for_regions
+from agent.backups.shipper import OpenChain, Shipper
 from agent.backups.task_process import run_task
 from agent.backups.upload import Report, Task
 from agent.boards.erasures import Erasures
@@ -27,29 +29,24 @@ from agent.store.backup_format import AsOf
 from agent.store.commit_queue import CommitQueue
 from agent.store.lock import DATABASE
 
+UPLOADER = "agent.backups.upload"
 RETRY_S = 60.0
 CLOCK_CHECK_S = 60.0  # the clock may be set during a pause
 OVERDUE_INTERVALS = 3  # as TallyringBackupOld in deploy/alerts.yml
-REGIONS_POLL_S = 0.05
+CHECK_S = 3_600.0  # between the rare full copies of continuous backups, for thinning and the age
+STAGGER_MS_MAX = 3_600_000  # the shards' full copies are spread over this, or a quarter interval
+RETRY_UPLOADS = 3  # a continuous backup repeats a failed full copy after this many intervals
+PENDING_S_MAX = 300.0
 ERASURES_POLL_S = 1.0
 ERASURES_PAUSE_MIN_S = 5.0
 ERASURES_PER_S = 1_000  # every upload has all hashes, so a longer list is uploaded less often
 
 
-async def wait_for_regions(
-    queue: CommitQueue, now_ms: Callable[[], int], until_ms: int, wait_s: float
-) -> AsOf:
-    """Wait up to `wait_s` for every region's writes up to `until_ms`; returns what is there."""
-    deadline_s = time.monotonic() + wait_s
-    while True:
-        as_of = queue.state.as_of(now_ms())
-        if all((ms or 0) >= until_ms for ms in as_of.values()) or time.monotonic() >= deadline_s:
-            return as_of
-        await asyncio.sleep(REGIONS_POLL_S)
-
-
 class BackupSchedule:
     """Backs up one shard at every multiple of `backup.every`, and at startup if one is due.
+
+    With `backup.continuous`, it instead makes a full copy whenever a chain must start, and at every
+    multiple of `backup.full_every`. The shipper uploads the commits in between.
 
     Shard 0 also uploads the hashes of erased names whenever there are new ones.
 
@@ -57,7 +54,7 @@ class BackupSchedule:
         joined: set once the agent has the ring's data. An empty database must not become `latest`.
 
     Attributes:
-        every_s: None without `backup.to`.
+        every_s: the interval of full copies; None without `backup.to`.
         taken_ms: the time of the region's newest complete backup; None while none is known.
     """
 
@@ -77,18 +74,29 @@ class BackupSchedule:
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
         self._stored_erasures = Erasures()
-        retry_s, survives = min(RETRY_S, config.backup.every_ms / 1_000), (StoreError, OSError)
+        self._checked_s = -math.inf
+        backup, survives = config.backup, (StoreError, OSError)
+        self._upload_every_s = backup.upload_every_ms / 1_000
+        pause_s = (
+            RETRY_UPLOADS * self._upload_every_s if backup.continuous else backup.every_ms / 1e3
+        )
+        self._retry_s = retry_s = min(RETRY_S, pause_s)
         self._loop = BackgroundLoop("backups", self._turn, retry_s=retry_s, survives=survives)
         self._erasure_loop = BackgroundLoop(
             "erasure_backups", self._upload_erasures, retry_s=retry_s, survives=survives
         )
-        self.every_s = config.backup.every_ms / 1_000 if config.backup.to else None
+        self._shipper = None
+        if backup.continuous:
+            store, wake = async_store.store, self._loop.wake
+            self._shipper = Shipper(config, queue, store, now_ms, local_shards, wake)
+        self.every_s = backup.copy_every_ms / 1_000 if backup.to else None
         self.taken_ms: int | None = None
 
     @property
     def error(self) -> str:
         """Why the last attempt failed; empty if it did not."""
-        return self._loop.error or self._erasure_loop.error
+        shipping = "" if self._shipper is None else self._shipper.error
+        return "; ".join(filter(None, (shipping, self._loop.error or self._erasure_loop.error)))
 
     @property
     def skipped(self) -> list[str]:
@@ -101,12 +109,18 @@ class BackupSchedule:
             return None
         return math.inf if self.taken_ms is None else max(0, self._now_ms() - self.taken_ms) / 1_000
 
+    def pending_s(self) -> float | None:
+        """The age of the oldest write that is not uploaded; None without `backup.continuous`."""
+        return None if self._shipper is None else self._shipper.pending_s()
+
     def is_overdue(self) -> bool:
-        """Whether several backups in a row are missing. Without any, time counts from startup."""
+        """Whether several uploads in a row are missing. Without any, time counts from startup."""
         if (age_s := self.age_s()) is None or self.every_s is None:
             return False
         waited_s = time.monotonic() - self._began_s if self.taken_ms is None else age_s
-        return waited_s > OVERDUE_INTERVALS * self.every_s
+        pending_s_max = max(PENDING_S_MAX, OVERDUE_INTERVALS * self._upload_every_s)
+        is_behind = self._joined.is_set() and (self.pending_s() or 0) > pending_s_max
+        return is_behind or waited_s > OVERDUE_INTERVALS * self.every_s
 
     def has_stored_erasure(self, name: bytes) -> bool | None:
         """Whether this process has found or put a name's hash at `backup.to`; None without one."""
@@ -128,20 +142,59 @@ class BackupSchedule:
                 tasks.create_task(self._loop.run())
                 if self._config.served[0] == 0:
                     tasks.create_task(self._erasure_loop.run())
+                if self._shipper is not None:
+                    tasks.create_task(self._shipper.run())
+
+    async def close(self) -> None:
+        """Upload the last commits of a continuous backup. `run` and all writes must have ended."""
+        if self._shipper is not None:
+            await self._shipper.close()
 
     async def _turn(self) -> float:
-        await self._merge.finish()
-        every_ms, now_ms = self._config.backup.every_ms, self._now_ms()
+        await self._merge.finish(self._config.gossip.replicated_s)
+        every_ms, now_ms = self._config.backup.copy_every_ms, self._now_ms()
         scheduled_ms = now_ms - now_ms % every_ms
+        if self._shipper is not None:
+            return await self._keep_chain(self._shipper, scheduled_ms)
         if scheduled_ms != self._done_ms:
-            wait_s = min(self._config.gossip.replicated_s, every_ms / 2_000)
-            as_of = await wait_for_regions(self._queue, self._now_ms, scheduled_ms, wait_s)
-            try:
-                await self._run_process(self._task(scheduled_ms, as_of))
-            finally:
-                await self._remove_copy()
+            await self._run_upload(self._task(scheduled_ms, await self._as_of(scheduled_ms)))
             self._done_ms = scheduled_ms
         return min(CLOCK_CHECK_S, (scheduled_ms + every_ms - self._now_ms()) / 1_000)
+
+    async def _keep_chain(self, shipper: Shipper, scheduled_ms: int) -> float:
+        """Start a chain if one is due. Its task does not wait for the other shards."""
+        config, every_ms = self._config, self._config.backup.copy_every_ms
+        spread_ms = min(every_ms // 4, STAGGER_MS_MAX)
+        due_ms = scheduled_ms + spread_ms * config.served[0] // config.ring.shards
+        check_s = self._retry_s if self.taken_ms is None else CHECK_S
+        if shipper.needs_copy or (scheduled_ms != self._done_ms and self._now_ms() >= due_ms):
+            task = self._task(scheduled_ms, await self._as_of(scheduled_ms))
+            self._checked_s = -math.inf
+            with shipper.new_chain(task.part.taken_ms) as chain:
+                await self._run_upload(replace(task, every_ms=0, copies="always"), chain)
+        elif time.monotonic() >= self._checked_s + check_s:
+            await self._run_upload(
+                replace(self._task(scheduled_ms, {}), every_ms=0, copies="never")
+            )
+        next_ms = due_ms + every_ms if scheduled_ms == self._done_ms else due_ms
+        return min(self._retry_s, (next_ms - self._now_ms()) / 1_000)
+
+    async def _as_of(self, scheduled_ms: int) -> AsOf:
+        wait_s = min(self._config.gossip.replicated_s, self._config.backup.copy_every_ms / 2_000)
+        return await wait_for_regions(self._queue, self._now_ms, scheduled_ms, wait_s)
+
+    async def _run_upload(self, task: Task, chain: OpenChain | None = None) -> None:
+        def note(report: Report) -> None:
+            if chain is not None and report.is_own_copy:
+                chain.copy_ms, self._done_ms = report.taken_ms, task.part.scheduled_ms
+            else:
+                self.taken_ms = report.taken_ms
+
+        try:
+            await run_task(UPLOADER, task, Report, note)
+        finally:
+            await self._remove_copy()
+        self._checked_s = time.monotonic()
 
     async def _upload_erasures(self) -> float:
         config, erasures = self._config, self._queue.state.erased
@@ -149,9 +202,8 @@ class BackupSchedule:
             return ERASURES_POLL_S
         await self._async_store.flush()  # the process reads only the tables
         ring, database = ring_name(config.ring.name), str(config.agent.data_dir / DATABASE)
-        await self._run_process(
-            ErasureTask(config.backup.to, ring, config.agent.region, config.name, database)
-        )
+        task = ErasureTask(config.backup.to, ring, config.agent.region, config.name, database)
+        await run_task(UPLOADER, task, Report, lambda _: None)
         self._stored_erasures = erasures
         pause_s = max(ERASURES_PAUSE_MIN_S, len(erasures) / ERASURES_PER_S)
         return min(pause_s, config.backup.every_ms / 1_000)
@@ -172,12 +224,6 @@ class BackupSchedule:
             as_of=as_of,
             restored_ms=Checkpoint.RESTORED.of(state),
         )
-
-    async def _run_process(self, task: Task | ErasureTask) -> None:
-        await run_task("agent.backups.upload", task, Report, self._note_backup)
-
-    def _note_backup(self, report: Report) -> None:
-        self.taken_ms = report.taken_ms
 
     async def _remove_copy(self) -> None:
         """A process that was killed leaves its copy of the database."""

@@ -1,7 +1,8 @@
 """Runs a task on the backup store in a child process, where it cannot block the agent.
 
-The agent writes the task to the child's standard input, and reads one report per line; a string is
-an error. The child exits when its input is closed, so it does not outlive the agent.
+The agent writes a task to the child's standard input, and reads one report per line; null is the
+end, and a string an error. The child exits when its input is closed, so it never outlives
+the agent.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ import asyncio
 import os
 import signal
 import sys
-from asyncio.subprocess import PIPE
+from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from pathlib import Path
+from queue import SimpleQueue
 from threading import Thread
 from typing import Any, TypeVar
 
@@ -27,44 +29,76 @@ from agent.store.lock import make_folder
 ReportT = TypeVar("ReportT")
 
 
+class TaskProcess:
+    """Runs tasks one at a time in a module that calls `serve_task`, which it starts as needed."""
+
+    def __init__(self, module: str) -> None:
+        self._module = module
+        self._process: Process | None = None
+
+    async def run(
+        self, task: object, report_type: type[ReportT], on_report: Callable[[ReportT], None]
+    ) -> None:
+        """Run a task. Raises StoreError or OSError."""
+        if self._process is None or self._process.returncode is not None:
+            await self.aclose()
+            command, environment = (sys.executable, "-m", self._module), import_environment()
+            self._process = await asyncio.create_subprocess_exec(
+                *command, stdin=PIPE, stdout=PIPE, env=os.environ | environment
+            )
+        process, is_done = self._process, False
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            process.stdin.write(msgspec.json.encode(task) + b"\n")
+            async for line in process.stdout:
+                report = msgspec.json.decode(line, type=report_type | str | None)
+                if is_done := report is None:
+                    return
+                if isinstance(report, str):
+                    raise StoreError(report)
+                on_report(report)
+            code = await process.wait()
+            raise StoreError(f"the process {self._module} exited with code {code}")
+        finally:
+            if not is_done:
+                await self.aclose()
+
+    async def aclose(self) -> None:
+        """End the process, if there is one."""
+        process, self._process = self._process, None
+        if process is not None:
+            assert process.stdin is not None
+            with suppress(ProcessLookupError):
+                process.kill()
+            process.stdin.close()
+            await process.wait()
+
+
 async def run_task(
     module: str, task: object, report_type: type[ReportT], on_report: Callable[[ReportT], None]
 ) -> None:
-    """Run a module that calls `serve_task`. Raises StoreError or OSError."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", module, stdin=PIPE, stdout=PIPE, env=os.environ | import_environment()
-    )
-    assert process.stdin is not None
-    assert process.stdout is not None
-    error = ""
-    try:
-        process.stdin.write(msgspec.json.encode(task) + b"\n")
-        async for line in process.stdout:
-            report = msgspec.json.decode(line, type=report_type | str)
-            if isinstance(report, str):
-                error = report
-            else:
-                on_report(report)
-        if code := await process.wait():
-            raise StoreError(error or f"the process {module} exited with code {code}")
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        process.stdin.close()
-        await process.wait()
+    """Run one task in a process of its own. Raises StoreError or OSError."""
+    async with aclosing(TaskProcess(module)) as process:
+        await process.run(task, report_type, on_report)
 
 
-def serve_task(task_type: Any, run: Callable[[Any, Callable[[object], None]], None]) -> int:
-    """In the child, call `run` with the task and a function for reports; returns the exit code."""
+def serve_task(
+    task_type: Any, run: Callable[[Any, Callable[[object], None]], None], *, repeats: bool = False
+) -> int:
+    """In the child, call `run` with a task and a function for reports; returns the exit code."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    task = msgspec.json.decode(sys.stdin.readline(), type=task_type)
-    Thread(target=_exit_with_agent, daemon=True).start()
-    try:
-        run(task, _report)
-    except (ConfigError, StoreError, OSError) as error:
-        _report(str(error))
-        return 1
-    return 0
+    lines = SimpleQueue[bytes]()
+    Thread(target=_read_until_agent_exits, args=(lines,), daemon=True).start()
+    while True:
+        try:
+            run(msgspec.json.decode(lines.get(), type=task_type), _report)
+        except (ConfigError, StoreError, OSError) as error:
+            _report(str(error))
+            return 1
+        _report(None)
+        if not repeats:
+            return 0
 
 
 def bucket_at(url: str) -> Bucket:
@@ -74,8 +108,11 @@ def bucket_at(url: str) -> Bucket:
     return Bucket(url)
 
 
-def _exit_with_agent() -> None:
-    os.read(sys.stdin.fileno(), 1)
+def _read_until_agent_exits(lines: SimpleQueue[bytes]) -> None:
+    # Not through `sys.stdin`, whose lock this thread would hold while the interpreter exits.
+    for line in os.fdopen(os.dup(sys.stdin.fileno()), "rb"):
+        if line.endswith(b"\n"):
+            lines.put(line)
     os._exit(1)
 
 

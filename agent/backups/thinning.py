@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
     LIST_KEY,
+    Chain,
+    Part,
+    chains_folder,
     complete_backups,
     finished_parts,
     part_of,
     read_manifest,
 )
-from agent.backups.kept_times import ALL_MS, kept_times
+from agent.backups.chains import Chains
+from agent.backups.kept_times import ALL_MS, HOUR_MS, PIECES_MS, kept_times
 from agent.backups.object_store import Stored
 from agent.backups.timelines import restores_in
 
@@ -32,18 +36,53 @@ def expired_keys(keys: Collection[str], now_ms: int, keep_ms: int) -> list[str]:
 
 
 def thin(bucket: Bucket, prefix: str, now_ms: int, keep_ms: int) -> None:
-    """Delete a region's expired backups, the lists that only they used, and older restores."""
+    """Delete a region's expired backups and chains, their own lists, and older restores."""
     objects = bucket.objects(prefix)
     # An agent whose clock is far ahead must not expire everything.
     now_ms = min(now_ms, max((each.written_ms for each in objects.values()), default=0))
-    bucket.delete(expired_keys(objects, now_ms, keep_ms))
-    bucket.delete(_unused_lists(bucket, bucket.objects(prefix), now_ms - keep_ms))
+    chains, pieces_ms = Chains(bucket, objects), now_ms - min(keep_ms, PIECES_MS)
+    kept = _thin_chains(bucket, chains, objects, now_ms, pieces_ms)
+    needed = {copy for chain in kept for copy in chains.copies_since(chain)[:1]}
+    recent_ms = now_ms - min(keep_ms, HOUR_MS)  # its chain may have no piece yet
+    bucket.delete([
+        key
+        for key in (*expired_keys(objects, now_ms, keep_ms), *_extra_copies(objects, pieces_ms))
+        if (part := part_of(key)) and not (part in needed or (kept and part.taken_ms > recent_ms))
+    ])  # fmt: skip
+    lists_ms = min([now_ms - keep_ms, *(chain.started_ms for chain in kept)])
+    bucket.delete(_unused_lists(bucket, bucket.objects(prefix), lists_ms))
     if backups := complete_backups(objects):
         before_ms = min(now_ms - keep_ms, backups[0].taken_ms)
         for restore in restores_in(objects):
             if restore.restored_ms < before_ms:
                 bucket.delete([restore.key, *restore.decision_keys(objects)])
     bucket.delete_unfinished(prefix, now_ms - keep_ms)
+    bucket.delete_unfinished(chains_folder(*prefix.split("/")), pieces_ms)
+
+
+def _thin_chains(
+    bucket: Bucket, chains: Chains, keys: Collection[str], now_ms: int, before_ms: int
+) -> list[Chain]:
+    """Delete the chains that ended before a time and a complete backup; returns the others."""
+    times_ms = (each.scheduled_ms for each in complete_backups(keys) if each.scheduled_ms <= now_ms)
+    before_ms, kept = min(before_ms, max(times_ms, default=0)), []
+    for chain in chains.all:
+        if chain.started_ms >= before_ms or any(
+            piece.latest_ms >= before_ms for piece in chains.pieces(chain)
+        ):
+            kept.append(chain)
+        else:  # newest first, so that an interrupted deletion leaves a shorter chain
+            bucket.delete_concurrently([each.data_key for each in reversed(chains.pieces(chain))])
+    return kept
+
+
+def _extra_copies(keys: Collection[str], before_ms: int) -> Iterator[str]:
+    """The keys of the old full copies that an agent made only to start another chain."""
+    first: dict[object, Part] = {}
+    for part in finished_parts(keys):
+        is_first = first.setdefault((part.folder, part.chain.series), part) == part
+        if not is_first and part.taken_ms < before_ms:
+            yield from (part.manifest_key, part.data_key)
 
 
 def _unused_lists(bucket: Bucket, objects: Mapping[str, Stored], before_ms: int) -> list[str]:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from importlib.metadata import version
 from itertools import count
 from pathlib import Path
-from typing import IO
+from typing import Literal
 
 import msgspec
 
@@ -26,6 +25,7 @@ from agent.backups.catalog import (
     finished_parts,
     read_manifest,
 )
+from agent.backups.destination import Destination, sha256_of
 from agent.backups.erasure_list import ErasureTask, upload_erasures
 from agent.backups.lineage import is_related
 from agent.backups.task_process import bucket_at, serve_task
@@ -33,7 +33,6 @@ from agent.backups.thinning import thin
 from agent.errors import StoreError
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
 from agent.store.backup_format import AsOf
-from agent.store.disk_reserve import missing_bytes
 from agent.store.gradual_files import remove_gradually
 from agent.store.lists.folder import list_files, lists_folder
 
@@ -44,7 +43,9 @@ POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
 class Task(msgspec.Struct, frozen=True, tag=True):
     """One backup to make. `part.taken_ms` is the agent's time at the system time `started_s`.
 
+    every_ms: it waits for the other shards until this long after the scheduled time.
     restored_ms: when the database was restored; 0 if it never was.
+    copies: whether it makes a full copy; by default only if that scheduled time has none.
     """
 
     url: str
@@ -58,12 +59,14 @@ class Task(msgspec.Struct, frozen=True, tag=True):
     lineage: Lineage
     as_of: AsOf
     restored_ms: int
+    copies: Literal["once", "always", "never"] = "once"
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The time of the region's newest complete backup."""
+    """The time of the region's newest complete backup, or of the copy that this task stored."""
 
     taken_ms: int
+    is_own_copy: bool = False
 
 
 class Upload:
@@ -75,7 +78,9 @@ class Upload:
         self._scratch = self._database.parent / SCHEDULED_FOLDER
         self._prefix = f"{task.part.ring}/{task.part.region}"
         self._began_s = time.monotonic() - (time.time() - task.started_s)
-        self._bucket = bucket_at(task.url)
+        room = task.free_min_bytes, task.local_shards
+        self._destination = Destination(task.url, self._database, *room)
+        self._bucket = self._destination.bucket
 
     def run(self) -> None:
         """Upload this shard unless that is done, wait for the other shards, and thin."""
@@ -85,8 +90,9 @@ class Upload:
         self._part = self._part._replace(scheduled_ms=self._time_after_restore(keys))
         me = self._part.agent, self._part.shard, self._part.shards
         own = [each for each in finished_parts(keys) if (each.agent, each.shard, each.shards) == me]
+        is_done = any(each.scheduled_ms == self._part.scheduled_ms for each in own)
         try:
-            if all(each.scheduled_ms != self._part.scheduled_ms for each in own):
+            if self._task.copies == "always" or (self._task.copies == "once" and not is_done):
                 self._upload(keys, own[-1] if own else None)
             self._wait_for_other_shards()
         except StoreError:
@@ -140,7 +146,7 @@ class Upload:
 
     def _upload(self, keys: Collection[str], previous: Part | None) -> None:
         shutil.rmtree(self._scratch, ignore_errors=True)
-        self._require_room(ROOM_FACTOR * self._database.stat().st_size)
+        self._destination.require_room(ROOM_FACTOR * self._database.stat().st_size)
         self._scratch.mkdir()
         file, writes = self._scratch / "shard", dict(self._task.lineage.writes)
         try:
@@ -155,51 +161,26 @@ class Upload:
             )
             part = self._part._replace(taken_ms=self._now_ms())
             # After the database is copied, because a list exists before its certificate.
-            lists = [*self._upload_lists(keys, previous)] if part.shard == 0 else []
+            lists = self._upload_lists(keys, previous) if part.shard == 0 else []
             with file.open("rb") as content:
-                sha256 = _sha256(content)
-                self._write(part.data_key, content)
+                sha256 = sha256_of(content)
+                self._destination.write(part.data_key, content)
         finally:
             remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
         lineage = msgspec.structs.replace(self._task.lineage, writes=writes)
         manifest = Manifest(FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"))
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
+        if self._task.copies == "always":
+            self._report(Report(part.taken_ms, is_own_copy=True))
 
-    def _upload_lists(self, keys: Collection[str], previous: Part | None) -> Iterator[ListFile]:
-        known = {}
+    def _upload_lists(self, keys: Collection[str], previous: Part | None) -> list[ListFile]:
+        hashed = []
         if previous is not None:
             with suppress(StoreError):  # it only saves hashing
-                lists = read_manifest(self._bucket, previous).lists
-                known = {(each.name, each.size_bytes, each.modified_ns): each for each in lists}
-        for path in list_files(lists_folder(self._database)):
-            # Only a list that was never certified can be deleted meanwhile.
-            with suppress(FileNotFoundError), path.open("rb") as content:
-                status = os.fstat(content.fileno())
-                identity = path.name, status.st_size, status.st_mtime_ns
-                listed = known.get(identity) or ListFile(*identity, _sha256(content))
-                if (key := self._part.list_key(listed)) not in keys:
-                    self._write(key, content)
-                yield listed
-
-    def _write(self, key: str, content: IO[bytes]) -> None:
-        folder = self._bucket.folder
-        if folder is not None and folder.stat().st_dev == self._database.stat().st_dev:
-            self._require_room(os.fstat(content.fileno()).st_size)
-        self._bucket.write(key, content)
-
-    def _require_room(self, size_bytes: int) -> None:
-        task, folder = self._task, self._database.parent
-        if missing := missing_bytes(folder, task.free_min_bytes, task.local_shards, size_bytes):
-            raise StoreError(f"{folder}: a backup needs {missing:,} more bytes of disk space")
-
-
-def _sha256(content: IO[bytes]) -> str:
-    digest = hashlib.sha256()
-    while block := content.read(2**20):
-        digest.update(block)
-    content.seek(0)
-    return digest.hexdigest()
+                hashed = read_manifest(self._bucket, previous).lists
+        paths = list_files(lists_folder(self._database))
+        return [*self._destination.write_lists(self._part, paths, keys, hashed)]
 
 
 def _run(task: Task | ErasureTask, report: Callable[[Report], None]) -> None:

@@ -60,6 +60,11 @@ function Backup({ backup }) {
   if (backup?.taken_at) {
     text = html`The last backup of this region is ${span(backup.age_ms)} old (<${Time} at=${backup.taken_at} />).`;
   }
+  const pending = backup?.pending_ms;
+  if (typeof pending === "number") {
+    const state = pending ? `the oldest write that is not uploaded is ${span(pending)} old` : "all writes are uploaded";
+    text = html`Backups are continuous, and ${state}.${backup.taken_at && html` The last full copy is ${span(backup.age_ms)} old.`}`;
+  }
   return html`<article><h2>Backups</h2><p>${text}</p></article>`;
 }
 

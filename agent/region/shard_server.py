@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 
 from agent import pace
-from agent.backups.schedule import wait_for_regions
+from agent.backups.region_wait import wait_for_regions
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import NotFound, Unavailable

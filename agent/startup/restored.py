@@ -12,10 +12,9 @@ import msgspec
 import structlog
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import complete_backups
 from agent.backups.download import LATEST, download_part, parse_when
 from agent.backups.erasure_list import ErasureList, download_erasures
-from agent.backups.lineage import lineage_of
+from agent.backups.lineage import History, lineage_of
 from agent.backups.restoring import (
     RestoreNote,
     choose_backup,
@@ -78,7 +77,7 @@ def _restore(config: Config, now_ms: int, progress: Progress) -> None:
     ring, at_ms = ring_name(config.ring.name), parse_when(config.backup.restore)
     bucket = Bucket(config.backup.to)
     keys = bucket.objects(ring)
-    backups = complete_backups(keys)
+    backups = History(bucket, keys).around(at_ms)
     if not backups and at_ms is None:
         logger.warning("no_backup_to_restore", url=bucket.url)
         return

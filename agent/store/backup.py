@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from agent.crdt.space import RING_SPACE
 from agent.errors import StoreError
+from agent.replica.checkpoints import Checkpoint
 from agent.replica.membership import Ring
 from agent.store.backup_format import (
     MAGIC,
@@ -33,10 +34,10 @@ from agent.store.backup_format import (
     unpack,
     verify,
 )
-from agent.store.flush import end_journal, recover, replay
+from agent.store.flush import end_journal, flush, recover, replay
 from agent.store.gradual_files import remove_gradually, sync_step
 from agent.store.identity import Identity
-from agent.store.journal import Segment, segments
+from agent.store.journal import Changes, Segment, segments
 from agent.store.lists.folder import RestoredLists, list_files, lists_folder
 from agent.store.lock import copy_owner, sync_file, sync_folder
 from agent.store.log_blocks import purge_log
@@ -57,6 +58,7 @@ SCHEDULED_FOLDER = "scheduled-backup"  # in the data directory, while a schedule
 RESTORE_NOTE = "restore.note"  # in the data directory, from a restore until the next start
 UNREADABLE = "its data cannot be imported"
 REPLAY_CACHE_KIB = 32 * 1024
+ADVANCE_BYTES_MAX = 64 * 2**20  # of commits that are merged in memory before they are written
 COPY_PAGES = 512  # 2 MiB per step; between steps, a copy reports progress and can be cancelled
 
 
@@ -128,6 +130,34 @@ def write_backup(  # noqa: PLR0913 -- independent keyword options
         _remove(copy)
         _remove(temporary)
     return backup
+
+
+def advance(database: Path, backup: Backup, commits: Iterable[Changes]) -> Backup:
+    """Apply an agent's later commits to its unpacked backup; returns the new header.
+
+    Erasures also rewrite the file and the lists, which commits do not record. The result therefore
+    keeps the backup's progress of erasures, so that a restored agent repeats that work.
+
+    Raises:
+        StoreError: a commit is missing, or the file cannot be written. It is then unusable.
+    """
+
+    def without_erasure_progress(changes: Changes) -> Changes:
+        for stage in (Checkpoint.CONFIRMED, Checkpoint.ATTESTED):
+            changes.cursors.pop(stage, None)
+        return changes
+
+    try:
+        with closing(open_writer(database)) as connection:
+            for setting in ("synchronous = OFF", "journal_mode = OFF"):
+                connection.execute(f"PRAGMA {setting}")
+            connection.execute(f"PRAGMA cache_size = -{REPLAY_CACHE_KIB}")
+            identity = backup.inc, backup.log, backup.seq  # in case there is no new commit
+            connection.execute("UPDATE state SET inc = ?, log = ?, seq = ?", identity)
+            flush(connection, map(without_erasure_progress, commits), bytes_max=ADVANCE_BYTES_MAX)
+            return _finish(connection, database, backup.taken_ms)
+    except sqlite3.Error as error:
+        raise StoreError(f"{database}: cannot be written: {describe_error(error)}") from error
 
 
 def adopt(
@@ -270,7 +300,7 @@ def _complete(copy: sqlite3.Connection, journal: Sequence[Segment]) -> str:
 def _without_identity(
     copy: Path, journal: Sequence[Segment], taken_ms: int, *, with_lists: bool
 ) -> tuple[Backup, Mapping[int, int]]:
-    """Remove the identity from a copy; returns the backup's header and its version vector."""
+    """Complete a copy and remove its identity; returns the backup's header and its vector."""
     with closing(open_writer(copy)) as connection:
         connection.execute("PRAGMA synchronous = OFF")  # or its checkpoint is one large sync
         problem = _complete(connection, journal)
@@ -279,22 +309,27 @@ def _without_identity(
                 f"the backup would lack acknowledged writes: {problem}; restart the agent,"
                 " then back up again"
             )
-        with connection:
-            connection.execute("BEGIN")
-            sweep(connection)
-            purge_log(connection)
         if not with_lists:  # an older version would take these rows to mean that it has the lists
             connection.execute(
                 "DELETE FROM finals"
                 " WHERE (space, hash) NOT IN (SELECT space, hash FROM final_chunks)"
             )
-        backup, vv = _describe(connection, copy, taken_ms), Tables(connection).vv
-        connection.execute(
-            "UPDATE state SET inc = 0, log = 0, boot = 0, nonce = 0, clean = 0, burnt = '',"
-            " seq = 0, complete = 0"
-        )
-        connection.execute("PRAGMA journal_mode = DELETE")
-    return replace(backup, database_bytes=copy.stat().st_size), vv
+        return _finish(connection, copy, taken_ms), Tables(connection).vv
+
+
+def _finish(connection: sqlite3.Connection, copy: Path, taken_ms: int) -> Backup:
+    """Remove a complete copy's dropped rows and its identity; returns the backup's header."""
+    with connection:
+        connection.execute("BEGIN")
+        sweep(connection)
+        purge_log(connection)
+    backup = _describe(connection, copy, taken_ms)
+    connection.execute(
+        "UPDATE state SET inc = 0, log = 0, boot = 0, nonce = 0, clean = 0, burnt = '',"
+        " seq = 0, complete = 0"
+    )
+    connection.execute("PRAGMA journal_mode = DELETE")  # this also empties the write-ahead log
+    return replace(backup, database_bytes=copy.stat().st_size)
 
 
 def _describe(connection: sqlite3.Connection, path: Path, taken_ms: int) -> Backup:

@@ -178,8 +178,8 @@ class Journal:
             raise
         self.segment = Segment(path, file, self.boot, number, _HEADER.size)
 
-    def append(self, changes: Changes) -> None:
-        """Make a commit durable.
+    def append(self, changes: Changes) -> bytes:
+        """Make a commit durable, and return its encoding.
 
         Raises:
             OverflowError: it holds a number beyond 64 bits.
@@ -203,6 +203,7 @@ class Journal:
                 raise StoreError(reason) from error
             raise
         segment.size += len(record)
+        return data
 
 
 def _length_checksum(length: int) -> int:

@@ -40,6 +40,7 @@ from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_
 from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.store.backup_format import Progress
+from agent.store.commit_tap import CommitTap
 from agent.store.disk_reserve import missing_bytes
 from agent.store.flush import (
     DURABLE,
@@ -164,6 +165,7 @@ class SqliteStore:
                 raise StoreError(f"{path}: {describe_error(error)}") from error
             lacking = partial(missing_bytes, path.parent, free_min_bytes, 1)
             self.lists = ListFolder(lists_folder(path), lacking)
+            self.tap = CommitTap(self.view.state)
             on_failure.pop_all()
 
     # --- reading --------------------------------------------------------------------------------
@@ -244,7 +246,7 @@ class SqliteStore:
             deleted = [row[:3] for row in outcome.deleted if row[:3] not in written]
             cells = view.cells + outcome.new_cells - len(deleted)
             changes = _changes(before, outcome, deleted, view.number + 1, cells)
-            self._open_journal().append(changes)
+            self._append(changes, state)
             if deleted:
                 self._deleted_lsn = state.lsn
                 for memtable in view.memtables:
@@ -289,7 +291,7 @@ class SqliteStore:
             state = replace(view.state, records=view.state.records - sums.records)
             number, cells = view.number + 1, view.cells - sums.cells
             changes = Changes(number, state.lsn, _numbers(state, cells), dropped=[*spaces])
-            self._open_journal().append(changes)
+            self._append(changes, state)
             self._deleted_lsn = state.lsn
             memtable = self._memtable
             memtable.drop(spaces)
@@ -306,12 +308,17 @@ class SqliteStore:
     def _memtables(self) -> tuple[Memtable, ...]:
         return (self._memtable, *(sealed.memtable for sealed in reversed(self._sealed)))
 
-    def _open_journal(self) -> Journal:
+    def _append(self, changes: Changes, state: State) -> None:
+        """Make a commit durable, given the state after it."""
         if self._journal is None:
             journal = Journal(self.path, self.view.state.boot)
             journal.begin(self.view.number + 1)
             self._journal = journal
-        return self._journal
+        try:
+            self.tap.add(self._journal.append(changes), state)
+        except (OSError, StoreError):
+            self.tap.note_failure()
+            raise
 
     def _make_room(self) -> None:
         """Start the flush of a full memtable, and block while the memtables are too large.
@@ -618,6 +625,7 @@ class SqliteStore:
 
         with self._committing:
             changed = self._on_tables(change, after_flush=True)
+            self.tap.note_gap()
             keys = [*(row.key for row in rows), *(fix.dropped if fix else ())]
             spaces, state = {key[0] for key in keys}, self.view.state
             bans = None if BANS_SPACE in spaces else state.bans

@@ -26,6 +26,7 @@ from cluster.commands.terminal import (
 if TYPE_CHECKING:
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import Scheduled
+    from agent.backups.chains import Chains, Range
 
 MANIFEST_READERS = 8
 
@@ -47,20 +48,27 @@ def backups() -> None:
 @ring_option
 @json_option
 def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
-    """List the complete backups at URL, oldest first.
+    """List the complete full backups at URL, oldest first, and the periods of continuous ones.
 
     A backup is abandoned if it has writes that a restore to an earlier time discarded. Its version
     is that of the agents that took it; an older one may be unable to restore it.
     """
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import ring_objects, select
+    from agent.backups.catalog import complete_backups, ring_objects, select
     from agent.backups.lineage import History
 
     with file_errors(), ThreadPoolExecutor(MANIFEST_READERS) as readers:
         bucket = Bucket(url)
         objects = ring_objects(bucket, ring)
         history = History(bucket, objects)
-        stored = select(url, objects, ring, region)
+        known = select(url, history.backups, ring, region)
+        places = {each.parts[0][:2] for each in known}
+        stored = [each for each in complete_backups(objects) if each.parts[0][:2] in places]
+        ranges = [
+            _range_document(each) | {"abandoned": history.is_abandoned_at(*place, each.to_ms)}
+            for place in sorted(places)
+            for each in history.chains.ranges(*place)
+        ]
         versions = readers.map(partial(_versions, bucket), stored)
         documents = [
             _document(each)
@@ -72,8 +80,9 @@ def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) 
             for each, its_versions in zip(stored, versions, strict=True)
         ]
     if as_json:
-        click.echo(json.dumps({"backups": documents}))
-    elif documents:
+        click.echo(json.dumps({"backups": documents} | ({"ranges": ranges} if ranges else {})))
+        return
+    if documents:
         table = Table("time", "region", ">shards", ">bytes", "agents", "version", "")
         for each in documents:
             numbers = str(each["shards"]), f"{each['bytes']:,}"
@@ -81,8 +90,15 @@ def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) 
             mark = "abandoned" if each["abandoned"] else ""
             table.add_row(each["taken_at"], safe(each["region"]), *numbers, agents, version, mark)
         show_table(table)
-    else:
+    elif not ranges:
         say("no complete backups")
+    if ranges:
+        say("\nContinuous backups can restore any time in these periods:")
+        table = Table("from", "to", "region", ">shards", "")
+        for each in ranges:
+            mark = "its end is abandoned" if each["abandoned"] else ""
+            table.add_row(each["from"], each["to"], safe(each["region"]), str(each["shards"]), mark)
+        show_table(table)
 
 
 @backups.command(epilog="Example: tallyring backups verify s3://bucket/prefix latest")
@@ -94,40 +110,52 @@ def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) 
 def verify(url: str, when: str | None, region: str | None, ring: str | None, as_json: bool) -> None:
     """Download backups and check their checksums.
 
-    WHEN is 'latest' or a time, and selects one backup per region. Without it, all are checked.
-    Shows each one's age, and whether the ring's newest backup records its region as retired. Exits
-    with 1 if one is damaged or there is none.
+    WHEN is 'latest' or a time, and selects one backup per region. Without it, all are checked, with
+    every upload of continuous backups. Shows each one's age, and whether the ring's newest backup
+    records its region as retired. Exits with 1 if one is damaged or incomplete, or there is none.
     """
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import choose, ring_objects, select
+    from agent.backups.catalog import choose, complete_backups, ring_objects, select
     from agent.backups.download import LATEST, parse_when, verify_backup
     from agent.backups.lineage import History
+    from agent.entry import rfc3339
     from agent.errors import StoreError
 
     with file_errors():
         at_ms, bucket = None if when is None else parse_when(when), Bucket(url)
         objects = ring_objects(bucket, ring)
-        stored = select(url, objects, ring, region)
+        history = History(bucket, objects)
+        stored = select(url, history.around(at_ms), ring, region)
         newest = choose(url, stored, at_ms)
         if when == LATEST:
-            history = History(bucket, objects)
             for name, last in newest.items():
                 newest[name] = history.newest_kept(it for it in stored if it.region == name) or last
-        chosen = stored if when is None else [*newest.values()]
-        retired = _retired_regions(bucket, chosen, select(url, objects, ring, None)[-1])
+        chosen = [*newest.values()]
+        if when is None:
+            places = {each.parts[0][:2] for each in stored}
+            chosen = [each for each in complete_backups(objects) if each.parts[0][:2] in places]
+            chosen += _chain_ends(history.chains, places)
+        retired = _retired_regions(bucket, chosen, select(url, history.backups, ring, None)[-1])
     documents, intact = [], set[str]()
     with progress_bar() as report:
         for number, backup in enumerate(chosen):
             report("verify", number, len(chosen))
-            age_ms = max(0, time.time_ns() // 1_000_000 - backup.taken_ms)
+            age_ms = max(
+                0, time.time_ns() // 1_000_000 - max(part.latest_ms for part in backup.parts)
+            )
             state = {"age_ms": age_ms, "retired": backup.region in retired, "error": None}
             documents.append(_document(backup) | state)
+            if when is None and (end := backup.parts[0]).number:
+                since = rfc3339(end.chain_ms)
+                documents[-1] |= {"shards": end.shards, "shard": end.shard, "since": since}
             try:
                 verify_backup(bucket, backup, intact)
             except StoreError as error:
                 documents[-1]["error"] = str(error)
     for each in () if as_json else documents:
         notes = f"{duration_of(each['age_ms'] / 1_000)} old"
+        if "shard" in each:
+            notes += f"; continuous backup of shard {each['shard']} since {each['since']}"
         if each["retired"]:
             notes += "; its region is retired and makes no more backups"
         say(safe(f"{each['taken_at']} {each['region']}: {each['error'] or 'ok'} ({notes})"))
@@ -137,6 +165,18 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
         raise CommandError(detail, hint, {"detail": detail, "hint": hint, "backups": documents})
     if as_json:
         click.echo(json.dumps({"backups": documents}))
+
+
+def _chain_ends(chains: Chains, places: set[tuple[str, str]]) -> list[Scheduled]:
+    """The last point of each chain in some rings and regions, as a backup of that shard alone."""
+    from agent.backups.catalog import Scheduled
+
+    return [
+        Scheduled((end,))
+        for chain in chains.all
+        if chain[:2] in places
+        for end in [piece for piece in chains.pieces(chain) if piece.copy_ms][-1:]
+    ]
 
 
 def _retired_regions(bucket: Bucket, stored: list[Scheduled], newest: Scheduled) -> set[str]:
@@ -166,6 +206,13 @@ def _versions(bucket: Bucket, backup: Scheduled) -> list[str]:
         except StoreError:
             versions.add("unknown")
     return sorted(versions)
+
+
+def _range_document(span: Range) -> dict[str, Any]:
+    from agent.entry import rfc3339
+
+    times = {"from": rfc3339(span.from_ms), "to": rfc3339(span.to_ms)}
+    return times | {"region": span.region, "shards": span.shards}
 
 
 def _document(backup: Scheduled) -> dict[str, Any]:

@@ -189,6 +189,9 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("peak disk writes", f"{found.written_bytes_per_s / 1e6:,.1f} MB/s"),
         ("backup storage", gigabytes(found.backup_bytes)),
         ("backup uploads per day", gigabytes(found.backup_bytes_per_day)),
+        ("continuous instead: storage", gigabytes(found.continuous_bytes)),
+        ("continuous instead: uploads per day", gigabytes(found.continuous_bytes_per_day)),
+        ("continuous instead: requests per day", f"{found.continuous_requests_per_day:,}"),
         ("archive requests per day, if enabled", f"{found.archive_requests_per_day:,}"),
     ]
 

@@ -189,7 +189,13 @@ def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) ->
             age = "none known"
             if backup["age_ms"] is not None:
                 age = f"{duration_of(backup['age_ms'] / 1_000)} ago"
-            say(f"Last good backup of {safe(its['agent'])}: {age}")
+            if (pending_ms := backup.get("pending_ms")) is None:
+                say(f"Last good backup of {safe(its['agent'])}: {age}")
+                continue
+            pending = "all writes are uploaded"
+            if pending_ms:
+                pending = f"the oldest write not uploaded is {duration_of(pending_ms / 1_000)} old"
+            say(f"Continuous backup of {safe(its['agent'])}: {pending}; last full copy: {age}")
 
 
 def _show_details(ring: dict[str, Any], reviews: list[dict[str, Any]]) -> None:

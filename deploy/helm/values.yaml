@@ -65,6 +65,8 @@ redis:
 backup:
   # s3://BUCKET/PREFIX. Empty disables scheduled backups.
   to: ""
+  # Upload new commits every ten seconds, and a full copy daily instead of at `every`.
+  continuous: false
   every: 15m
   keep: 14d
   # `latest` or a time: what a pod with an empty volume restores if no other agent responds.

@@ -2,7 +2,8 @@
 
 Abandoned writes never return, and every other backed-up write is restored or reported. The backup
 store's records and all decisions come from production code. A database is modelled by its vector
-and its set of writes; tests/integration/backups merges real ones.
+and its set of writes; tests/integration/backups merges real ones. With continuous backups, a
+process makes one full copy, and every later backup is a piece.
 """
 
 from collections import Counter
@@ -15,9 +16,10 @@ import msgspec
 import pytest
 
 from agent.backups import restoring
-from agent.backups.catalog import Lineage, Manifest, Part, complete_backups
+from agent.backups.catalog import Chain, Lineage, Manifest, Part
 from agent.backups.lineage import History
 from agent.backups.merge_plan import plan_merges
+from agent.backups.piece_format import pack_piece
 from agent.backups.restoring import choose_backup, record_restore, source_region
 from agent.crdt.incarnation import began_ms, new_incarnation
 from agent.errors import StoreError
@@ -32,8 +34,11 @@ KEEP_MS = 14 * 86_400_000
 class MemoryBucket(dict):
     url = "memory"
 
-    def objects(self, _prefix=""):
-        return dict(self)
+    def objects(self, prefix=""):
+        return {key: content for key, content in self.items() if key.startswith(prefix)}
+
+    def folders(self, prefix):
+        return sorted({key.split("/")[prefix.count("/") + 1] for key in self.objects(prefix)})
 
     def read(self, key):
         return [self[key]]
@@ -61,7 +66,8 @@ class Database:
 
 
 class World:
-    def __init__(self, seed, bucket):
+    def __init__(self, seed, bucket, is_continuous):
+        self.is_continuous, self.last_pieces = is_continuous, {}
         self.random, self.bucket, self.now_ms = Random(seed), bucket, 1_750_000_000_000
         self.log, self.seen = [], Counter()
         self.shards = dict.fromkeys(REGIONS, self.random.choice([1, 2]))
@@ -98,6 +104,7 @@ class World:
     def start(self, name, databases, times_ms=None):
         """Each shard announces a new incarnation, which is a write."""
         self.running[name] = databases
+        self.last_pieces = {key: it for key, it in self.last_pieces.items() if key[0] != name}
         for shard, database in enumerate(databases):
             ms = times_ms[shard] if times_ms else self.tick()
             database.inc = new_incarnation(ms, self.random.getrandbits(22))
@@ -123,10 +130,19 @@ class World:
         now_ms, databases = self.tick(), self.running[name]
         for shard, database in enumerate(databases):
             part = Part("ring", name, now_ms, shard, len(databases), now_ms + shard, name)
-            manifest = Manifest(1, "", [], database.lineage())
-            self.bucket.write(part.data_key, b"")
-            self.bucket.write(part.manifest_key, msgspec.json.encode(manifest))
+            manifest = msgspec.json.encode(Manifest(1, "", [], database.lineage()))
             self.contents[part] = deepcopy(database)
+            if (last := self.last_pieces.get((name, shard))) is None:
+                self.bucket.write(part.data_key, b"")
+                self.bucket.write(part.manifest_key, manifest)
+                chain = Chain("ring", name, len(databases), shard, name, now_ms)
+                last = chain.piece(0, 0, 0, part.taken_ms)
+            if self.is_continuous:
+                piece = last._replace(
+                    number=last.number + 1, scheduled_ms=now_ms, taken_ms=part.taken_ms
+                )
+                self.bucket.write(piece.data_key, pack_piece(piece.data_key, manifest, b""))
+                self.last_pieces[name, shard], self.contents[piece] = piece, self.contents[part]
         self.took_part.add(name)
         writes = self.writes_of([name])
         self.backed_up.append(SimpleNamespace(region=name, taken_ms=part.taken_ms, writes=writes))
@@ -168,7 +184,7 @@ class World:
 
     def choose(self, name, at_ms, region=None):
         """The backup that a restore picks, and its warnings. The operator fixes the shard count."""
-        backups = [it for it in complete_backups(self.bucket) if it.taken_ms <= (at_ms or 2**63)]
+        backups = History(self.bucket, self.bucket).at(at_ms or TIME_MS_MAX).backups
         region, warnings = region or source_region(self.config(name), backups), []
         backup = choose_backup(self.bucket, self.bucket, "ring", region, at_ms, warnings.append)
         return backup, warnings
@@ -298,9 +314,9 @@ def bucket(monkeypatch):
     return bucket
 
 
-def run(seed, bucket):
+def run(seed, bucket, is_continuous):
     bucket.clear()
-    world = World(seed, bucket)
+    world = World(seed, bucket, is_continuous)
     for _ in range(5):
         world.play(12, may_split=True)
         actions = world.roll_back, world.roll_back, world.restore_one, world.lose_all_disks
@@ -309,8 +325,10 @@ def run(seed, bucket):
     return world.seen
 
 
-@pytest.mark.parametrize("first_seed", [0, 100])
-def test_abandoned_writes_never_return_and_no_other_is_dropped(first_seed, bucket):
-    seen = sum((run(seed, bucket) for seed in range(first_seed, first_seed + 100)), Counter())
+@pytest.mark.parametrize(
+    ("seeds", "is_continuous"), [(range(100), False), (range(100, 200), False), (range(30), True)]
+)
+def test_abandoned_writes_never_return_and_no_other_is_dropped(seeds, is_continuous, bucket):
+    seen = sum((run(seed, bucket, is_continuous) for seed in seeds), Counter())
     steps = {"merge", "split merge", "abandoned", "alarm"}
     assert seen.keys() == steps | {"same time again", "beside a peer"}

@@ -55,11 +55,12 @@ def test_a_time_selects_no_backup_with_later_writes():
 
 def test_rings_and_regions_share_a_location():
     stored = keys(MIDNIGHT) | keys(MIDNIGHT, region="us") | keys(MIDNIGHT, ring="test")
-    assert [each.region for each in select("url", stored, "game", None)] == ["eu", "us"]
-    assert [each.region for each in select("url", stored, "game", "us")] == ["us"]
+    backups = complete_backups(stored)
+    assert [each.region for each in select("url", backups, "game", None)] == ["eu", "us"]
+    assert [each.region for each in select("url", backups, "game", "us")] == ["us"]
     for ring, region, choices in ((None, None, "game, test"), ("game", "ap", "eu, us")):
         with pytest.raises(StoreError, match=choices):
-            select("url", stored, ring, region)
+            select("url", backups, ring, region)
 
 
 def test_thinning_after_every_backup_keeps_the_documented_ones():

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 from click.testing import CliRunner
 
+from agent.backups.kept_times import REPLAY_BYTES_MAX
 from agent.config import AgentSection
 from agent.region.gathering import wait_s_of
 from bench import mix
@@ -119,6 +120,18 @@ def test_backups_count_retention_copies_and_final_standings():
     certified = size_of(replace(load, history_days=365), COSTS)
     lists_bytes = certified.finals_bytes / 2  # the index is not uploaded
     assert certified.backup_bytes - plain.backup_bytes == pytest.approx(lists_bytes)
+
+
+def test_continuous_backups_start_a_chain_daily_and_at_the_replay_limit():
+    load, piece_bytes = Workload(1_000_000, history_days=0), 10_000_000 * 60
+    for extra_chains in (0, 2):
+        journal_bytes = (extra_chains + 0.5) * REPLAY_BYTES_MAX / 10_000_000
+        size = size_of(load, replace(COSTS, journal_bytes=journal_bytes, piece_bytes=60))
+        one = size.disk_bytes / 5
+        chains = extra_chains * one + piece_bytes
+        assert (size.shards, size.continuous_requests_per_day) == (1, 8_640)
+        assert size.continuous_bytes_per_day == pytest.approx(one + chains)
+        assert size.continuous_bytes == pytest.approx(15 * one + 3 * chains)
 
 
 def test_groupings_add_memory_disk_and_redis_cpu():

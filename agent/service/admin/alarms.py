@@ -15,7 +15,7 @@ from agent.boards.due_marks import closed_early
 from agent.entry import rfc3339
 from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
-from agent.region.diagnosis import NO_SEED
+from agent.region.diagnosis import NO_SEED, duration_of
 from agent.region.overload import Reads
 from agent.replica.corrections import agents_ignoring_adjustments
 from agent.retention.waits import Wait
@@ -141,6 +141,8 @@ def _of_backups(services: Services, who: str) -> dict[AlarmName, str]:
     last = "no good backup is known"
     if backups.taken_ms is not None:
         last = f"the last good backup is from {rfc3339(backups.taken_ms)}"
+    if pending_s := backups.pending_s():
+        last = f"its writes of the last {duration_of(pending_s)} are not uploaded"
     if backups.error:
         return {"backup": f"backups of {who} are failing, and {last}: {backups.error}"}
     if backups.skipped:

@@ -215,10 +215,14 @@ class RanksAnswer(msgspec.Struct):
 
 
 class BackupAnswer(msgspec.Struct):
-    """The region's newest complete scheduled backup. Both fields are null if none is known."""
+    """The region's newest complete full backup. `taken_at` and `age_ms` are null if none is known.
+
+    pending_ms: with `backup.continuous`, the age of the oldest write that is not uploaded, or 0.
+    """
 
     taken_at: str | None
     age_ms: int | None
+    pending_ms: int | None = None
 
 
 class RingProblem(msgspec.Struct):
@@ -305,11 +309,7 @@ def merge_rings(
         disk_full_in_s=min(
             (part.disk_full_in_s for part in known if part.disk_full_in_s is not None), default=None
         ),
-        backup=max(
-            (part.backup for part in known if part.backup is not None),
-            key=lambda backup: backup.taken_at or "",
-            default=None,
-        ),
+        backup=_backup_of_shards([part.backup for part in known if part.backup is not None]),
         joining=list(chain(*(part.joining for part in known))),
         members=[_of_shards(name, merged.agent, parts) for name in names],
         matrix=[_worst_lag(*pair, parts) for pair in pairs],
@@ -459,9 +459,18 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
 def _backup(services: Services, now_ms: int) -> BackupAnswer | None:
     if services.backups.every_s is None:
         return None
+    pending_s = services.backups.pending_s()
+    pending_ms = None if pending_s is None else round(1_000 * pending_s)
     if (taken_ms := services.backups.taken_ms) is None:
-        return BackupAnswer(None, None)
-    return BackupAnswer(rfc3339(taken_ms), max(0, now_ms - taken_ms))
+        return BackupAnswer(None, None, pending_ms)
+    return BackupAnswer(rfc3339(taken_ms), max(0, now_ms - taken_ms), pending_ms)
+
+
+def _backup_of_shards(parts: list[BackupAnswer]) -> BackupAnswer | None:
+    """The newest backup that any shard knows, and the oldest write that one has yet to upload."""
+    newest = max(parts, key=lambda part: part.taken_at or "", default=None)
+    pending_ms = max((it.pending_ms for it in parts if it.pending_ms is not None), default=None)
+    return newest and BackupAnswer(newest.taken_at, newest.age_ms, pending_ms)
 
 
 def stamps_of_agents(snapshot: SqliteSnapshot) -> dict[str, tuple[int, int]]:

@@ -129,7 +129,8 @@ class ListFolder:
         """The file of a list."""
         return self.folder / f"{_tag(held.space)}.{held.hash.hex()}.{held.members}.list"
 
-    def _files(self) -> set[str]:
+    def names(self) -> set[str]:
+        """The file names of all lists."""
         return {
             f"{tag}.{hash_.hex()}.{members}.list"
             for tag, lists in self._windows.copy().items()
@@ -213,7 +214,7 @@ class ListFolder:
         self, source: Path, name: str, erasures: Callable[[], Erasures], pace: Paced
     ) -> None:
         """As `add`, for a list file from a backup. A list that is already stored is kept."""
-        if name not in self._files():
+        if name not in self.names():
             with self._unfinished(source.stat().st_size) as part:
                 shutil.copyfile(source, part)
                 self._add_part(part, name, Erasures(), erasures, pace)
@@ -254,7 +255,7 @@ class ListFolder:
 
     def cover_all(self, pace: Paced) -> None:
         """Add the names of the lists that the set of members lacks, such as restored ones."""
-        for name in self._files() - self._members.covered:
+        for name in self.names() - self._members.covered:
             self._cover(name, name, pace)
 
     def _cover(self, source: str, name: str, pace: Paced) -> None:
@@ -266,7 +267,7 @@ class ListFolder:
     ) -> Iterator[None]:
         """Remove erased names from all lists, one list per step. Without `names`, read all rows."""
         with self._lock:
-            files = {name for name in self._files() if not name.startswith(_ITEMS)}
+            files = {name for name in self.names() if not name.startswith(_ITEMS)}
             covered = self._members.covered
             uncovered = files - covered
         listed = None if names is None else self._members.among(names)

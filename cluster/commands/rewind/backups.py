@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +25,7 @@ CONSEQUENCES = {
     "--from": "good entries that it lacks would be removed",
     "--to": "bad entries that it lacks would remain",
 }
+ALTERNATIVES_MS = [5_000 * 2**power for power in range(17)]  # from the requested time
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,21 +69,30 @@ class Backups:
         except (OSError, sqlite3.Error) as error:
             hint = "set TMPDIR to a directory with room for both databases"
             raise CommandError(f"{option}: cannot unpack the backup: {error}", hint) from None
-        # All regions share this time, so their own backups give the rewind the same identity.
-        state.time_ms = backup.scheduled_ms
+        # All regions share this time, so their own backups give the rewind the same identity. The
+        # point of an idle region stands for a whole period, which includes the requested time.
+        state.time_ms = min(backup.scheduled_ms, max(at_ms, backup.taken_ms))
         return state
 
     def _choose(self, bucket: Bucket, option: str, at_ms: int) -> Scheduled:
         """The nearest backup outside the interval, so that the rewind covers all of it."""
-        keys = ring_objects(bucket, self.ring)
-        backups, history = select(self.url, keys, self.ring, self.region), History(bucket, keys)
-        if option == "--from":
-            nearest = backups.index(choose(self.url, backups, at_ms)[self.region])
-            outside, side = backups[nearest::-1], "earlier"
-        else:
-            outside, side = [each for each in backups if each.scheduled_ms >= at_ms], "later"
-        candidates = (each for each in outside if not history.abandoned_by(each))
-        if (backup := next(candidates, None)) is None:
+        history, is_start = History(bucket, ring_objects(bucket, self.ring)), option == "--from"
+        backups = select(self.url, history.around(at_ms), self.ring, self.region)
+        side = "earlier" if is_start else "later"
+        if is_start:
+            choose(self.url, backups, at_ms)  # its error names the oldest backup
+
+        def candidates(distances_ms: Sequence[int]) -> Iterator[Scheduled]:
+            """Nearest first, with the points of continuous backups at these distances."""
+            find, sign = (history.chains.before, -1) if is_start else (history.chains.after, 1)
+            points = (each for ms in distances_ms for each in find(at_ms + sign * ms))
+            own = {*backups, *(it for it in points if it.parts[0][:2] == (self.ring, self.region))}
+            for each in sorted(own, key=lambda it: (it.taken_ms, it), reverse=is_start):
+                is_outside = each.taken_ms <= at_ms if is_start else each.scheduled_ms >= at_ms
+                if is_outside and not history.abandoned_by(each):
+                    yield each
+
+        if (backup := next(candidates([0]), None)) is None:
             raise CommandError(
                 f"{option}: {self.url} has no backup from {rfc3339(at_ms)} or {side}",
                 "wait for the next backup, give a file from 'tallyring backup', or omit --to"
@@ -94,8 +104,8 @@ class Backups:
             return [read_manifest(bucket, part).as_of for part in each.parts]
 
         def alternative_ms() -> int | None:
-            for each in candidates:
-                if not _lacking(as_ofs(each), each.scheduled_ms):
+            for each in candidates(ALTERNATIVES_MS):
+                if each != backup and not _lacking(as_ofs(each), each.scheduled_ms):
                     return each.taken_ms if option == "--from" else each.scheduled_ms
             return None
 

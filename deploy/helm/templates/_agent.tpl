@@ -25,6 +25,9 @@ env:
   - {name: TALLYRING_BACKUP_TO, value: {{ quote $values.backup.to }}}
   - {name: TALLYRING_BACKUP_EVERY, value: {{ quote $values.backup.every }}}
   - {name: TALLYRING_BACKUP_KEEP, value: {{ quote $values.backup.keep }}}
+  {{- if $values.backup.continuous }}
+  - {name: TALLYRING_BACKUP_CONTINUOUS, value: "true"}
+  {{- end }}
   {{- if $values.backup.archive }}
   - {name: TALLYRING_ARCHIVE_ENABLED, value: "true"}
   {{- end }}

@@ -29,11 +29,10 @@
 {{- if and .Values.tls.mutual (not .Values.tls.secret) }}
 {{- fail "tls.mutual: requires tls.secret" }}
 {{- end }}
-{{- if and .Values.backup.archive (not .Values.backup.to) }}
-{{- fail "backup.archive: requires backup.to" }}
+{{- range $field := list "continuous" "archive" "restore" }}
+{{- if and (get $.Values.backup $field) (not $.Values.backup.to) }}
+{{- fail (printf "backup.%s: requires backup.to" $field) }}
 {{- end }}
-{{- if and .Values.backup.restore (not .Values.backup.to) }}
-{{- fail "backup.restore: requires backup.to" }}
 {{- end }}
 {{- $seconds := dict }}
 {{- range $field, $text := pick .Values.backup "every" "keep" }}
@@ -43,7 +42,7 @@
 {{- if lt $seconds.keep $seconds.every }}
 {{- fail (printf "backup.keep: must be at least backup.every (%s)" .Values.backup.every) }}
 {{- end }}
-{{- $managed := "^(PEER_DOMAIN|TALLYRING_(AGENT_(REGION|NAME|LISTEN|LISTEN_BASE|DATA_DIR|RUN)|RING_(NAME|ADVERTISE|SEEDS|SHARDS|MACHINES)|REDIS_URL|TLS_(CERT_FILE|KEY_FILE|MUTUAL)|ARCHIVE_ENABLED|BACKUP_(TO|EVERY|KEEP|RESTORE)))$" }}
+{{- $managed := "^(PEER_DOMAIN|TALLYRING_(AGENT_(REGION|NAME|LISTEN|LISTEN_BASE|DATA_DIR|RUN)|RING_(NAME|ADVERTISE|SEEDS|SHARDS|MACHINES)|REDIS_URL|TLS_(CERT_FILE|KEY_FILE|MUTUAL)|ARCHIVE_ENABLED|BACKUP_(TO|CONTINUOUS|EVERY|KEEP|RESTORE)))$" }}
 {{- range $variable, $_ := .Values.settings }}
 {{- if or (regexMatch $managed $variable) (and $.Values.tls.secret (eq $variable "TALLYRING_TLS_CA_FILE")) }}
 {{- fail (printf "settings.%s: the chart sets this variable from its other values" $variable) }}

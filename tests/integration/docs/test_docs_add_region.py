@@ -56,6 +56,7 @@ class Machines:
         self.folder, self._stack, self._terminal = folder, stack, Terminal(ROOT, "")
         self.ports = {region: free_port(count=shards) for region in ("eu", "ap")}
         self.redis_urls = {}
+        (folder / "bucket").mkdir()
 
     async def start_redis(self, region, name):
         server = await start_server(self._stack, self.folder / name, "--save", "")
@@ -112,11 +113,7 @@ async def test_a_new_region_replaces_the_first_and_keeps_its_backups(shards, tmp
     monkeypatch.delenv("TALLYRING_RING_SHARDS", raising=False)
     config = CONFIG.replace(', "https://us.example.com:7401"', "")
     config = config.replace("[ring]", f"[ring]\nshards = {shards}")
-    config += 'every = "3s"\n[archive]\nenabled = true\n'
-
-    def backups():
-        return len([*tmp_path.glob("bucket/production/ap/*T*Z/0-of-*.json")])
-
+    config += 'upload_every = "1s"\n[archive]\nenabled = true\n'
     async with AsyncExitStack() as stack:
         machines = Machines(tmp_path, stack, shards)
         for region in machines.ports:
@@ -140,9 +137,7 @@ async def test_a_new_region_replaces_the_first_and_keeps_its_backups(shards, tmp
         await machines.run(machines.command("eu", "ring leave --force"))
         assert await eu.wait() == 0
         await machines.run(machines.command("ap", "add points ann 1004"))
-        # A running backup may lack that write, and the newest may lack a shard.
-        enough = backups() + 3
-        await eventually(lambda: backups() >= enough, poll_s=0.2)
+        await until_succeeds(machines.command("ap", "status"), "all writes are uploaded")
         await until_succeeds(f"tallyring backups verify {new.backup.to} latest", "retired")
 
         await stop(ap)

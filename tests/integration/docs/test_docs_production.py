@@ -44,8 +44,8 @@ async def test_go_to_production(proxy, tmp_path):
     ports = {(region, shown): free_port() for region in REGIONS for shown in ("7401", "7501")}
     for region in REGIONS:  # without a proxy, clients use the reader
         ports[region, None] = free_port() if proxy else ports[region, "7501"]
-    ring, bucket = tmp_path / "ring", tmp_path / "bucket"
-    terminal = Terminal(ROOT, "")
+    ring, terminal = tmp_path / "ring", Terminal(ROOT, "")
+    (bucket := tmp_path / "bucket").mkdir()
 
     def local(text, region="eu"):
         text = re.sub(

@@ -132,6 +132,7 @@ def test_a_changed_setting_restarts_agents_and_readers():
         ("redis: {maxmemory: 1Gi}", "maxmemory", "[mg]b"),
         ("backup: {to: /backups}", "backup", "s3://"),
         ("backup: {every: 2h, keep: 90m}", "backup.keep", "backup.every (2h)"),
+        ("backup: {continuous: true}", "backup.continuous", "backup.to"),
         ("backup: {archive: true}", "backup.archive", "backup.to"),
         ("backup: {restore: latest}", "backup.restore", "backup.to"),
         ("backup: {to: 's3://b', restore: yesterday}", "restore", "latest"),

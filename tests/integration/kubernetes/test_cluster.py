@@ -350,8 +350,8 @@ async def test_backup_values_reach_only_the_agents(new_namespace):
         assert pod.spec["nodeSelector"] == {"pool": "games"}
     agent = pods["tallyring-0"]
     variables = agent.environment(agent.container)
-    backup = [variables[f"TALLYRING_BACKUP_{name}"] for name in ("TO", "EVERY", "KEEP")]
-    assert backup == ["s3://bucket/tallyring", "15m", "14d"]
+    backup = [variables[f"TALLYRING_BACKUP_{name}"] for name in ("TO", "CONTINUOUS", "KEEP")]
+    assert backup == ["s3://bucket/tallyring", "true", "14d"]
 
 
 async def test_a_region_is_restored_after_losing_every_volume(new_namespace, cleanup, tmp_path):

@@ -1,0 +1,61 @@
+"""Writes a shard's objects to `backup.to`, which may be a folder on the shard's own disk."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Container, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+from agent.backups.catalog import ListFile, Part
+from agent.backups.task_process import bucket_at
+from agent.errors import StoreError
+from agent.store.disk_reserve import missing_bytes
+
+
+class Destination:
+    """Leaves the data disk's reserve free. Its methods raise StoreError or OSError."""
+
+    def __init__(self, url: str, database: Path, free_min_bytes: int, local_shards: int) -> None:
+        self._folder = database.parent
+        self._free_min_bytes, self._local_shards = free_min_bytes, local_shards
+        self.bucket = bucket_at(url)
+
+    def write(self, key: str, content: IO[bytes]) -> None:
+        """Store the whole content of a file."""
+        folder = self.bucket.folder
+        if folder is not None and folder.stat().st_dev == self._folder.stat().st_dev:
+            self.require_room(content.seek(0, os.SEEK_END))
+        content.seek(0)
+        self.bucket.write(key, content)
+
+    def write_lists(
+        self, part: Part, paths: Iterable[Path], keys: Container[str], hashed: Iterable[ListFile]
+    ) -> Iterator[ListFile]:
+        """Store the lists that are not among `keys`. Unchanged ones in `hashed` are not read."""
+        known = {(each.name, each.size_bytes, each.modified_ns): each for each in hashed}
+        for path in paths:
+            # Only a list that was never certified can be deleted meanwhile.
+            with suppress(FileNotFoundError), path.open("rb") as content:
+                status = os.fstat(content.fileno())
+                identity = path.name, status.st_size, status.st_mtime_ns
+                listed = known.get(identity) or ListFile(*identity, sha256_of(content))
+                if (key := part.list_key(listed)) not in keys:
+                    self.write(key, content)
+                yield listed
+
+    def require_room(self, size_bytes: int) -> None:
+        """Check that every local shard can write this much to the data disk."""
+        folder = self._folder
+        if missing := missing_bytes(folder, self._free_min_bytes, self._local_shards, size_bytes):
+            raise StoreError(f"{folder}: a backup needs {missing:,} more bytes of disk space")
+
+
+def sha256_of(content: IO[bytes]) -> str:
+    """The hexadecimal checksum of the rest of a file."""
+    digest = hashlib.sha256()
+    while block := content.read(2**20):
+        digest.update(block)
+    return digest.hexdigest()

@@ -1,0 +1,49 @@
+"""The long-lived process that uploads a shard's pieces. It runs at the agent's priority."""
+
+from __future__ import annotations
+
+import sys
+from functools import cache
+from io import BytesIO
+from pathlib import Path
+
+import msgspec
+
+from agent.backups.catalog import FORMAT, Lineage, Manifest, Part
+from agent.backups.destination import Destination
+from agent.backups.piece_format import pack_piece
+from agent.backups.task_process import serve_task
+from agent.store.backup_format import AsOf
+from agent.store.lists.folder import lists_folder
+
+_destination = cache(Destination)  # keeps its connections
+
+
+class PieceTask(msgspec.Struct, frozen=True):
+    """One piece to store. `lists` names the files that are new since the last piece."""
+
+    url: str
+    part: Part
+    database: str
+    free_min_bytes: int
+    local_shards: int
+    lineage: Lineage
+    as_of: AsOf
+    lists: list[str]
+    commits: bytes
+
+
+def upload_piece(task: PieceTask) -> None:
+    """Store the new lists, and then the piece that may certify them. A repeat changes nothing."""
+    part, database, lists = task.part, Path(task.database), []
+    destination = _destination(task.url, database, task.free_min_bytes, task.local_shards)
+    if task.lists:
+        keys = destination.bucket.objects(f"{part.ring}/{part.region}/finals")
+        paths = (lists_folder(database) / name for name in task.lists)
+        lists = [*destination.write_lists(part, paths, keys, ())]
+    manifest = msgspec.json.encode(Manifest(FORMAT, "", lists, task.lineage, task.as_of))
+    destination.write(part.data_key, BytesIO(pack_piece(part.data_key, manifest, task.commits)))
+
+
+if __name__ == "__main__":
+    sys.exit(serve_task(PieceTask, lambda task, _report: upload_piece(task), repeats=True))

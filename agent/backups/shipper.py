@@ -1,0 +1,266 @@
+"""Uploads a shard's commits as pieces, for continuous backups. chains.py describes the result.
+
+Pieces wait in memory, so a slow store neither blocks writes nor keeps erased names on this disk.
+Whatever interrupts the sequence of commits ends all chains, and the schedule then starts another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import structlog
+from msgspec.structs import replace
+
+from agent.background_loop import BackgroundLoop
+from agent.backups.catalog import Chain, Part
+from agent.backups.kept_times import REPLAY_BYTES_MAX
+from agent.backups.merging import own_lineage
+from agent.backups.piece_format import compress
+from agent.backups.piece_upload import PieceTask
+from agent.backups.region_wait import wait_for_regions
+from agent.backups.task_process import TaskProcess
+from agent.config import Config
+from agent.errors import StoreError, words_of
+from agent.replica.state import State
+from agent.shards import ring_name
+from agent.store.backup_format import AsOf
+from agent.store.commit_queue import CommitQueue
+from agent.store.lock import DATABASE
+from agent.store.sqlite import SqliteStore
+
+log = structlog.get_logger("tallyring.backups")
+
+PIECE_BYTES_MAX = 16 * 2**20  # before compression; a burst is cut before the interval ends
+SIZE_CHECK_S = 1.0
+REGIONS_WAIT_SHARE = 0.3  # of the interval
+# An idle shard uploads after 1, 2, 4 and more intervals, up to this many.
+IDLE_INTERVALS_MAX = 64
+LAST_UPLOAD_S = 5.0
+TASK_BYTES = 2_000  # the memory of a waiting piece, besides its commits
+
+
+@dataclass(slots=True, eq=False)
+class OpenChain:
+    """A chain that receives pieces.
+
+    copy_ms: the time of its full copy, once that is stored.
+    size_bytes: of its commits before compression.
+    """
+
+    chain: Chain
+    copy_ms: int = 0
+    has_point: bool = False
+    pieces: int = 0
+    size_bytes: int = 0
+
+
+class _Upload(NamedTuple):
+    """A piece, which completes the writes that were synced by `sealed_s`."""
+
+    chain: OpenChain
+    task: PieceTask
+    sealed_s: float
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.task.commits) + TASK_BYTES
+
+
+class Shipper:
+    """Cuts the commits into pieces at every multiple of `backup.upload_every`, and uploads them.
+
+    Args:
+        on_need: called when `needs_copy` becomes true.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        queue: CommitQueue,
+        store: SqliteStore,
+        now_ms: Callable[[], int],
+        local_shards: int,
+        on_need: Callable[[], None],
+    ) -> None:
+        self._config, self._queue, self._now_ms = config, queue, now_ms
+        self._tap, self._lists = store.tap, store.lists
+        self._local_shards, self._on_need = local_shards, on_need
+        self._chains: list[OpenChain] = []  # oldest first
+        self._uploads = deque[_Upload]()
+        self._upload_bytes = 0
+        self._idle: list[_Upload] = []  # the last empty piece, if it was not worth a request
+        self._idle_intervals = self._scheduled_ms = self._taken_ms = 0
+        self._list_names = self._lists.names()
+        # For each piece whose writes are not restorable yet, when its first commit was synced.
+        self._pending_s = deque([time.monotonic()])
+        self._overflow = ""
+        self._process = TaskProcess("agent.backups.piece_upload")
+        retry_s = config.backup.upload_every_ms / 1_000
+        self._cutting = BackgroundLoop("backup_pieces", self._cut_if_due, retry_s=retry_s)
+        self._uploading = BackgroundLoop(
+            "backup_uploads", self._upload_all, retry_s=retry_s, survives=(StoreError, OSError)
+        )
+
+    @property
+    def error(self) -> str:
+        """Why writes are not being uploaded; empty if they are."""
+        return self._uploading.error or self._overflow
+
+    @property
+    def needs_copy(self) -> bool:
+        """Whether there is no chain, or its replay would take too long."""
+        return not self._chains or self._chains[-1].size_bytes > REPLAY_BYTES_MAX
+
+    def pending_s(self) -> float:
+        """The age of the oldest write that a restore would lack, but at most the process's."""
+        first_s = self._pending_s[0] if self._pending_s else self._tap.waiting.first_s
+        return 0.0 if first_s is None else time.monotonic() - first_s
+
+    @contextmanager
+    def new_chain(self, started_ms: int) -> Iterator[OpenChain]:
+        """Start a chain. The caller makes its full copy, and sets `copy_ms` if that succeeds."""
+        config, self._tap.is_open = self._config, True
+        ring, shard = ring_name(config.ring.name), config.served[0]
+        chain = Chain(ring, config.agent.region, config.ring.shards, shard, config.name, started_ms)
+        self._chains.append(opened := OpenChain(chain))
+        try:
+            yield opened
+        finally:
+            if not opened.copy_ms:
+                self._abandon([opened])
+
+    async def run(self) -> None:
+        """Cut and upload pieces until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._cutting.run())
+            tasks.create_task(self._uploading.run())
+
+    async def close(self) -> None:
+        """Upload the last commits, within a time limit. `run` and all writes must have ended."""
+        if not self._tap.is_open:
+            return
+        try:
+            async with asyncio.timeout(LAST_UPLOAD_S):
+                await self._cut(now_ms := self._now_ms(), self._queue.state.as_of(now_ms))
+                await self._upload_all()
+        except (StoreError, OSError) as error:
+            hint = "keep the data directory; the next start makes a full copy"
+            log.warning("last_backup_upload_failed", error=words_of(error), hint=hint)
+        finally:
+            await self._process.aclose()
+
+    async def _cut_if_due(self) -> float:
+        every_ms, now_ms = self._config.backup.upload_every_ms, self._now_ms()
+        scheduled_ms = now_ms - now_ms % every_ms
+        if scheduled_ms != self._scheduled_ms:
+            self._scheduled_ms = scheduled_ms
+            wait_s = min(self._config.gossip.replicated_s, REGIONS_WAIT_SHARE * every_ms / 1_000)
+            as_of = await wait_for_regions(self._queue, self._now_ms, scheduled_ms, wait_s)
+            await self._cut(scheduled_ms, as_of)
+        elif self._tap.waiting.size_bytes > PIECE_BYTES_MAX:
+            await self._cut(scheduled_ms, None)
+        return min(SIZE_CHECK_S, (scheduled_ms + every_ms - self._now_ms()) / 1_000)
+
+    async def _cut(self, scheduled_ms: int, as_of: AsOf | None) -> None:
+        """Queue the commits so far as the next piece of every chain: with `as_of`, as a point."""
+        # The lists are read after the commits, because a list exists before its certificate.
+        tapped, names, sealed_s = self._tap.take(), self._lists.names(), time.monotonic()
+        new_lists, self._list_names = sorted(names - self._list_names), names
+        if tapped.first_s is not None and (self._chains or not self._pending_s):
+            self._pending_s.append(tapped.first_s)
+        if tapped.has_gap:
+            self._end(self._chains)
+        elif tapped.had_failure:
+            self._abandon([each for each in self._chains if not each.has_point])
+        copies_ms = {each: 0 if as_of is None else each.copy_ms for each in self._chains}
+        new = [each for each, copy_ms in copies_ms.items() if copy_ms and not each.has_point]
+        is_idle = not (tapped.commits or new_lists or new)
+        # An empty piece keeps the time of the last one, and so stands for the whole pause.
+        self._taken_ms = self._taken_ms if is_idle else self._now_ms()
+
+        def finish(commits: bytes) -> None:
+            uploads = []
+            for each, copy_ms in copies_ms.items():
+                part = each.chain.piece(0, scheduled_ms, self._taken_ms, copy_ms)
+                task = self._task(part, tapped.state, as_of or {}, new_lists, commits)
+                uploads.append(_Upload(each, task, sealed_s))
+                each.size_bytes += tapped.size_bytes
+                each.has_point |= bool(copy_ms)
+            self._enqueue(uploads, is_idle=is_idle)
+            if new:
+                self._end([each for each in self._chains if each.has_point and each is not new[-1]])
+            if self.needs_copy:
+                self._on_need()
+
+        try:
+            commits = await asyncio.to_thread(compress, tapped.commits)
+        except asyncio.CancelledError:  # the last piece, from `close`, must follow these commits
+            finish(compress(tapped.commits))
+            raise
+        finish(commits)
+
+    def _task(
+        self, part: Part, state: State, as_of: AsOf, lists: list[str], commits: bytes
+    ) -> PieceTask:
+        return PieceTask(
+            url=self._config.backup.to,
+            part=part,
+            database=str(self._config.agent.data_dir / DATABASE),
+            free_min_bytes=self._config.agent.disk_free_min_bytes,
+            local_shards=self._local_shards,
+            lineage=replace(own_lineage(state), writes={state.inc: state.seq, **state.vv}),
+            as_of=as_of,
+            lists=lists,
+            commits=commits,
+        )
+
+    def _enqueue(self, uploads: list[_Upload], *, is_idle: bool) -> None:
+        earlier, self._idle = ([] if is_idle else self._idle), []
+        count = self._idle_intervals = self._idle_intervals + 1 if is_idle else 0
+        if is_idle and count.bit_count() > 1 and count % IDLE_INTERVALS_MAX:
+            self._idle = uploads
+            return
+        if self._upload_bytes > self._config.backup.pending_bytes_max:
+            self._overflow = (
+                "the commits that awaited their upload exceeded backup.pending_bytes_max and were"
+                " dropped; writes since then are not backed up until a full copy succeeds"
+            )
+            log.warning("backup_pieces_dropped", pieces=len(self._uploads))
+            self._abandon([*self._chains, *(each.chain for each in self._uploads)])
+        for chain, task, sealed_s in (*earlier, *uploads):
+            if chain in self._chains:
+                chain.pieces += 1
+                numbered = replace(task, part=task.part._replace(number=chain.pieces))
+                self._uploads.append(_Upload(chain, numbered, sealed_s))
+                self._upload_bytes += self._uploads[-1].size_bytes
+        self._uploading.wake()
+
+    def _end(self, chains: list[OpenChain]) -> None:
+        """Add no more pieces to some chains."""
+        self._chains = [each for each in self._chains if each not in chains]
+
+    def _abandon(self, chains: list[OpenChain]) -> None:
+        """End some chains, and drop their waiting pieces."""
+        self._end(chains)
+        dropped = set(chains)
+        self._uploads = deque(each for each in self._uploads if each.chain not in dropped)
+        self._upload_bytes = sum(each.size_bytes for each in self._uploads)
+
+    async def _upload_all(self) -> None:
+        while self._uploads:
+            upload = self._uploads[0]
+            await self._process.run(upload.task, int, lambda _: None)
+            if self._uploads and self._uploads[0] is upload:
+                self._uploads.popleft()
+                self._upload_bytes -= upload.size_bytes
+            if upload.task.part.copy_ms:
+                while self._pending_s and self._pending_s[0] <= upload.sealed_s:
+                    self._pending_s.popleft()
+                if upload.chain in self._chains:
+                    self._overflow = ""
