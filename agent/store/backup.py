@@ -20,7 +20,6 @@ from typing import NamedTuple
 
 from agent.crdt.space import RING_SPACE
 from agent.errors import StoreError
-from agent.replica.checkpoints import Checkpoint
 from agent.replica.membership import Ring
 from agent.store.backup_format import (
     MAGIC,
@@ -141,6 +140,7 @@ def advance(database: Path, backup: Backup, commits: Iterable[Changes]) -> Backu
     Raises:
         StoreError: a commit is missing, or the file cannot be written. It is then unusable.
     """
+    from agent.replica.checkpoints import Checkpoint  # noqa: PLC0415 -- it loads all scoring rules
 
     def without_erasure_progress(changes: Changes) -> Changes:
         for stage in (Checkpoint.CONFIRMED, Checkpoint.ATTESTED):
