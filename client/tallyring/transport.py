@@ -41,7 +41,7 @@ from tallyring.tls import handshake_error
 CONNECT_S = 2.0
 ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
 REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits 5 s by default
-IDLE_MAX = 100  # connections that are kept open for later calls
+IDLE_MAX = 20  # connections of each pool that are kept open for later calls
 ALTERNATIVE_S = 1.5  # of one try for current ranks, while stale ones are at hand
 SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
 OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
@@ -179,7 +179,7 @@ class Transport:
         content = None if body is None else json.dumps(body).encode()
         answer_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
         send = partial(
-            self._pools.current().request,
+            self._pools.request,
             method,
             content=content,
             params=_given(query),
@@ -244,11 +244,12 @@ class Transport:
             left_s = late_at - monotonic()
             including = position if left_s > 0 else None
             params, better = _given({**query, "after": including}), None
-            send = partial(self._pools.current().get, params=params)
+            send = partial(self._pools.request, "GET", params=params)
             error: TallyringError = Unreachable(f"{region.url} closed the stream")
             try:
                 async with AsyncExitStack() as stack:
-                    opening = self._pools.current().sse(
+                    pool = await stack.enter_async_context(self._pools.borrow())
+                    opening = pool.sse(
                         region.url + path,
                         params=params,
                         headers=self._player_header | ({"Last-Event-ID": newest} if newest else {}),

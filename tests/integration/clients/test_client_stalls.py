@@ -2,21 +2,25 @@
 
 import asyncio
 from collections import Counter
+from math import ceil
 
+import httpx2
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from tallyring import AsyncClient
+from tallyring import AsyncClient, pools
 
 from tests.integration.fixtures.node_rig import needs_node, node
 
-WRITES = 300  # over nine seconds, which spans the first timeouts and the back-off after them
+# Nine seconds span the first timeouts and the back-off after them. The rate is low enough for a
+# small share of a core, because the timeouts run in real time.
+WRITES, PAUSE_MS = 60, 150
 JAVASCRIPT = f"""
 import {{ setTimeout as wait }} from "node:timers/promises";
 import {{ Client }} from "tallyring-client";
 const game = new Client(process.argv.slice(1));
 await Promise.all(Array.from({{ length: {WRITES} }}, async (_, number) => {{
-  await wait(number * 30);
+  await wait(number * {PAUSE_MS});
   const reads = [game.request("GET", "/v1/ring"), game.request("POST", "/v1/ranks")];
   await Promise.all([game.add("b", number), ...reads]);
 }}));
@@ -25,7 +29,7 @@ await Promise.all(Array.from({{ length: {WRITES} }}, async (_, number) => {{
 
 async def play_in_python(urls):
     async def play(number):
-        await asyncio.sleep(number * 0.03)
+        await asyncio.sleep(number * PAUSE_MS / 1_000)
         reads = game.request("GET", "/v1/ring"), game.request("POST", "/v1/ranks")
         await asyncio.gather(game.add("b", number), *reads)
 
@@ -57,3 +61,33 @@ async def test_no_write_fails_with_default_timeouts(play):
     assert requests["eu", True], "the stall affected writes"
     assert requests["us", True] == WRITES
     assert (requests["eu", False], requests["us", False]) == (2 * WRITES, 0)
+
+
+async def test_stalled_requests_do_not_share_one_pool(monkeypatch):
+    """The HTTP library checks every connection of a pool twice per request."""
+    count, created, arrived, recovered = 150, [], asyncio.Semaphore(0), asyncio.Event()
+
+    class Pool(httpx2.AsyncClient):
+        def __init__(self, **options):
+            super().__init__(**options)
+            created.append(self)
+
+    async def respond(_request):
+        arrived.release()
+        await recovered.wait()
+        return web.json_response({})
+
+    monkeypatch.setattr(httpx2, "AsyncClient", Pool)
+    for name in ("CONNECT_S", "ANSWER_S"):
+        monkeypatch.setattr(f"tallyring.transport.{name}", 120)
+    async with RawTestServer(respond) as server:
+        async with AsyncClient([str(server.make_url(""))], timeout_s=120) as game:
+            async with asyncio.TaskGroup() as calls:
+                for _ in range(count):
+                    calls.create_task(game.request("GET", "/v1/ring"))
+                    await arrived.acquire()
+                recovered.set()
+            assert len(created) == ceil(count / pools.REQUESTS_MAX)
+            await game.request("GET", "/v1/ring")
+            assert sum(not each.is_closed for each in created) == pools.KEPT_POOLS < len(created)
+        assert all(each.is_closed for each in created)
