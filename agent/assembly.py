@@ -61,6 +61,7 @@ from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.exchange import ChunkLimits
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
+from agent.retention.vacuum import Schedule
 from agent.ring_clock import RingClock
 from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
@@ -221,6 +222,7 @@ def assemble(
         wall_ms=peers.now_ms,
         cutoff=cutoff,
         needs_names=converter.needs_names,
+        schedule=Schedule(config.keeping.rewrite_every_s, peers.now_ms, shards.own, shards.count),
         shared_expiry=certifying.certifier.expiry,
         awaited_seeds=peers.awaited_seeds,
         replacing_bans=partial(row_disqualifications, lists),

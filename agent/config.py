@@ -135,6 +135,7 @@ class KeepingSection:
 
     interval_s: float = 1.0
     clock_settle_s: float = 600.0
+    rewrite_every_s: float = 86_400.0
 
 
 @dataclass(frozen=True, slots=True)

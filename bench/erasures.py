@@ -25,6 +25,7 @@ from agent.replica.received import Import
 from agent.replica.ring_changes import Announce, CaughtUp
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
+from agent.retention.vacuum import Schedule
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
@@ -70,6 +71,7 @@ class _Agent:
             wall_ms=_now_ms,
             cutoff=Cutoff(lambda: queue.state, _now_ms),
             needs_names=lambda _: False,
+            schedule=Schedule(0.001, _now_ms),  # measures the rewrite, not the wait for its slot
             shared_expiry=lambda: None,
         )
         async with asyncio.TaskGroup() as tasks:

@@ -51,6 +51,7 @@ COMMANDS = {
         "archive": ("archive.archive", "Search the archive of all accepted results."),
         "retract": ("results.retract", "Permanently retract one result."),
         "erase": ("erase.erase", "Permanently erase a member in all regions."),
+        "purge": ("erase.purge", "Remove erased names from an agent's files now."),
     },
     "Operations": {
         "agent": ("agent.agent", "Run one agent until SIGTERM or Ctrl-C."),

@@ -751,6 +751,7 @@ _MODERATION = (
         codes=("too_large", "feature_unsupported", *CLOSED_CODES),
     ),
     Route("GET", "/v1/members/{member}", erasures.show_erasure, codes=("not_erased",)),
+    Route("POST", "/v1/purge", erasures.start_purge),
     Route("GET", "/v1/archive", archive.show_archive, codes=("busy",)),
     Route("POST", "/v1/archive/erased", archive.find_erased, body="batch"),
 )

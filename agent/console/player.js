@@ -121,6 +121,7 @@ function Erased({ name, mayReadReceipt }) {
       ${receipt && html`<p class="note">Erased: <${Time} at=${receipt.erased_at} />. ${receipt.complete
         ? "Every agent has deleted the data."
         : `Not yet confirmed by ${awaited.join(", ") || "every shard"}.`}</p>`}
+      ${receipt?.purge_due_at && html`<p class="note">Removal of the name from the agents' files is due: <${Time} at=${receipt.purge_due_at} />.</p>`}
     </article>`;
 }
 

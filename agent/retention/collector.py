@@ -29,6 +29,7 @@ from agent.retention.cutoff import Cutoff
 from agent.retention.due import DueWork, SharedExpiry, find_due, removal
 from agent.retention.eraser import Eraser
 from agent.retention.heard_time import HeardTime
+from agent.retention.vacuum import Schedule, Vacuum
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
@@ -86,6 +87,7 @@ class Collector:
         missing_bytes: how much more disk space temporary files of a given size need.
         wall_ms: the clock by which agents report how far they have replicated.
         cutoff, needs_names: see `Eraser`.
+        schedule: when a large database is rewritten.
         shared_expiry: returns what the other shards let expire; None without shards.
         replacing_bans: returns what to commit before the bans of erased members are deleted.
     """
@@ -102,6 +104,7 @@ class Collector:
         wall_ms: Callable[[], int],
         cutoff: Cutoff,
         needs_names: Callable[[bytes], bool],
+        schedule: Schedule,
         shared_expiry: Callable[[], SharedExpiry | None],
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
         replacing_bans: Callable[[set[bytes], Snapshot], Sequence[Operation]] = lambda *_: (),
@@ -118,8 +121,9 @@ class Collector:
         self._due_work, self._due_work_read = DueWork(), RepeatedRead[DueWork](async_store)
         self._collecting: Sequence[bytes] = ()
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
+        vacuum = Vacuum(queue, async_store, missing_bytes, schedule)
         self.eraser = Eraser(
-            queue, async_store, shown, self._drop, self._damaged, cutoff, missing_bytes, needs_names
+            queue, async_store, shown, self._drop, self._damaged, cutoff, vacuum, needs_names
         )
         self._rest_s = REST_MIN_S
         self.counts = CollectorCounts()
@@ -150,6 +154,7 @@ class Collector:
         async with asyncio.TaskGroup() as loops:
             loops.create_task(self._async_store.watch())
             loops.create_task(self._loop.run())
+            loops.create_task(self.eraser.vacuum.run())
 
     async def _turn(self) -> float:
         try:
@@ -169,12 +174,12 @@ class Collector:
         if not self._looks.due_in_s():
             await self._set_marks(state)
             await self.eraser.advance()
-        collected = await self._collect()
+        collected = await self.eraser.vacuum.unless_running(self._collect)  # it needs the tables
         purge_rest_s = await self.eraser.purge()
         self._rest_s = max(self._rest_s, purge_rest_s or 0.0)
         self.counts.confirmed = self.eraser.confirmed
         self.counts.forgotten = self.eraser.forgotten
-        return collected or purge_rest_s is not None
+        return bool(collected) or purge_rest_s is not None
 
     async def _set_marks(self, state: State) -> None:
         """Set the marks that are due, lift expired bans, and find the collected spaces."""

@@ -1,9 +1,9 @@
 """Carries out erasures. Each stage follows this agent's log, so finished erasures cost nothing.
 
     purge      delete the cells of new tombstones; none is accepted once its tombstone is here
-    confirm    once the names have left the tables and Redis
+    confirm    once the deletion is durable and Redis has applied it
     forget     drop the names from tombstones that all agents have confirmed
-    vacuum     overwrite what was deleted, at a bounded share of the time (vacuum.py)
+    vacuum     rewrite the database once tombstones have lost their names, in its own loop
     attest     mark this agent's confirmation as purged, for tombstones without a name
 
 Progress is stored as checkpoints in the database. A restart therefore repeats nothing that is
@@ -32,7 +32,6 @@ from agent.retention.cutoff import Cutoff
 from agent.retention.older_copies import older_copies
 from agent.retention.purge import Purge, PurgeStep
 from agent.retention.vacuum import Vacuum
-from agent.retention.waits import Waits
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.old_rows import remove_names
@@ -56,7 +55,7 @@ class Eraser:
         shown: whether the region's Redis includes this agent's log up to an lsn.
         drop: deletes cells, except those in `damaged`.
         cutoff: postpones the purge of new erasures while final standings need that.
-        missing_bytes: see `Vacuum`.
+        vacuum: the rewrite stage, whose loop the caller runs.
         needs_names: whether a window's old rows must keep their names until they are converted.
 
     Attributes:
@@ -71,23 +70,23 @@ class Eraser:
         drop: Callable[[Iterable[Key]], Awaitable[bool]],
         damaged: Set[Key],
         cutoff: Cutoff,
-        missing_bytes: Callable[[int], int],
+        vacuum: Vacuum,
         needs_names: Callable[[bytes], bool],
     ) -> None:
         self._queue, self._async_store, self._lists = queue, async_store, async_store.store.lists
         self._shown, self._drop, self._damaged = shown, drop, damaged
         # Positions in the log up to which each stage is finished.
-        self._purged = self._confirmed = Checkpoint.CONFIRMED.of(queue.state)
+        self._confirmed = Checkpoint.CONFIRMED.of(queue.state)
         self._attested = Checkpoint.ATTESTED.of(queue.state)
-        self.waits = Waits()
-        self.vacuum = Vacuum(async_store, missing_bytes, self.waits, self._attested)
-        self._searched = self._purged  # no tombstone lies between `_purged` and this
+        self.vacuum, self.waits = vacuum, vacuum.waits
+        self._searched = self._confirmed  # the last pass covered the tombstones up to this
+        self._has_nameless = False  # whether the current pass covers a tombstone without a name
         self._known: Erasures | None = None  # as of `_searched`; None until the first pass ends
         self._without_cells = 0  # erasures as of the last pass that reached the lists
         self._pass: tuple[Purge, State | None] | None = None  # no state: up to a cutoff
         self._cutoff, self._needs_names = cutoff, needs_names
         self._before_cutoff: Erasures | None = None  # as of the last such pass
-        self._unshown: list[tuple[int, int]] = []  # (lsn after a pass, `_purged` after it)
+        self._unshown: list[tuple[int, int]] = []  # (lsn after a pass, lsn that it covered)
         self._copies: list[Path] = []
         self._held: dict[bytes, set[bytes]] = {}  # by window, the tombstones that wait for it
         self.confirmed = self.forgotten = 0
@@ -109,11 +108,7 @@ class Eraser:
     def purging(self) -> int:
         """How many erased names may still be in this file; at least 1 until the last vacuum."""
         erased = self._queue.state.erased
-        is_ending = (
-            self.vacuum.finished < self._purged
-            or self._held
-            or (erased.named and not self.unconfirmed)
-        )
+        is_ending = self.vacuum.is_needed or self._held or (erased.named and not self.unconfirmed)
         return max(self.unpurged(), int(bool(is_ending or (erased and erased is not self._known))))
 
     def abandon_pass(self) -> None:
@@ -185,6 +180,7 @@ class Eraser:
             state, self._held, self._known, self._unshown = self._queue.state, {}, None, []
             self._searched = self._confirmed = Checkpoint.CONFIRMED.of(state)
             self._attested = Checkpoint.ATTESTED.of(state)
+            self.vacuum.restart(self._attested)
             self.abandon_pass()
 
     async def _plan_before_cutoff(self, erased: Erasures) -> float | None:
@@ -207,20 +203,22 @@ class Eraser:
         """The pass that a snapshot needs, its state, and whether any tombstone has changed."""
         state, known, lsn = snapshot.state, self._known, self._searched
         names: list[bytes] = []
-        has_changes = has_key = False
+        has_changes = has_key = has_nameless = False
+        self._has_nameless = True  # assumed for a pass that reads every cell
         while lsn < state.lsn:
             lsn, rows = changes_in(snapshot, (ERASED_SPACE,), lsn, state.lsn, READ_ROWS)
             for row in rows:
                 has_key = has_key or row.member == KEY_MEMBER
                 if row.slot[0] != Kind.ERASURE:
                     continue
-                has_changes = True
+                has_changes, has_nameless = True, has_nameless or row.major > 1
                 if known is None or not known.has(row.member):
                     if row.major != 1 or len(names) >= NAMES_MAX:
                         return Purge(state.erased, None, self._lists), state, True
                     names.append(row.body)
         if has_key and len(names) < len(state.erased):  # older tombstones may match only now
             return Purge(state.erased, None, self._lists), state, True
+        self._has_nameless = has_nameless
         return Purge(state.erased, names, self._lists) if names else None, state, has_changes
 
     def _end_pass(self, state: State, *, has_changes: bool) -> None:
@@ -228,7 +226,8 @@ class Eraser:
         self.waits.clear("corrupt")
         self.waits.clear("purge")
         if has_changes:
-            self._purged = state.lsn
+            if self._has_nameless:
+                self.vacuum.needed = state.lsn
             self._unshown.append((self._queue.state.lsn, state.lsn))
 
     async def advance(self) -> None:
@@ -236,8 +235,8 @@ class Eraser:
         self._resume_held()
         await self._confirm()
         await self._forget()
-        has_more = self._queue.state.erased is not self._known
-        await self.vacuum.advance(self._purged, has_more=has_more)
+        erased = self._queue.state.erased
+        self.vacuum.wake(has_more=erased is not self._known or erased.named > 0)
         await self._attest()
 
     async def _confirm(self) -> None:
@@ -248,7 +247,8 @@ class Eraser:
                 self.waits.note("redis", "Redis has not applied them", remedy)
             return
         self.waits.clear("redis")
-        await self._async_store.sweep()  # the tables have the names until then
+        if not await self.vacuum.is_large():  # there, a flush per erasure would cost too much
+            await self.vacuum.unless_running(self._async_store.sweep)
         self._confirmed = await self._acknowledge(Checkpoint.CONFIRMED, self._confirmed, upto)
         self._unshown = [each for each in self._unshown if each[1] > self._confirmed]
 

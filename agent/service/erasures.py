@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from secrets import token_bytes
 
 import msgspec
@@ -27,7 +28,7 @@ from agent.region.shard_client import ShardCall
 from agent.replica.moderation import Erase
 from agent.replica.state import State
 from agent.service.answers import time_text
-from agent.service.dispatch import Context, Request, action
+from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.erased_winners import disqualify_rescored_rows
 from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot
@@ -49,9 +50,10 @@ class ErasureAnswer(msgspec.Struct):
 
     `erased_at` is null if the member has not been erased (dry runs only). `complete` is true once
     every agent has confirmed. `purged` is true once the name is in no file of any agent, other
-    than backups and the archive of results with its spool. `backed_up` is true once this agent has
-    stored the name's hash at `backup.to`, so that a restore repeats the erasure. It is null if the
-    agent has no scheduled backups.
+    than backups and the archive of results with its spool. Until then, `purge_due_at` is the time
+    by which that is expected, because large databases are rewritten on a schedule. `backed_up` is
+    true once this agent has stored the name's hash at `backup.to`, so that a restore repeats the
+    erasure. It is null if the agent has no scheduled backups.
 
     DELETE responses include `changed`, which is false if the member was already erased.
     A dry run adds `cells`, the member's local cell count per board, capped at 10,001.
@@ -68,6 +70,7 @@ class ErasureAnswer(msgspec.Struct):
     dry_run: bool | UnsetType = UNSET
     cells: dict[str, int] | UnsetType = UNSET
     scored: bool | UnsetType = UNSET
+    purge_due_at: str | None = None
 
 
 SHARD_CELLS: ShardCall[bytes, dict[str, int]] = ShardCall("cells", bytes, dict[str, int])
@@ -143,6 +146,7 @@ async def _of_all_shards(services: Services, receipt: ErasureAnswer) -> ErasureA
             raise part
         receipt.complete = receipt.complete and part.complete
         receipt.purged = receipt.purged and part.purged
+        receipt.purge_due_at = _latest(receipt.purge_due_at, part.purge_due_at)
         for each in part.confirmations:
             known = merged.setdefault(each.agent, each)
             times = known.confirmed_at, each.confirmed_at
@@ -150,6 +154,10 @@ async def _of_all_shards(services: Services, receipt: ErasureAnswer) -> ErasureA
     receipt.confirmations = [merged[agent] for agent in sorted(merged)]
     receipt.backed_up = services.backups.has_stored_erasure(member)
     return receipt
+
+
+def _latest(*times: str | None) -> str | None:
+    return max(filter(None, times), default=None)
 
 
 async def receipt_of(services: Services, name: str) -> ErasureAnswer:
@@ -185,12 +193,47 @@ async def receipt_of(services: Services, name: str) -> ErasureAnswer:
         )
     complete = over or (tombstone is not None and all(agent in confirmed for agent in waiting))
     erased_at = None if tombstone is None else rfc3339(tombstone[1])
-    purged = dropped and all(
-        {name_of(slot) for slot, value in slots if slot[0] == Kind.ACK and value[0] == PURGED}
-        >= set(state.ring.names())
+    unpurged = {
+        agent
         for slots in tombstones
-    )
-    return ErasureAnswer(name, erased_at, complete, confirmations, purged)
+        for agent in set(state.ring.names()).difference(
+            name_of(slot) for slot, value in slots if slot[0] == Kind.ACK and value[0] == PURGED
+        )
+    }
+    receipt = ErasureAnswer(name, erased_at, complete, confirmations, dropped and not unpurged)
+    if tombstone is not None and unpurged:
+        complete_ms = max([tombstone[1], *confirmed.values()]) if complete else None
+        due_ms = await services.collector.eraser.vacuum.deadline_ms(unpurged, complete_ms)
+        receipt.purge_due_at = rfc3339(due_ms)
+    return receipt
+
+
+class PurgeAnswer(msgspec.Struct):
+    """The result of a purge request.
+
+    `shards` counts the shards that will rewrite their database. It is 0 if no erasure needs that.
+    """
+
+    agent: str
+    shards: int
+
+
+def _merge_purges(_context: Context, _: Request, parts: Sequence[PurgeAnswer]) -> PurgeAnswer:
+    return PurgeAnswer(parts[0].agent, sum(part.shards for part in parts))
+
+
+@action("admin", writes=True, placement=Merged(_merge_purges))
+async def start_purge(context: Context, _: Request) -> PurgeAnswer:
+    """Purge erased names from this agent's files without waiting for the scheduled rewrite.
+
+    Each shard rewrites its database in the background, once an erasure is `complete`. Other agents
+    are not affected, so repeat the request in each region.
+    """
+    eraser, state = context.services.collector.eraser, context.services.queue.state
+    is_needed = bool(eraser.purging() or state.erased.named)
+    if is_needed:
+        await eraser.vacuum.start_soon()
+    return PurgeAnswer(state.agent, int(is_needed))
 
 
 def of_player(counts: dict[str, int]) -> dict[str, int]:

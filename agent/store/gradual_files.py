@@ -19,7 +19,7 @@ STEP_BYTES = 2 * 2**20
 
 def sync_step(*paths: Path) -> None:
     """Sync the files that exist. Call it after writing about `STEP_BYTES`."""
-    with _step():
+    with paced_step():
         for path in paths:
             with suppress(FileNotFoundError), path.open("rb") as file:
                 sync_file(file.fileno(), data_only=True)
@@ -28,14 +28,20 @@ def sync_step(*paths: Path) -> None:
 def remove_gradually(path: Path) -> None:
     """Delete a temporary file, if it exists. Other readers of it would see it shrink."""
     with suppress(FileNotFoundError):
-        for size in range(path.stat().st_size - STEP_BYTES, 0, -STEP_BYTES):
-            with _step():
-                os.truncate(path, size)
+        shrink_gradually(path)
         path.unlink()
 
 
+def shrink_gradually(file: Path | int) -> None:
+    """Truncate a file, given by its path or descriptor, to at most `STEP_BYTES`."""
+    for size in range(os.stat(file).st_size - STEP_BYTES, 0, -STEP_BYTES):  # noqa: PTH116
+        with paced_step():
+            os.truncate(file, size)
+
+
 @contextmanager
-def _step() -> Iterator[None]:
+def paced_step() -> Iterator[None]:
+    """Pause afterwards for as long as the step took."""
     began_s = time.monotonic()
     yield
     time.sleep(time.monotonic() - began_s)

@@ -39,6 +39,7 @@ from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
 from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
+from agent.store import rewrite
 from agent.store.backup_format import Progress
 from agent.store.commit_tap import CommitTap
 from agent.store.disk_reserve import missing_bytes
@@ -59,7 +60,6 @@ from agent.store.key_index import KeyIndex
 from agent.store.lists.folder import ListFolder, lists_folder
 from agent.store.lists.marks import mark_unchanged
 from agent.store.lock import file_ids, flush_lock
-from agent.store.log_blocks import purge_log
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.repair import correct, repair_cell
@@ -138,6 +138,7 @@ class SqliteStore:
         self._committing, self._viewing = threading.RLock(), threading.Lock()
         self._tables = ThreadPoolExecutor(1, "tallyring-tables")
         self._flusher: subprocess.Popen[bytes] | None = None
+        self._rewriter: subprocess.Popen[bytes] | None = None
         self._is_stopping = self._is_closed = self._is_vacuuming = self._is_interrupted = False
         with ExitStack() as on_failure:
             self._db = open_writer(path, _migration_log(path))
@@ -451,21 +452,9 @@ class SqliteStore:
         if self._flusher is not None and self._flusher.poll() is not None:
             self._stop_flusher()
         if self._flusher is None:
-            command = [sys.executable, "-m", "agent.store.flush", str(self.path), self._ids]
-            try:
-                with flush_lock(self.path.parent) as lock:
-                    self._flusher = subprocess.Popen(  # noqa: S603 -- this program's module
-                        command,
-                        stdin=subprocess.PIPE,
-                        stdout=subprocess.PIPE,
-                        process_group=0,  # in another session, Linux would ignore its priority
-                        pass_fds=[lock],
-                        env=os.environ | import_environment(),
-                    )
-            except OSError as error:
-                log.warning("no_flushing_process", error=str(error))
-                return False
-            lower_priority(self._flusher.pid)
+            self._flusher = self._start_child("agent.store.flush")
+        if self._flusher is None:
+            return False
         requests, responses = self._flusher.stdin, self._flusher.stdout
         assert requests is not None
         assert responses is not None
@@ -483,6 +472,24 @@ class SqliteStore:
                 return response == DURABLE and self._flushed_to() >= number
             self._flusher.kill()
         return False
+
+    def _start_child(self, module: str, *arguments: str) -> subprocess.Popen[bytes] | None:
+        """Start a low-priority process that writes the tables; None if that is impossible."""
+        try:
+            with flush_lock(self.path.parent) as lock:
+                child = subprocess.Popen(  # noqa: S603 -- this program's module
+                    [sys.executable, "-m", module, str(self.path), self._ids, *arguments],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    process_group=0,  # in another session, Linux would ignore its priority
+                    pass_fds=[lock],
+                    env=os.environ | import_environment(),
+                )
+        except OSError as error:
+            log.warning("no_flushing_process", error=str(error))
+            return None
+        lower_priority(child.pid)
+        return child
 
     def _sync_unconfirmed(self) -> None:
         """Make a flush durable whose process did not report success."""
@@ -563,46 +570,69 @@ class SqliteStore:
         return self._tables.submit(run).result()
 
     def vacuum(self) -> bool:
-        """Run SQLite's VACUUM, so that no file contains anything that was deleted before.
+        """Rewrite the database (rewrite.py), so that no file contains what was deleted before.
 
-        `secure_delete` overwrites deleted rows, but not the copies that SQLite leaves when it moves
-        rows within a page. Returns whether the write-ahead log is empty too; a reader may hold it.
+        Returns whether the write-ahead log is empty too; a reader may hold it.
 
         Raises:
             StoreError, sqlite3.Error: no cell was changed; also if writes interrupted it.
         """
         self.flush()
         remove_unused(self.path)
-
-        def check_interrupt(*_progress: object) -> None:
-            if self._is_interrupted:  # SQLite forgets an interrupt between two statements
-                raise sqlite3.OperationalError("interrupted")
-
-        def run() -> bool:
-            self._is_interrupted = False
-            self._vacuum_began, self._is_vacuuming = time.monotonic(), True
-            try:
-                with self._db:
-                    self._db.execute("BEGIN IMMEDIATE")
-                    sweep(self._db)
-                    purge_log(self._db, check_interrupt)
-                self._checkpoint_if_due()
-                check_interrupt()
-                self._db.execute("VACUUM")
-                self._vacuum_needs_s = 0.0
-                return self._truncate_wal()
-            finally:
-                self._is_vacuuming = False
-
-        return self._tables.submit(run).result()
-
-    def _interrupt_vacuum(self) -> None:
-        self._is_interrupted = True
-        self._db.interrupt()
+        return self._tables.submit(self._rewrite, "rewrite").result()
 
     def truncate_wal(self) -> bool:
         """Empty the write-ahead log; returns False if a reader still needs it."""
-        return self._tables.submit(self._truncate_wal).result()
+        return self._tables.submit(self._rewrite, "truncate").result()
+
+    def _rewrite(self, task: rewrite.Task) -> bool:
+        """Run a task on the tables' thread, or in a child process if it has much to write."""
+        size = os.fstat(self._wal).st_size
+        if task == "rewrite":
+            size += rewrite.used_bytes(self._db)
+        elif size <= rewrite.LARGE_BYTES:
+            return self._truncate_wal()
+        self._is_interrupted = False
+        self._vacuum_began, self._is_vacuuming = time.monotonic(), True
+        try:
+            if size > rewrite.LARGE_BYTES:
+                self._rewriter = self._start_child("agent.store.rewrite", task)
+            is_empty = self._rewrite_in_child(size) if self._rewriter else self._rewrite_here(task)
+            if task == "rewrite":
+                self._vacuum_needs_s = 0.0
+            return is_empty
+        finally:
+            self._is_vacuuming, self._rewriter = False, None
+
+    def _rewrite_in_child(self, size_bytes: int) -> bool:
+        assert self._rewriter is not None
+        if self._is_interrupted or self._is_stopping:
+            self._rewriter.kill()
+        try:
+            with self._exit_if_sync_fails():
+                return rewrite.result_of(self._rewriter, size_bytes)
+        except sqlite3.Error:
+            self._check_interrupt()
+            raise
+
+    def _rewrite_here(self, task: rewrite.Task) -> bool:
+        if task == "rewrite":
+            rewrite.delete_leftovers(self._db, self._check_interrupt)
+            self._checkpoint_if_due()
+            self._check_interrupt()
+            self._db.execute("VACUUM")
+        return self._truncate_wal()
+
+    def _check_interrupt(self, *_progress: object) -> None:
+        if self._is_interrupted:  # SQLite forgets an interrupt between two statements
+            raise sqlite3.OperationalError("interrupted")
+
+    def _interrupt_vacuum(self) -> None:
+        self._is_interrupted = True
+        if (rewriter := self._rewriter) is not None:
+            rewriter.kill()
+        else:
+            self._db.interrupt()
 
     def _truncate_wal(self) -> bool:
         with self._exit_if_sync_fails():

@@ -219,6 +219,7 @@ class Erasure:
 
     complete: every agent has confirmed it.
     purged: the name is in no file of any agent, other than backups, the archive and its spool.
+    purge_due_at: when `purged` is expected at the latest; None once it is true.
     backed_up: a restore would repeat the erasure; None without scheduled backups.
     changed: this call erased the member; False if it was already erased, as after a retry.
     """
@@ -228,5 +229,6 @@ class Erasure:
     complete: bool
     confirmations: Sequence[Confirmation]
     purged: bool = False
+    purge_due_at: datetime | None = None
     backed_up: bool | None = None
     changed: bool = False

@@ -1,4 +1,4 @@
-"""`tallyring erase` erases a member in every region, for privacy law."""
+"""`tallyring erase` erases a member in every region, and `purge` removes its last traces."""
 
 from __future__ import annotations
 
@@ -56,6 +56,24 @@ def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> N
     api.show(answer, lambda: _receipt(answer))
 
 
+@click.command(epilog="Example: tallyring purge")
+@api_options
+def purge(api: Api) -> None:
+    """Rewrite the agent's databases now, so that no file keeps an erased name.
+
+    Otherwise a large database waits for its daily rewrite. This covers all erasures so far, but
+    only one agent: repeat it in each region, one at a time.
+    """
+    answer = api.send("POST", "/v1/purge")
+    text = "no erasure needs a rewrite"
+    if answer["shards"]:
+        text = (
+            f"rewriting {plural(answer['shards'], 'database')} in the background;"
+            " 'tallyring erase MEMBER --receipt' shows when a name is purged"
+        )
+    api.show(answer, lambda: f"{safe(answer['agent'])}: {text}")
+
+
 def _missing(answer: dict[str, Any]) -> list[str]:
     return [each["agent"] for each in answer["confirmations"] if each["confirmed_at"] is None]
 
@@ -83,6 +101,8 @@ def _receipt(answer: dict[str, Any]) -> Table:
     if answer["complete"] and "purged" in answer:
         is_purged = answer["purged"]
         title += "\npurged: " + ("the name is in no agent's database" if is_purged else "not yet")
+        if due_at := answer.get("purge_due_at"):
+            title += f", due by {due_at} ('tallyring purge' in each region is faster)"
     if (is_stored := answer.get("backed_up")) is not None:
         title += "\nbacked up: " + ("a restore repeats this erasure" if is_stored else "not yet")
     made = Table("agent", "region", "confirmed", title=title)

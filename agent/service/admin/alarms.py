@@ -126,7 +126,7 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
 
 def _of_erasures(services: Services, who: str) -> dict[AlarmName, str]:
     eraser = services.collector.eraser
-    waits = eraser.waits.lasting()
+    waits = eraser.waits.lasting() + eraser.vacuum.overdue()
     down = {link.name for link in services.peers.links.values() if link.state == "down"}
     if down and (names := ", ".join(sorted(down.intersection(eraser.unconfirmed)))):
         waits.append(Wait(f"it cannot reach {names}", f"restore or remove {names}"))

@@ -209,6 +209,7 @@ async def use_moderation(call):
     assert not (await call("reinstate", **CUP, window="all", member=NEAR)).hidden
     assert (await call("erase_member", member="eve")).changed
     assert (await call("show_erasure", member="eve")).erased_at
+    assert (await call("start_purge")).shards == 2
     assert (await call("find_erased", batch={"names": ["ann", "eve"]})).erased == ["eve"]
     assert (await call("show_archive")).agents == [["eu-1"], ["eu-1"]]
 

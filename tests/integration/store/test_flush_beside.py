@@ -415,7 +415,7 @@ def test_the_database_file_alone_has_a_finished_flush(beside, tmp_path, monkeypa
 def test_a_flush_that_died_before_its_sync_is_synced(beside, monkeypatch, by_recovery):
     dies = (
         "import os, sys, pathlib; from agent.store import flush, writeback;"
-        " writeback.write_out = lambda file: os._exit(9);"
+        " writeback.write_out = lambda *_: os._exit(9);"
         " flush.main(pathlib.Path(sys.argv[1]), sys.argv[2])"
     )
     process = beside._flusher = subprocess.Popen(

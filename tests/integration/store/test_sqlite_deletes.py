@@ -251,7 +251,7 @@ def test_a_vacuum_leaves_no_byte_of_what_was_deleted(on_disk: SqliteBench) -> No
 
 def test_change_of_derived_tables_waits_only_for_a_short_vacuum(on_disk, monkeypatch):
     store, began, may_end = tables_of(on_disk), Event(), Event()
-    monkeypatch.setattr(sqlite, "sweep", lambda _db: (began.set(), may_end.wait(60)))
+    monkeypatch.setattr("agent.store.rewrite.sweep", lambda _db: (began.set(), may_end.wait(60)))
     with ThreadPoolExecutor() as threads:
         vacuum = threads.submit(store.vacuum)
         try:
