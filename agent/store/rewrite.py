@@ -30,7 +30,7 @@ from agent.store.lock import file_ids
 from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep
 from agent.store.schema import checkpoint, force_sync, open_flusher, open_reader
-from agent.store.writeback import SLICE_BYTES, SyncFailed, checked_sync, synced_gradually, write_out
+from agent.store.writeback import SyncFailed, checked_sync, synced_gradually, write_out
 
 Task: TypeAlias = Literal["rewrite", "truncate"]
 """A rewrite ends by truncating the write-ahead log, which is repeated if a reader prevented it."""
@@ -38,9 +38,9 @@ Task: TypeAlias = Literal["rewrite", "truncate"]
 LARGE_BYTES = 64 * 2**20  # a smaller database is rewritten in about a second
 # The process is killed if it takes longer than this, plus the time for its size at this rate.
 TIMEOUT_S, BYTES_PER_S_MIN = 300.0, 2**20
-SLICE_S = SLICE_BYTES / (80 * 2**20)  # limits disk writes to 80 MiB per second
+REST_TIMES = 3.0  # longer than in a flush: some disks accept a long burst, and then stall
 WRITE_OUT_MS = 250  # between passes over the database and its write-ahead log
-PROGRESS_STEPS = 20_000  # of SQLite's virtual machine, between checks of the temporary file
+PROGRESS_STEPS = 2_000  # of SQLite's virtual machine, between checks of the temporary file
 
 _responding = threading.Lock()  # two threads can exit
 
@@ -120,7 +120,7 @@ class _TemporaryFile:
                     self.file = os.dup(file)
         elif (size := os.fstat(self.file).st_size) >= self._written_bytes + STEP_BYTES:
             try:
-                write_out(self.file, self._written_bytes, SLICE_S)
+                write_out(self.file, self._written_bytes, REST_TIMES)
             except OSError as error:
                 self._error = error
             self._written_bytes = size
@@ -148,7 +148,7 @@ def _truncate_gradually(db: sqlite3.Connection, wal_file: int) -> bool:
 
 def _run(db: sqlite3.Connection, reader: sqlite3.Connection, files: list[int], task: str) -> bool:
     gradually, temporary = (
-        partial(synced_gradually, db, reader, files[0], files[1], SLICE_S),
+        partial(synced_gradually, db, reader, files[0], files[1], REST_TIMES),
         _TemporaryFile(),
     )
     with gradually():  # without a transaction, this checkpoints what a reader had held back
@@ -177,7 +177,7 @@ def _write_out_meanwhile(files: list[int]) -> NoReturn:
     try:
         while not agent.poll(WRITE_OUT_MS):
             for file in files:
-                write_out(file, 0, SLICE_S)
+                write_out(file, 0, REST_TIMES)
     except OSError as error:
         _exit(sync_failed=str(error))
     _exit(error="the agent has exited")

@@ -71,11 +71,11 @@ def try_checkpoint(db: sqlite3.Connection) -> None:
         checkpoint(db, "PASSIVE")
 
 
-def write_out(file: int, offset: int = 0, slice_s: float = 0.0) -> None:
-    """Write a file's dirty pages, using the disk half of the time. Does nothing outside Linux.
+def write_out(file: int, offset: int = 0, rest_times: float = 1.0) -> None:
+    """Write a file's dirty pages in slices, with pauses. Does nothing outside Linux.
 
     Args:
-        slice_s: the minimum time per slice. Some virtual disks accept a burst, and then stall.
+        rest_times: the pause after a slice, as a multiple of its duration.
 
     Raises:
         OSError: the disk did not store some of the pages.
@@ -93,7 +93,7 @@ def write_out(file: int, offset: int = 0, slice_s: float = 0.0) -> None:
             if failed and (code := get_errno()) in _WRITE_ERRORS:
                 raise OSError(code, os.strerror(code))
             if (spent_s := time.monotonic() - began) > CLEAN_S:
-                time.sleep(max(spent_s, slice_s - spent_s))
+                time.sleep(rest_times * spent_s)
 
 
 @contextmanager
@@ -102,14 +102,14 @@ def synced_gradually(
     reader: sqlite3.Connection,
     database_file: int,
     wal_file: int,
-    slice_s: float = 0.0,
+    rest_times: float = 1.0,
 ) -> Iterator[None]:
     """Make the transactions inside durable only on exit, and checkpoint them.
 
     Args:
         reader: a second connection.
         database_file: must outlive both connections, since closing it releases their POSIX locks.
-        slice_s: see `write_out`.
+        rest_times: see `write_out`.
 
     Raises:
         sqlite3.Error: the transactions may be visible without being durable.
@@ -123,7 +123,7 @@ def synced_gradually(
     finally:
         db.execute("PRAGMA synchronous = FULL")
     with checked_sync():
-        write_out(wal_file, 0, slice_s)
+        write_out(wal_file, 0, rest_times)
         # SQLite syncs the database once a checkpoint reaches the end of the log. A reader that is
         # one commit behind makes this one stop just short of that.
         with reader:
@@ -131,5 +131,5 @@ def synced_gradually(
             reader.execute("SELECT 1 FROM state").fetchall()
             force_sync(db)
             checkpoint(db, "PASSIVE")
-        write_out(database_file, 0, slice_s)
+        write_out(database_file, 0, rest_times)
         checkpoint(db, "RESTART")
