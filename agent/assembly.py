@@ -32,6 +32,7 @@ from agent.finals.own_part import OwnPart
 from agent.finals.peer_calls import FinalCalls
 from agent.finals.previews import Previews
 from agent.finals.review_loop import ReviewLoop
+from agent.finals.scans import Scans
 from agent.finals.supply import Supply
 from agent.gossip.bridge import Bridges
 from agent.gossip.client import Client
@@ -178,7 +179,8 @@ def assemble(
     shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
     calls, lists, changes = FinalCalls(peers, client), store.lists, FinalChanges()
     free_min_bytes, disk_users = config.agent.disk_free_min_bytes, len(shards.local)
-    final_reads, scans = _open_readers(stack, store), _open_readers(stack, store)
+    final_reads, long_reads = _open_readers(stack, store), _open_readers(stack, store)
+    scans = Scans(final_reads, long_reads)
     cutoff = Cutoff(lambda: queue.state, partial(_retention_ms, peers, manual_clock))
     own = OwnPart(queue, final_reads, scans, cutoff, calls.unreachable, peers.awaited_seeds)
     converter = Converter(queue, final_reads, shards, calls, changes)
@@ -190,9 +192,9 @@ def assemble(
         converter.list_of,
         on_stored=lambda held: certifying.fetched(held),  # noqa: PLW0108
     )
-    late = LateChanges(queue, scans, shards, supply)
-    maker = ListMaker(queue, lists, shards, own, supply)
-    expired_bans = ExpiredBans(queue, scans, lists, supply)
+    late = LateChanges(queue, final_reads, scans, shards, supply)
+    maker = ListMaker(queue, lists, shards, scans, own, supply)
+    expired_bans = ExpiredBans(queue, long_reads, lists, supply)
     certifying: CertifierLoop = CertifierLoop(
         peers,
         shards,
@@ -211,7 +213,7 @@ def assemble(
     leagues = Leagues(
         queue, league_reads, shards, supply, board_now_ms, peers, calls.unreachable, late.counts
     )
-    previews = Previews(queue, shards, maker, lists, expired_bans, leagues.has_seated)
+    previews = Previews(shards, maker, expired_bans, leagues.has_seated)
     collector = Collector(
         queue=queue,
         async_store=_open_readers(stack, store),
@@ -293,7 +295,7 @@ def assemble(
         "auditor": auditor.run,
         "collector": collector.run,
         "certifier": certifying.run,
-        "final_scans": scans.watch,
+        "final_scans": long_reads.watch,
         "previews": services.previews.loop.run,
         "reviews": services.reviews.loop.run,
         "leagues": leagues.run,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Coroutine
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from typing import Any, Self, TypeVar
 
 from agent import pace
@@ -66,6 +66,13 @@ class Job:
 async def run_job(
     function: Callable[[Job], Result], times_max: float = pace.REST_TIMES_MAX
 ) -> Result:
-    """Run a function on a thread, as a job of the current task."""
-    with Job(times_max) as job:
-        return await asyncio.to_thread(function, job)
+    """Run a function as a job of the current task.
+
+    It gets its own thread, because jobs would fill the shared pool that their calls also need.
+    """
+    thread = ThreadPoolExecutor(1, "tallyring-job")
+    try:
+        with Job(times_max) as job:
+            return await asyncio.get_running_loop().run_in_executor(thread, function, job)
+    finally:
+        thread.shutdown(wait=False)

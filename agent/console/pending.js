@@ -9,6 +9,11 @@ const SHOWN_MAX = 100;
 
 export const mayListPending = ({ scopes, boards }) => scopes.includes("admin") && boards === "*";
 
+function progressWords(progress) {
+  if (!progress) return "waiting";
+  return progress.stage === "queued" ? "queued" : `${progress.stage}, ${progress.percent}%`;
+}
+
 // `board` and `window` restrict the list. Nothing is shown while it is empty.
 export function Pending({ board, window }) {
   const { data, problem } = usePolled(() => get("v1/finals/pending"), EVERY_MS);
@@ -18,6 +23,7 @@ export function Pending({ board, window }) {
     ["board", (row) => row.board, "name"],
     ["window", (row) => html`<a href=${boardLink(row.board, { window: row.window })}>${windowWords(row.window)}</a>`],
     ["waits for", (row) => row.waits_for.join(", ") || "no agent", "detail"],
+    ["progress", (row) => progressWords(row.progress), "detail"],
     ["deadline", (row) => (row.deadline ? html`<${Time} at=${row.deadline} />` : "none"), "detail"],
   ];
   return html`

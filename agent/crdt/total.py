@@ -267,6 +267,8 @@ def total_of(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
 
 
 def _of_counters(slots: list[tuple[bytes, Value]]) -> Total:
+    if len(slots) == 1:  # the common case, and much faster
+        return contribution(slots[0][0][0], slots[0][1])
     rise_ms = counter.last_rise_ms(slots)
     reached_ms = max(value[1] for _, value in slots) if rise_ms is None else rise_ms
     return total_with((counter.value(slots), reached_ms, rise_ms is not None, len(slots)))

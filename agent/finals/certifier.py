@@ -10,13 +10,11 @@ older version may have certified the window. loop.py is the agent's host; the si
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import compress
 from typing import Protocol, TypeVar
 
 from structlog.typing import FilteringBoundLogger
@@ -32,6 +30,7 @@ from agent.finals.changes import final_marks_in
 from agent.finals.deadline import with_deadline
 from agent.finals.expiry import collected_of, shared_expiry
 from agent.finals.parts import Part
+from agent.finals.progress import CertificationProgress, Progresses
 from agent.finals.removed import scope_of
 from agent.finals.shard_calls import LateCount, PartQuery, Report, Survey
 from agent.finals.steps import (
@@ -71,6 +70,7 @@ WINDOWS_AT_ONCE = 16
 STEPS_MAX = 16  # of one window in one round: a final has 7
 # As the log names them, beside those of `Step`.
 STEPS = {MakeKey: "make_key", SumStandings: "sum", KeepOut: "keep_out", CopyStandings: "copy"}
+PROGRESS_AFTER_S = 2.0  # a shorter step is not worth showing
 COPY_REST_MAX_S = 60.0  # after a failed copy; otherwise as long as it took
 
 
@@ -86,6 +86,15 @@ class CertifyingCounts:
 
 
 @dataclass(frozen=True, slots=True)
+class WindowProgress:
+    """A window that this agent is working on."""
+
+    board: str
+    window: str
+    progress: CertificationProgress
+
+
+@dataclass(frozen=True, slots=True)
 class FinalsStatus:
     """An agent's progress in certifying final standings.
 
@@ -97,6 +106,7 @@ class FinalsStatus:
     conflicts: windows with differing certificates, or one that omits an agent with entries.
     trouble: the error that is blocking certification, or empty.
     missing_lists: lists still being fetched, including those of earlier versions.
+    working: the windows that this agent is sorting or writing, if that takes a while.
     """
 
     pending: int
@@ -107,18 +117,21 @@ class FinalsStatus:
     conflicts: int
     trouble: str
     missing_lists: int = 0
+    working: tuple[WindowProgress, ...] = ()
 
 
 class Host(Protocol):
     """The agent around a certifier. Any awaited call may raise a `TallyringError`.
 
     interval_s: the shortest rest after a failed copy.
+    progress: of the windows that are being summed or copied.
     """
 
     shard: int
     is_sharded: bool
     interval_s: float
     log: FilteringBoundLogger
+    progress: Progresses
 
     def state(self) -> State:
         """The newest durable state."""
@@ -174,8 +187,14 @@ class Host(Protocol):
     async def submit(self, operation: Operation) -> bool:
         """Commit an operation; returns whether it changed a cell."""
 
-    async def run_all(self, steps: Sequence[Callable[[], Awaitable[bool]]]) -> list[bool]:
-        """Run steps, concurrently if possible. None is still running when this raises."""
+    async def run_all(self, steps: Mapping[bytes, Callable[[], Awaitable[bool]]]) -> list[bytes]:
+        """Run a step of each window, and return the windows whose step returned true.
+
+        A slow step may continue in the background. The host then calls `Certifier.attend` later.
+        """
+
+    def running_s(self, space: bytes) -> float | None:
+        """For how long a window's step has been running in the background; None without one."""
 
     async def find_closed(self, elsewhere: set[bytes]) -> set[bytes] | None:
         """Call `closed_in`; None if that scan is not due."""
@@ -205,11 +224,10 @@ class Certifier:
     """
 
     def __init__(self, host: Host, cutoff: Cutoff) -> None:
-        self._host, self._cutoff = host, cutoff
+        self._host, self._cutoff, self.unreachable = host, cutoff, host.unreachable
         self._certified = CertifiedWindows(host.log)
         self._reports: list[Report] = []  # of one survey; empty until all shards have responded
         self._certificates_read = False
-        self._working = asyncio.Lock()  # one window is read at a time, to leave room for writes
         self._attend: set[bytes] = set()
         self._done: set[bytes] = set()  # certified here, as of each window's last step
         self.pending: dict[bytes, PendingWindow] = {}
@@ -230,7 +248,11 @@ class Certifier:
     def fetched(self, held: StoredList) -> None:
         """Have the next turn continue with a window whose list has been obtained."""
         self.counts.fetched += 1
-        self._attend.add(held.space)
+        self.attend(held.space)
+
+    def attend(self, space: bytes) -> None:
+        """Have the next turn continue with a window."""
+        self._attend.add(space)
 
     def _uncertified(self) -> list[PendingWindow]:
         """A certified window is also in `pending` while it is being checked again."""
@@ -255,7 +277,17 @@ class Certifier:
             len(self._certified.conflicts),
             self._host.trouble() or next(filter(None, blocked), ""),
             max(fetching, self._host.count_obtainable()),
+            tuple(
+                WindowProgress(**window_fields(space), progress=progress)
+                for space in self.pending
+                if (progress := self.progress(space)) and progress.stage != "queued"
+            ),
         )
+
+    def progress(self, space: bytes) -> CertificationProgress | None:
+        """How far this agent is with a window's slow step; None without one."""
+        is_slow = (self._host.running_s(space) or 0.0) >= PROGRESS_AFTER_S
+        return self._host.progress.get(space) if is_slow else None
 
     def waits_for(self, space: bytes, final: Final) -> list[str]:
         """The agents that a window waits for, in any shard."""
@@ -369,8 +401,7 @@ class Certifier:
             state, finals = self._host.state(), await self._finals(spaces)
             steps = {space: self._decide(space, final, state) for space, final in finals.items()}
             due = {space: step for space, step in steps.items() if step is not None}
-            spaces = [*compress(due, await self._host.run_all([*due.values()]))]
-            if not spaces:
+            if not (spaces := await self._host.run_all(due)):
                 return
         self._attend.update(spaces)
 
@@ -406,6 +437,9 @@ class Certifier:
         """A window's next step, which returns whether another may follow at once; None to wait."""
         window, held = self.pending.setdefault(space, PendingWindow()), self._host.lists_of(space)
         self._certified.note(space, final, held, state)
+        if (running_s := self._host.running_s(space)) is not None:
+            self._cutoff.working(space, final.version, running_s)
+            return None
         for certificate in final.lists:
             if certificate.hash not in held:
                 self._host.request(_held(space, certificate), Need.EARLIER)
@@ -463,14 +497,13 @@ class Certifier:
         self._host.log.debug("final_step", **window_fields(space), step=step)
         if isinstance(action, Say):
             return await self._say(action, window)
-        async with self._working:
-            match action:
-                case MakeKey():
-                    await self._host.submit(MakeHashKey(self._host.new_key()))
-                case SumStandings():
-                    await self._host.sum(space, window, state)
-                case KeepOut() | CopyStandings():
-                    return await self._attempt(action, window)
+        match action:
+            case MakeKey():
+                await self._host.submit(MakeHashKey(self._host.new_key()))
+            case SumStandings():
+                await self._host.sum(space, window, state)
+            case KeepOut() | CopyStandings():
+                return await self._attempt(action, window)
         return True
 
     async def _attempt(self, action: KeepOut | CopyStandings, window: PendingWindow) -> bool:
@@ -495,7 +528,7 @@ class Certifier:
                 self._host.interval_s, min(COPY_REST_MAX_S, now_s - began_s)
             )
             return False
-        window.error = ""
+        window.error = window.obstacle = ""
         return is_done
 
     async def _say(self, action: Say, window: PendingWindow) -> bool:

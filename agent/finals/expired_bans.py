@@ -51,6 +51,7 @@ class ExpiredBans:
         self, queue: CommitQueue, scans: AsyncStore, lists: ListFolder, supply: Supply
     ) -> None:
         self._queue, self._scans, self._lists, self._supply = queue, scans, lists, supply
+        self._keeping_out = asyncio.Lock()
 
     async def find(self, board_window: BoardWindow, final: Final) -> dict[bytes, Ban]:
         """The members that a revision keeps out. Some of them may have no score.
@@ -84,7 +85,8 @@ class ExpiredBans:
 
     async def keep_out(self, board_window: BoardWindow, final: Final) -> None:
         """Disqualify the members that `find` returns."""
-        members = [*(await self.find(board_window, final)).items()]
+        async with self._keeping_out:  # more would occupy all of the threads for scans
+            members = [*(await self.find(board_window, final)).items()]
         for start in range(0, len(members), COMMIT_MEMBERS):
             part = tuple(members[start : start + COMMIT_MEMBERS])
             await self._queue.submit(

@@ -10,10 +10,11 @@ from typing import NamedTuple
 from agent.background_loop import BackgroundLoop
 from agent.boards.catalog import BoardWindow
 from agent.errors import Unavailable
+from agent.finals.scans import Scans, portable
 from agent.finals.shard_calls import SHARD_CHUNK, LateCount
 from agent.finals.standings import NOTHING_LATE, LateList, differences, entry_writers
 from agent.finals.supply import Supply
-from agent.job import Job
+from agent.finals.worker import Work
 from agent.region.shard_client import Shards
 from agent.replica.final_marks import MarkUnchanged, changed_since
 from agent.replica.state import State, Watch
@@ -40,8 +41,14 @@ class LateChanges:
     """Keeps, for each current list, the members of this shard that differ from it."""
 
     def __init__(
-        self, queue: CommitQueue, scans: AsyncStore, shards: Shards, supply: Supply
+        self,
+        queue: CommitQueue,
+        async_store: AsyncStore,
+        scans: Scans,
+        shards: Shards,
+        supply: Supply,
     ) -> None:
+        self._async_store = async_store
         self._queue, self._scans, self._shards, self._supply = queue, scans, shards, supply
         self._lists: set[StoredList] = set()
         self._compared: dict[bytes, _Compared] = {}
@@ -94,9 +101,9 @@ class LateChanges:
         self._due_s = time.monotonic() + EVERY_S
         state, retry_s = self._queue.state, None
         if state.bans is not self._flushed_bans:
-            await self._scans.flush()
+            await self._async_store.flush()
             self._flushed_bans = state.bans
-        for held in await self._scans.read(partial(possibly_late, lists=sorted(self._lists))):
+        for held in await self._async_store.read(partial(possibly_late, lists=sorted(self._lists))):
             try:
                 await self._compare(held)
             except Unavailable:  # shard 0 is unreachable, or is repairing the list
@@ -112,10 +119,10 @@ class LateChanges:
         is_known = known is not None and known[:2] == (held, moderation)
         if known is not None and is_known and not changed_since(state, held.space, known.late.lsn):
             return
-        with Job() as job:
-            late = await self._scans.read(
-                partial(self._differences, held, board_window, state, job)
-            )
+        scan = partial(_differences, held, board_window, portable(state), self._shards.count)
+        rows = max(held.members, await self._scans.size_of(board_window))
+        calls = {"chunk": partial(self._chunk_of, held)}
+        late = await self._scans.run(held.space, rows, scan, calls)
         self.scans += 1
         if held in self._lists and not self._queue.state.marks.collects(held.space):
             self._compared[held.space] = _Compared(held, moderation, late)
@@ -127,19 +134,18 @@ class LateChanges:
             return await SHARD_CHUNK.ask(self._shards, 0, (held, number))
         return await self._supply.stored_chunk(held, number)
 
-    def _differences(
-        self,
-        held: StoredList,
-        board_window: BoardWindow,
-        state: State,
-        job: Job,
-        snapshot: SqliteSnapshot,
-    ) -> LateList:
-        numbers, own, count = range(chunk_count(held.members)), self._shards.own, self._shards.count
-        header, rows = rows_in(job.wait(partial(self._chunk_of, held, each)) for each in numbers)
-        mine = (
-            row for row in rows if row.member is not None and shard_of(row.member, count) == own
-        )
-        writers_of = partial(entry_writers, snapshot, held.space)
-        groupings = () if header.rewards is None else header.rewards.groups
-        return differences(snapshot, board_window, state, mine, job.rest, writers_of, groupings)
+
+def _differences(
+    held: StoredList,
+    board_window: BoardWindow,
+    state: State,
+    shards: int,
+    snapshot: SqliteSnapshot,
+    work: Work,
+) -> LateList:
+    header, rows = rows_in(work.call("chunk", each) for each in range(chunk_count(held.members)))
+    own = state.shard or 0
+    mine = (row for row in rows if row.member is not None and shard_of(row.member, shards) == own)
+    writers_of = partial(entry_writers, snapshot, held.space)
+    groupings = () if header.rewards is None else header.rewards.groups
+    return differences(snapshot, board_window, state, mine, work.rest, writers_of, groupings)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 
 import structlog
@@ -33,6 +33,22 @@ from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList
 from agent.store.repeated_read import RepeatedRead
+
+STEP_WAIT_S = 0.5  # a slower step continues in the background, so that other windows can proceed
+
+
+async def _outcome(step: Callable[[], Awaitable[bool]]) -> bool | TallyringError:
+    """An expected error must not end the task group."""
+    try:
+        return await step()
+    except TallyringError as error:
+        return error
+
+
+def _may_continue(task: asyncio.Task[bool | TallyringError]) -> bool:
+    if isinstance(outcome := task.result(), TallyringError):
+        raise outcome
+    return outcome
 
 
 class CertifierLoop:
@@ -71,7 +87,10 @@ class CertifierLoop:
         self.count_obtainable = supply.count_obtainable
         self.parts, self.sum = partial(other_parts, shards), own.sum
         self.keep_out, self.make_list = expired_bans.keep_out, maker.make
+        self.progress = own.progress
 
+        self._tasks: asyncio.TaskGroup  # of `run`
+        self._slow: dict[bytes, tuple[asyncio.Task[bool | TallyringError], float]] = {}
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=self.interval_s)
         self._surveys = BackgroundLoop("surveying_shards", self._survey, retry_s=self.interval_s)
         self._inputs = Watch(peers.state, lambda s: (s.marks, s.bans, s.erased, s.ring, s.catalog))
@@ -96,22 +115,19 @@ class CertifierLoop:
 
     async def run(self) -> None:
         """Certify until cancelled. Raises StoreError if the file can no longer be read."""
-        loops = [self._own.loop, self._late.loop, self._converter.loop]
+        loops = [self._late.loop, self._converter.loop]
         if not self.shard:
             self._lists.remove_unfinished()
-            loops += [self._loop, self._surveys, self._supply.loop]
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._async_store.watch())
-                for loop in loops:
-                    tasks.create_task(loop.run())
-        finally:
-            self._own.close()
+            loops += [self._loop, self._surveys, *self._supply.loops]
+        async with asyncio.TaskGroup() as self._tasks:
+            for run in (self._async_store.watch, self._own.run, *(loop.run for loop in loops)):
+                self._tasks.create_task(run())
 
     async def _turn(self) -> float:
         if self.state().ring.was_removed(self.state().agent):
             return self.interval_s
         try:
+            self._collect_slow_steps()
             await self._converter.keep_frozen_copies(self._supply)
             if await self.certifier.turn():
                 self._late.expect(self.certifier.current_lists())
@@ -129,8 +145,8 @@ class CertifierLoop:
 
     def trouble(self) -> str:
         """See `Host`."""
-        loops = self._loop, self._supply.loop, self._own.loop, self._converter.loop
-        if error := next((loop.error for loop in loops if loop.error), ""):
+        errors = self._loop.error, self._supply.error, self._own.error, self._converter.loop.error
+        if error := next(filter(None, errors), ""):
             return error
         peers = self._peers
         is_blocked = not peers.at_other_counts() and {*peers.unread()} & {*self.unreachable()}
@@ -146,13 +162,29 @@ class CertifierLoop:
         """See `Host`."""
         return bool((await self._peers.queue.submit(operation)).changed)
 
-    async def run_all(self, steps: Sequence[Callable[[], Awaitable[bool]]]) -> list[bool]:
+    async def run_all(self, steps: Mapping[bytes, Callable[[], Awaitable[bool]]]) -> list[bytes]:
         """See `Host`."""
-        results = await asyncio.gather(*(step() for step in steps), return_exceptions=True)
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
-        return [*map(bool, results)]
+        began_s = time.monotonic()
+        tasks = {space: self._tasks.create_task(_outcome(step)) for space, step in steps.items()}
+        if tasks:
+            await asyncio.wait(tasks.values(), timeout=STEP_WAIT_S)
+        for space, task in tasks.items():
+            if not task.done():
+                self._slow[space] = task, began_s
+                task.add_done_callback(lambda _: self._loop.wake())
+        return [space for space, task in tasks.items() if task.done() and _may_continue(task)]
+
+    def running_s(self, space: bytes) -> float | None:
+        """See `Host`."""
+        return time.monotonic() - self._slow[space][1] if space in self._slow else None
+
+    def _collect_slow_steps(self) -> None:
+        """Only between turns, so that no decision rests on marks that precede its window's step."""
+        for space, (task, _) in [*self._slow.items()]:
+            if task.done():
+                del self._slow[space]
+                if _may_continue(task):
+                    self.certifier.attend(space)
 
     async def find_closed(self, elsewhere: set[bytes]) -> set[bytes] | None:
         """See `Host`."""

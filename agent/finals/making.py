@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterator
-from contextlib import nullcontext, suppress
+from collections.abc import Collection
+from contextlib import suppress
 from functools import partial
-from itertools import count
+from pathlib import Path
 from typing import TypeVar
 
 from agent.boards.catalog import BoardWindow
+from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import Ranked
 from agent.errors import TallyringError, Unavailable
-from agent.finals.drafting import merged_list
+from agent.finals.drafting import draft_of
+from agent.finals.merging import DryRun, dry_run_merged, write_merged
 from agent.finals.own_part import OwnPart
 from agent.finals.parts import basis_of
+from agent.finals.progress import CertificationProgress
+from agent.finals.scans import Lanes, Scans, is_large, portable
 from agent.finals.shard_calls import (
     SHARD_PAGE,
     SHARD_RELEASE,
@@ -26,8 +30,10 @@ from agent.finals.shard_calls import (
 )
 from agent.finals.steps import Copied, CopyStandings
 from agent.finals.supply import Supply
+from agent.finals.worker import Calls, run_work
 from agent.job import Job, run_job
 from agent.region.shard_client import Shards
+from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import StoredList
@@ -36,13 +42,19 @@ Result = TypeVar("Result")
 
 
 class ListMaker:
-    """Makes one list at a time. It holds a page per shard in memory, whatever their size."""
+    """Makes one list of each order of magnitude at a time, with a page per shard in memory."""
 
     def __init__(
-        self, queue: CommitQueue, lists: ListFolder, shards: Shards, own: OwnPart, supply: Supply
+        self,
+        queue: CommitQueue,
+        lists: ListFolder,
+        shards: Shards,
+        scans: Scans,
+        own: OwnPart,
+        supply: Supply,
     ) -> None:
         self._queue, self._lists, self._shards, self._own = queue, lists, shards, own
-        self._supply = supply
+        self._scans, self._supply, self._lanes = scans, supply, Lanes()
 
     async def make(self, copy: CopyStandings) -> Copied | None:
         """Store the list; None if the standings no longer have the digest.
@@ -51,16 +63,19 @@ class ListMaker:
             Unavailable: a shard did not respond, or the list to revise is being repaired.
             StoreError: the list cannot be written.
         """
+        with self._own.progress.of(copy.window.space) as progress:
+            async with self._lanes.of(await self._scans.size_of(copy.window)):
+                return await self._make(copy, progress)
+
+    async def _make(self, copy: CopyStandings, progress: CertificationProgress) -> Copied | None:
         board_window, made = copy.window, None
-        sorting = Sorting(
-            copy.state.agent, secrets.randbits(63), board_window.space, copy.final.version
-        )
+        sorting = self._sorting(board_window.space.hex(), board_window.space, copy.final.version)
         try:
-            sorts = await self._sort_all(sorting)
+            sorts = await self._sort_all(sorting, progress)
             is_same = all(each.basis == basis_of(board_window) for each in sorts)
             if is_same and copy.fits(sum(int.from_bytes(each.total) for each in sorts)):
                 members = sum(each.members for each in sorts)
-                made = await self._write(copy, sorting, members)
+                made = await self._write(copy, sorting, members, progress)
         except TallyringError:
             await self._release_all(Release(sorting, None, ""))
             raise
@@ -68,69 +83,81 @@ class ListMaker:
         await self._release_all(Release(sorting, made, hidden_sum))
         return None if made is None else Copied(made.hash, sorts[0].lsn)
 
-    async def read(
+    async def dry_run(
         self,
         board_window: BoardWindow,
-        use: Callable[[list[Iterator[Ranked]], Job], Result],
+        base: StoredList,
+        expired: Collection[bytes],
+        use: DryRun[Result],
         purpose: str,
+        *,
+        current_rules: bool,
     ) -> Result:
-        """Run a job over the sorted members of every shard, one at a time for each purpose.
+        """Run a picklable function over a revision's inputs, one at a time for each purpose.
 
         Raises:
             Unavailable: a shard did not respond, or has another definition of the board.
+            ValueError, OSError, sqlite3.Error: the list or a temporary file cannot be used.
         """
-        sorting = Sorting(
-            f"{self._queue.state.agent} {purpose}", secrets.randbits(63), board_window.space, 0
-        )
+        sorting = self._sorting(purpose, board_window.space, 0)
         try:
-            if any(each.basis != basis_of(board_window) for each in await self._sort_all(sorting)):
+            sorts = await self._sort_all(sorting, CertificationProgress())
+            if any(each.basis != basis_of(board_window) for each in sorts):
                 raise Unavailable("busy", "the board's definition is being changed")
-            return await run_job(lambda job: use(self._shard_members(sorting, job), job))
+            draft = partial(draft_of, board_window, current_rules=current_rules)
+            run = partial(
+                dry_run_merged, use, draft, {*expired}, self._lists.path(base), len(sorts)
+            )
+            calls: Calls = {"page": partial(self._page, sorting), "state": self._portable_state}
+            in_process = is_large(max(base.members, sum(each.members for each in sorts)))
+            return await run_job(partial(run_work, run, calls, in_process=in_process))
         finally:
             await self._release_all(Release(sorting, None, ""))
 
-    async def _sort_all(self, sorting: Sorting) -> list[Sorted]:
+    def _sorting(self, purpose: str, space: bytes, version: int) -> Sorting:
+        return Sorting(f"{self._queue.state.agent} {purpose}", secrets.randbits(63), space, version)
+
+    async def _portable_state(self) -> State:
+        return portable(self._queue.state)
+
+    async def _sort_all(self, sorting: Sorting, progress: CertificationProgress) -> list[Sorted]:
         while True:
             others = (
                 SHARD_SORT.ask(self._shards, each, sorting, waits=True)
                 for each in self._shards.others
             )
-            results = await asyncio.gather(self._own.sort(sorting), *others)
+            results = await asyncio.gather(self._own.sort(sorting, progress), *others)
             if None not in results:
                 return [each for each in results if each is not None]
 
-    async def _write(self, copy: CopyStandings, sorting: Sorting, members: int) -> StoredList:
-        space = sorting.space
-        base = copy.base and StoredList(space, copy.base.hash, copy.base.members)
+    async def _write(
+        self, copy: CopyStandings, sorting: Sorting, members: int, progress: CertificationProgress
+    ) -> StoredList:
+        base = copy.base and StoredList(sorting.space, copy.base.hash, copy.base.members)
+        inputs = copy._replace(state=portable(copy.state)), base and self._lists.path(base)
+        report = progress.begin("writing", 2 * members)
+        calls: Calls = {"page": partial(self._page, sorting), "progress": report}
 
-        def write(job: Job) -> StoredList:
-            with self._lists.open(base) if base else nullcontext() as reader:
-                header, rows = merged_list(
-                    copy, self._shard_members(sorting, job), reader, job.rest
-                )
-                return self._lists.add(
-                    space, header, rows, lambda: self._queue.state.erased, job.rest, members=members
-                )
+        def write(job: Job, part: Path, erased: Erasures) -> StoredList:
+            run = partial(write_merged, *inputs, self._shards.count, part, erased)
+            return run_work(run, calls, job, in_process=is_large(members))
+
+        def add(job: Job) -> StoredList:
+            return self._lists.add_written(
+                partial(write, job), lambda: self._queue.state.erased, job.rest, members=members
+            )
 
         try:
-            return await run_job(write)
+            return await run_job(add)
         except ValueError:
             if base is None:
                 raise
             raise self._supply.unavailable(base) from None
 
-    def _shard_members(self, sorting: Sorting, job: Job) -> list[Iterator[Ranked]]:
-        return [self._members(shard, sorting, job) for shard in range(self._shards.count)]
-
-    def _members(self, shard: int, sorting: Sorting, job: Job) -> Iterator[Ranked]:
-        for number in count():
-            if shard:
-                page = job.wait(partial(SHARD_PAGE.ask, self._shards, shard, (sorting, number)))
-            else:
-                page = job.wait(partial(self._own.page, sorting, number))
-            if not page:  # not a short one: another version may have another page size
-                return
-            yield from page
+    async def _page(self, sorting: Sorting, shard: int, number: int) -> list[Ranked]:
+        if shard:
+            return await SHARD_PAGE.ask(self._shards, shard, (sorting, number))
+        return await self._own.page(sorting, number)
 
     async def _release_all(self, release: Release) -> None:
         async def release_in(shard: int) -> None:

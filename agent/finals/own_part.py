@@ -7,17 +7,24 @@ requests it again.
 from __future__ import annotations
 
 import asyncio
-import sqlite3
 import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
+
+import structlog
 
 from agent.background_loop import BackgroundLoop, is_set_within
+from agent.boards.catalog import BoardWindow
 from agent.boards.finals.rows import Ranked
+from agent.boards.windows.retention_marks import window_fields
 from agent.errors import StoreError, Unavailable
 from agent.finals.expiry import report_in
 from agent.finals.parts import SUM_BYTES, Part, basis_of, part_of
+from agent.finals.progress import CertificationProgress, Progresses
+from agent.finals.scans import Lanes, Scans, is_large, portable
 from agent.finals.shard_calls import (
     PAGE_ROWS,
     LateCount,
@@ -28,74 +35,106 @@ from agent.finals.shard_calls import (
     Sorting,
     Survey,
 )
-from agent.finals.standings import Ordered, summed
+from agent.finals.sorted_pages import SortedPages, sort_members
+from agent.finals.standings import Summed
 from agent.finals.steps import PendingWindow, follow
-from agent.job import Job
-from agent.replica.final_marks import MarkUnchanged
+from agent.finals.worker import Calls
+from agent.replica.final_marks import MarkUnchanged, changed_since
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 
+logger = structlog.get_logger()
+
 SUM_WAIT_S = 0.5  # before a part is returned without its sum
 SORT_WAIT_S = 5.0  # below the timeout of calls between shards
 SUM_KEPT_S = 5.0  # after its last query, once shard 0 has finished with the window
 SORT_KEPT_S = 900.0  # without a request; a shard's first row can be the last of a long list
-RETRY_S = 1.0
+RETRY_S, EXPIRY_S = 1.0, 10.0
+
+
+class _Read(NamedTuple):
+    """The result of a scan, and the `basis` of the window that it read."""
+
+    pages: SortedPages
+    summed: Summed
+    basis: bytes
+
+
+class _Kept(NamedTuple):
+    """The scan that gave a large window's sum. Its sort can usually do without another."""
+
+    read: _Read
+    window: PendingWindow
+    until_s: float
 
 
 @dataclass(slots=True)
 class _Sort:
     sorting: Sorting
     used_s: float
+    progress: CertificationProgress
+    task: asyncio.Task[None] | None = None
     ended: asyncio.Event = field(default_factory=asyncio.Event)
-    ordered: Ordered | None = None
-    basis: bytes = b""
-    next_page: int = 0
+    read: _Read | None = None
     error: str = "the standings were discarded"
+
+
+@dataclass(slots=True)
+class _Sum:
+    version: int
+    task: asyncio.Task[None] | None = None
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class OwnPart:
     """Serves this shard's standings. Shard 0 also uses its own, without a call.
 
     Args:
-        async_store: for brief reads. scans: for whole windows.
+        async_store: for brief reads.
         unreachable, awaited_seeds: return those of this shard's ring.
+
+    Attributes:
+        error: why the last sum for shard 0 failed; empty if it did not.
     """
 
     def __init__(
         self,
         queue: CommitQueue,
         async_store: AsyncStore,
-        scans: AsyncStore,
+        scans: Scans,
         cutoff: Cutoff,
         unreachable: Callable[[], Collection[str]],
         awaited_seeds: Callable[[], Sequence[str]],
     ) -> None:
-        self._queue, self._async_store, self._scans, self._cutoff = (
-            queue,
-            async_store,
-            scans,
-            cutoff,
-        )
+        self._queue, self._async_store, self._cutoff = queue, async_store, cutoff
+        self._scans, self._lanes = scans, Lanes()
         self._unreachable, self._awaited_seeds = unreachable, awaited_seeds
         self._windows: dict[bytes, PendingWindow] = {}
         self._queried_s: dict[bytes, float] = {}
-        self._unsummed: dict[bytes, int] = {}  # the version of each window
-        self._all_summed = asyncio.Event()
-        self._sorts: dict[str, _Sort] = {}  # by the agent that requested it
-        self.loop = BackgroundLoop("certifying_shard", self._turn, retry_s=RETRY_S)
-        self.scans = 0
+        self._sums: dict[bytes, _Sum] = {}  # unfinished ones, by window
+        self._sorts: dict[str, _Sort] = {}  # by `Sorting.agent`
+        self._kept: dict[bytes, _Kept] = {}
+        self._loop = BackgroundLoop("certifying_shard", self._turn, retry_s=RETRY_S)
+        self._tasks: asyncio.TaskGroup  # of `run`
+        self.progress, self.error, self.scans = Progresses(), "", 0
+
+    async def run(self) -> None:
+        """Sum and sort until cancelled, and then delete the sorted members."""
+        try:
+            async with asyncio.TaskGroup() as self._tasks:
+                await self._loop.run()
+        finally:
+            for agent in [*self._sorts]:
+                self._discard(agent)
+            for space in [*self._kept]:
+                self._drop_kept(space)
 
     def committed(self, commit: Commit) -> None:
         """Update the sums. Call after each commit."""
         follow(self._windows, commit)
-
-    def close(self) -> None:
-        """Delete the sorted members."""
-        for agent in [*self._sorts]:
-            self._discard(agent)
 
     async def report(self, survey: Survey, late: dict[bytes, LateCount]) -> Report:
         """List this shard's windows, and forget those that are no longer being certified."""
@@ -114,11 +153,12 @@ class OwnPart:
             if query.cutoff_s is not None:
                 self._cutoff.adopt(query.space, query.version, query.cutoff_s)
             if query.needs_total and self._total(query, self._queue.state) is None:
-                self._unsummed[query.space] = query.version
-                self._all_summed.clear()
-                self.loop.wake()
-        if any(query.space in self._unsummed for query in queries):
-            await is_set_within(self._all_summed, SUM_WAIT_S)
+                self._sums.setdefault(query.space, _Sum(query.version))
+                self._loop.wake()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SUM_WAIT_S):
+                for each in filter(None, [self._sums.get(query.space) for query in queries]):
+                    await each.ended.wait()
         state, seeds, unreachable = self._queue.state, self._awaited_seeds(), self._unreachable()
         totals = [self._total(query, state) for query in queries]
         has_entries = await self._async_store.read(
@@ -147,42 +187,74 @@ class OwnPart:
             board_window.counted.marks, board_window.window.id
         ):
             return
-        self.scans += 1
         digest_sum = window.begin_sum(state, board_window)
-        with Job() as job:
-            read = await self._scans.read(
-                partial(summed, board_window=board_window, state=state, pace=job.rest)
-            )
-        digest_sum.read(read.total, read.lsn)
+        self._drop_kept(space)
+        with self.progress.of(space) as progress:
+            read = await self._scan(board_window, state, progress)
+        digest_sum.read(read.summed.total, read.summed.lsn)
+        if is_large(read.summed.members):
+            self._kept[space] = _Kept(read, window, time.monotonic() + SORT_KEPT_S)
+            self._loop.wake()
+        else:
+            read.pages.close()
 
-    async def sort(self, sorting: Sorting) -> Sorted | None:
+    async def _scan(
+        self, board_window: BoardWindow, state: State, progress: CertificationProgress
+    ) -> _Read:
+        rows, pages = await self._scans.size_of(board_window), SortedPages()
+        scan = partial(sort_members, board_window, portable(state), PAGE_ROWS)
+        try:
+            async with self._lanes.of(rows):
+                self.scans += 1
+                calls: Calls = {"progress": progress.begin("sorting", rows), "add": pages.add}
+                summed = await self._scans.run(board_window.space, rows, scan, calls)
+        except BaseException:
+            pages.close()
+            raise
+        return _Read(pages, summed, basis_of(board_window))
+
+    def _is_current(self, kept: _Kept, board_window: BoardWindow, state: State) -> bool:
+        return (
+            kept.window.has_sum(state, board_window)
+            and kept.read.basis == basis_of(board_window)
+            and not changed_since(state, board_window.space, kept.read.summed.lsn)
+        )
+
+    def _drop_kept(self, space: bytes) -> None:
+        if (kept := self._kept.pop(space, None)) is not None:
+            kept.read.pages.close()
+
+    async def sort(
+        self, sorting: Sorting, progress: CertificationProgress | None = None
+    ) -> Sorted | None:
         """Start a sort, or wait briefly for it; None if it is not finished yet."""
         sort = self._sorts.get(sorting.agent)
         if sort is None or sort.sorting != sorting:
             self._discard(sorting.agent)
-            sort = self._sorts[sorting.agent] = _Sort(sorting, time.monotonic())
-            self.loop.wake()
+            sort = _Sort(sorting, time.monotonic(), progress or CertificationProgress())
+            self._sorts[sorting.agent] = sort
+            self._loop.wake()
         sort.used_s = time.monotonic()
         if not await is_set_within(sort.ended, SORT_WAIT_S):
             return None
-        if sort.ordered is None:
+        if sort.read is None:
             raise Unavailable("busy", sort.error)
-        total, members, lsn = sort.ordered.summed
-        return Sorted(total.to_bytes(SUM_BYTES), members, sort.basis, lsn)
+        total, members, lsn = sort.read.summed
+        return Sorted(total.to_bytes(SUM_BYTES), members, sort.read.basis, lsn)
 
     async def page(self, sorting: Sorting, number: int) -> list[Ranked]:
         """The next page of a sort. Raises `busy` unless it follows the previous one."""
         sort = self._sorts.get(sorting.agent)
         if (
             sort is None
-            or sort.ordered is None
-            or (sort.sorting, sort.next_page) != (sorting, number)
+            or sort.read is None
+            or (sort.sorting, sort.read.pages.next_page) != (sorting, number)
         ):
             raise Unavailable("busy", "a shard has restarted while its standings were being copied")
-        sort.next_page, sort.used_s = number + 1, time.monotonic()
+        sort.used_s = time.monotonic()
         try:
-            return await asyncio.to_thread(sort.ordered.page, PAGE_ROWS)
-        except sqlite3.Error as error:
+            return await sort.read.pages.next()
+        except (OSError, ValueError) as error:
             raise Unavailable("busy", f"cannot read the sorted standings: {error}") from error
 
     async def release(self, release: Release) -> None:
@@ -190,51 +262,59 @@ class OwnPart:
         sort, state = self._sorts.get(release.sorting.agent), self._queue.state
         if sort is None or sort.sorting != release.sorting:
             return
-        ordered, board_window = sort.ordered, state.catalog.window_of(release.sorting.space)
+        read, board_window = sort.read, state.catalog.window_of(release.sorting.space)
         self._discard(release.sorting.agent)
-        if release.made is None or ordered is None or board_window is None:
+        if release.made is None or read is None or board_window is None:
             return
         if release.hidden_sum == hex(state.bans.hidden_sum(board_window.scope)):
-            await self._queue.submit(MarkUnchanged(*release.made, ordered.summed.lsn, state.bans))
+            await self._queue.submit(MarkUnchanged(*release.made, read.summed.lsn, state.bans))
 
     def _discard(self, agent: str) -> None:
         if (sort := self._sorts.pop(agent, None)) is not None:
-            if sort.ordered is not None:
-                sort.ordered.close()
-            sort.ordered = None
+            if sort.task is not None:
+                sort.task.cancel()
+            if sort.read is not None:
+                sort.read.pages.close()
+            sort.read = None
             sort.ended.set()
 
     async def _turn(self) -> float | None:
         for agent, sort in [*self._sorts.items()]:
             if time.monotonic() - sort.used_s > SORT_KEPT_S:
                 self._discard(agent)
-            elif not sort.ended.is_set():
-                await self._sort(sort)
-        while self._unsummed and all(sort.ended.is_set() for sort in self._sorts.values()):
-            space, version = next(iter(self._unsummed.items()))
+            elif sort.task is None:
+                sort.task = self._tasks.create_task(self._sort(sort))
+        for space, each in self._sums.items():
+            each.task = each.task or self._tasks.create_task(self._sum_for_first(space, each))
+        for space in [
+            space for space, kept in self._kept.items() if kept.until_s < time.monotonic()
+        ]:
+            self._drop_kept(space)
+        return EXPIRY_S if self._sorts or self._kept else None
+
+    async def _sum_for_first(self, space: bytes, request: _Sum) -> None:
+        """Read a sum that shard 0 has requested. After a failure, it requests it again."""
+        try:
             if (window := self._windows.get(space)) is not None:
-                state = self._cutoff.state_for(space, version, self._queue.state)
+                state = self._cutoff.state_for(space, request.version, self._queue.state)
                 await self.sum(space, window, state)
-            del self._unsummed[space]
-        if self._unsummed:
-            return 0.0
-        self._all_summed.set()
-        return SORT_KEPT_S if self._sorts else None
+            self.error = ""
+        except StoreError as error:
+            if str(error) != self.error:
+                logger.warning("final_not_summed", **window_fields(space), error=str(error))
+            self.error = str(error)
+            await asyncio.sleep(RETRY_S)
+        self._sums.pop(space).ended.set()
 
     async def _sort(self, sort: _Sort) -> None:
-        agent, _, space, version = sort.sorting
+        _, _, space, version = sort.sorting
         state = self._cutoff.state_for(space, version, self._queue.state)
-        board_window, ordered = state.catalog.window_of(space), None
+        board_window, kept = state.catalog.window_of(space), self._kept.get(space)
         try:
-            if board_window is not None:
-                self.scans += 1
-                with Job() as job:
-                    read = partial(Ordered, board_window=board_window, state=state, pace=job.rest)
-                    ordered = await self._scans.read(read)
+            if board_window and kept and self._is_current(kept, board_window, state):
+                sort.read = self._kept.pop(space).read
+            elif board_window:
+                sort.read = await self._scan(board_window, state, sort.progress)
         except StoreError as error:
             sort.error = f"cannot sort the standings: {error}"
-        if self._sorts.get(agent) is sort:
-            sort.ordered, sort.basis = ordered, basis_of(board_window)
-        elif ordered is not None:
-            ordered.close()
         sort.ended.set()

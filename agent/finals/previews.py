@@ -18,15 +18,13 @@ from agent.boards.finals.rows import FinalHash, FinalRow, Ranked
 from agent.boards.leagues import leagues_of
 from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals.comparison import SHOWN_MAX, Compared, compare
-from agent.finals.drafting import Draft, draft_of, drafted
+from agent.finals.drafting import Draft, drafted
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.making import ListMaker
+from agent.finals.merging import DryRun
 from agent.finals.removed import changes_prizes
 from agent.finals.shard_calls import SHARD_SEATED
-from agent.job import Job
 from agent.region.shard_client import Shards
-from agent.store.commit_queue import CommitQueue
-from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import Paced, StoredList
 
 Result = TypeVar("Result")
@@ -101,14 +99,12 @@ class Previews:
 
     def __init__(
         self,
-        queue: CommitQueue,
         shards: Shards,
         maker: ListMaker,
-        lists: ListFolder,
         expired_bans: ExpiredBans,
         has_seated: Callable[[bytes], Awaitable[bool]],
     ) -> None:
-        self._queue, self._shards, self._maker, self._lists = queue, shards, maker, lists
+        self._shards, self._maker = shards, maker
         self._expired_bans, self._has_seated = expired_bans, has_seated
         self._previews: dict[str, Preview] = {}
         self.loop = BackgroundLoop("previewing_revisions", self._turn, retry_s=1.0)
@@ -168,7 +164,7 @@ class Previews:
         board_window: BoardWindow,
         final: Final,
         purpose: str,
-        use: Callable[[Draft, Collection[bytes], list[Iterator[Ranked]], Paced], Result],
+        use: DryRun[Result],
         *,
         current_rules: bool,
     ) -> Result:
@@ -181,17 +177,12 @@ class Previews:
             await self._await_seats(board_window.space)
         expired = await self._expired_bans.find(board_window, final)
 
-        def run(shards: list[Iterator[Ranked]], job: Job) -> Result:
-            with self._lists.open(
-                StoredList(board_window.space, current.hash, current.members)
-            ) as base:
-                # This state has every erasure that the list and the sorted members reflect.
-                draft = draft_of(board_window, self._queue.state, base, current_rules=current_rules)
-                return use(draft, expired, shards, job.rest)
-
+        base = StoredList(board_window.space, current.hash, current.members)
         try:
-            return await self._maker.read(board_window, run, purpose)
-        except (ValueError, sqlite3.Error) as error:
+            return await self._maker.dry_run(
+                board_window, base, expired, use, purpose, current_rules=current_rules
+            )
+        except (ValueError, OSError, sqlite3.Error) as error:
             raise Unavailable("busy", str(error)) from error
 
     async def _await_seats(self, space: bytes) -> None:

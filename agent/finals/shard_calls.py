@@ -62,7 +62,10 @@ class PartQuery(NamedTuple):
 
 
 class Sorting(NamedTuple):
-    """One sort of a window's members in each shard. Each `agent` value has one at a time."""
+    """One sort of a window's members in each shard. It replaces one with the same `agent`.
+
+    agent: the agent's name, and what the sort is for.
+    """
 
     agent: str
     id: int

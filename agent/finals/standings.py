@@ -1,13 +1,11 @@
 """Reads, sums, sorts and compares the standings of a window.
 
 Standings are sorted in a private temporary SQLite database, which spills to disk by itself.
-Everything here runs on a reader's thread; `pace` is called between pages, so that other threads run
-beside a large window.
+Everything here runs as a scan (scans.py), and calls `pace` after each page of cells.
 """
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing
 from functools import partial
@@ -106,14 +104,13 @@ def summed(snapshot: Snapshot, board_window: BoardWindow, state: State, pace: Pa
 class Ordered:
     """The sorted standings of a window in one shard, including banned members.
 
-    They stay on disk until `close`, which any thread may call.
+    They stay on disk until `close`.
     """
 
     def __init__(
         self, snapshot: Snapshot, board_window: BoardWindow, state: State, pace: Paced
     ) -> None:
         self._db = temporary_database()
-        self._lock = threading.Lock()  # closing SQLite during a read crashes the process
         try:
             self.summed = self._fill(snapshot, board_window, state, pace)
             way = "ASC" if board_window.encoding.low else "DESC"
@@ -144,13 +141,11 @@ class Ordered:
 
     def page(self, limit: int) -> list[Ranked]:
         """The next members, best first; fewer than `limit` at the end."""
-        with self._lock:
-            return self._rows.fetchmany(limit)
+        return self._rows.fetchmany(limit)
 
     def close(self) -> None:
         """Remove the database."""
-        with self._lock:
-            self._db.close()
+        self._db.close()
 
 
 class Late(NamedTuple):

@@ -77,9 +77,10 @@ class DigestSum:
         """Apply a commit's change to the sum; None if the change is unknown."""
         if self.lsn is None:
             self._changes.append((lsn, added))
+        elif added is None:  # a deletion has the lsn of the commit before it
+            self.usable = self.usable and lsn < self.lsn
         elif lsn > self.lsn:
-            self.usable = self.usable and added is not None
-            self.total = (self.total + (added or 0)) % SUM_MODULUS
+            self.total = (self.total + added) % SUM_MODULUS
 
     def read(self, total: int, lsn: int) -> None:
         """Start from a snapshot's sum, and apply the commits that followed the snapshot."""

@@ -21,6 +21,7 @@ from agent.boards.finals.rows import FinalRow, ListHeader
 from agent.boards.windows.retention_marks import window_fields
 from agent.errors import Unavailable
 from agent.finals.peer_calls import ChunkMissing, FinalCalls
+from agent.finals.scans import is_large
 from agent.job import Job, run_job
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
@@ -55,7 +56,7 @@ class _Wanted:
 
 
 class Supply:
-    """Obtains one list at a time, in the background.
+    """Obtains one small list and one large list at a time, in the background.
 
     Args:
         converted: returns a list from per-shard standings; None if it is not one of those.
@@ -75,12 +76,20 @@ class Supply:
         self._converted, self._on_stored = converted, on_stored
         self._wanted: dict[StoredList, _Wanted] = {}
         self._are_covered = False
-        self.loop = BackgroundLoop("fetching_finals", self._turn, retry_s=retry_s)
+        self.loops = [
+            BackgroundLoop("fetching_finals", partial(self._turn, large=each), retry_s=retry_s)
+            for each in (False, True)
+        ]
+
+    @property
+    def error(self) -> str:
+        """Why a list could not be stored; empty after a turn without an error."""
+        return max(loop.error for loop in self.loops)
 
     def request(self, held: StoredList, need: Need) -> None:
         """Have a list obtained, or replaced if it is corrupt."""
         if held not in self._wanted:
-            self.loop.wake()
+            self.loops[is_large(held.members)].wake()
         wanted = self._wanted.setdefault(held, _Wanted(need))
         wanted.need = max(wanted.need, need)
 
@@ -120,14 +129,15 @@ class Supply:
         failed_s = self._wanted[held].failed_s if held in self._wanted else None
         return failed_s is not None and time.monotonic() - failed_s >= MISSING_S
 
-    async def _turn(self) -> float | None:
+    async def _turn(self, *, large: bool) -> float | None:
         began_s = time.monotonic()
-        due = [held for held, wanted in self._wanted.items() if wanted.due_s <= began_s]
+        own = {held: each for held, each in self._wanted.items() if is_large(held.members) == large}
+        due = [held for held, wanted in own.items() if wanted.due_s <= began_s]
         if not due:
-            if not self._are_covered:
+            if large and not self._are_covered:
                 await run_job(lambda job: self._lists.cover_all(job.rest))
                 self._are_covered = True
-            return min((each.due_s - began_s for each in self._wanted.values()), default=None)
+            return min((each.due_s - began_s for each in own.values()), default=None)
         held = min(due, key=self._order)
         wanted, all_respond = self._wanted[held], self._calls.has_heard_all()
         try:

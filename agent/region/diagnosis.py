@@ -153,6 +153,9 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
     waits += [f"{new['name']} is joining" for new in ring["joining"]]
     if lists := ring.get("finals", {}).get("missing_lists"):
         waits.append(f"fetching {lists:,} {'list' if lists == 1 else 'lists'} of final standings")
+    for each in ring.get("finals", {}).get("working", ()):
+        stage = "{stage}, {percent}%".format_map(each["progress"])
+        waits.append(f"certifying {each['window']} of {each['board']} ({stage})")
     if split := split_progress(ring):
         waits.insert(0, split)
     if not ring["identity"]["complete"] and not waits:

@@ -187,7 +187,9 @@ class MarkUnchanged(StoreOperation):
 def with_late_changes(outcome: Outcome, loaded: WorkingSet) -> Outcome:
     """Add an outcome's changes to closed windows to `Outcome.late` and `State.touched`."""
     state = outcome.state
-    dropped = {row[0] for row in outcome.deleted}
+    # The standings have omitted an erased member since its tombstone arrived.
+    erased = state.erased.in_space
+    dropped = {row[0] for row in outcome.deleted if not erased(row[0]).closed(row[1])}
     late: dict[bytes, int | None] = {}
     for space in outcome.spaces | dropped:
         board_window = _closed_window(state, space)

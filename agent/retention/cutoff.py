@@ -3,7 +3,8 @@
 Agents must agree on a window's banned and erased members for as long as it takes to sum and copy
 it. If they repeatedly fail to, each picks the next cutoff on a common time grid. It then certifies
 with the bans and erasures made before the cutoff, and keeps the cells of later erasures for a
-limited time. Later changes apply to the certified standings as usual.
+limited time. Later changes apply to the certified standings as usual. A window with a long step
+gets a cutoff at once, which lasts while it makes progress.
 
 Only progress depends on this: agents with different cutoffs have different digests and try again.
 """
@@ -26,6 +27,8 @@ from agent.store.committer import Commit
 ATTEMPTS_MAX = 12  # steps for one version before it gets a cutoff; it needs 5
 GRID_MIN_S, GRID_MAX_S = 4, 1_024  # powers of two
 HELD_SHARE = 0.75  # of the time until the next cutoff; erasures catch up in the rest
+LONG_STEP_S = 5.0
+KEPT_S = 15.0  # after a sign of work; it exceeds the time between two turns of the certifier
 
 
 class Cutoff:
@@ -56,12 +59,28 @@ class Cutoff:
         self._adopted_s = 0
         self._bans, self._erased = Bans(), Erasures()
         # Both are set by the first change after the cutoff.
-        self._held: set[tuple[bytes, int]] = set()
+        self._held: dict[tuple[bytes, int], int] = {}  # each window's attempts at that time
         self._held_until = 0.0
+        self._working_until: dict[tuple[bytes, int], float] = {}
 
     def attempted(self, space: bytes, version: int) -> None:
         """Count a step that moderation can force to be repeated."""
         self._attempts[space, version] += 1
+        self._begin_if_starved(space, version)
+
+    def working(self, space: bytes, version: int, for_s: float) -> None:
+        """Note a step that is still running. Its cutoff also waits for a peer of half the speed."""
+        key = space, version
+        if for_s < LONG_STEP_S and key not in self._working_until:
+            return
+        attempts = self._attempts[key] = max(self._attempts[key], self._attempts_max + 1)
+        # Otherwise a window that keeps failing would postpone erasures forever.
+        if attempts - self._held.get(key, attempts) <= ATTEMPTS_MAX:
+            until_s = self._steady_s() + for_s + KEPT_S
+            self._working_until[key] = max(until_s, self._working_until.get(key, 0.0))
+        self._begin_if_starved(space, version)
+
+    def _begin_if_starved(self, space: bytes, version: int) -> None:
         self._expire()
         if self._cutoff_s is not None or self._attempts[space, version] <= self._attempts_max:
             return
@@ -75,11 +94,13 @@ class Cutoff:
 
     def time_for(self, space: bytes, version: int) -> int | None:
         """The cutoff that the other shards must adopt for a window, in seconds since 1970."""
+        self._expire()
         return self._cutoff_s if self._attempts[space, version] > self._attempts_max else None
 
     def adopt(self, space: bytes, version: int, cutoff_s: int) -> None:
-        """Follow shard 0's cutoff for a window."""
+        """Follow shard 0's cutoff for a window, for as long as it keeps naming it."""
         self._attempts[space, version] = self._attempts_max + 1
+        self._working_until[space, version] = self._steady_s() + KEPT_S
         if cutoff_s > self._adopted_s:
             self._release()
             self._adopted_s = cutoff_s
@@ -89,7 +110,8 @@ class Cutoff:
         """Forget a window that is no longer being certified."""
         for key in [key for key in self._attempts if key[0] == space]:
             del self._attempts[key]
-            self._held.discard(key)
+            self._held.pop(key, None)
+            self._working_until.pop(key, None)
         if not self._starved():
             self._grid_s = GRID_MIN_S
         if not self._held and (self._held_until or not self._starved()):
@@ -143,13 +165,14 @@ class Cutoff:
             return None
         return row.minor  # 0 for a key
 
-    def _starved(self) -> set[tuple[bytes, int]]:
-        return {key for key, count in self._attempts.items() if count > self._attempts_max}
+    def _starved(self) -> dict[tuple[bytes, int], int]:
+        return {key: count for key, count in self._attempts.items() if count > self._attempts_max}
 
     def _expire(self) -> None:
-        if self._held_until and self._steady_s() >= self._held_until:
+        ends_s = [self._held_until, *(self._working_until.get(key, 0.0) for key in self._held)]
+        if self._held_until and self._steady_s() >= max(ends_s):
             self._release()
 
     def _release(self) -> None:
-        self._cutoff_s, self._held, self._held_until = None, set(), 0.0
+        self._cutoff_s, self._held, self._held_until = None, {}, 0.0
         self._bans, self._erased = Bans(), Erasures()

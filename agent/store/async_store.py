@@ -67,7 +67,7 @@ class AsyncStore:
                     self._threads, self._in_snapshot, function
                 )
         except sqlite3.Error as error:
-            raise self._error_of(error) from error
+            raise self.error_of(error) from error
 
     async def read_log(self, function: Callable[[LogSnapshot], Result]) -> Result:
         """As `read`, but on the event loop if `function` needs only the newest log entries.
@@ -90,9 +90,9 @@ class AsyncStore:
         try:
             return await self._brief.run(partial(self._look_up, function))
         except sqlite3.Error as error:
-            raise self._error_of(error) from error
+            raise self.error_of(error) from error
 
-    def _error_of(self, error: sqlite3.Error) -> StoreError:
+    def error_of(self, error: sqlite3.Error) -> StoreError:
         """Convert a SQLite error. If the file is corrupt, also make `watch` raise."""
         reason = f"{self.store.path}: {describe_error(error)}"
         if is_corruption(error):
@@ -139,7 +139,7 @@ class AsyncStore:
         try:
             return await asyncio.to_thread(job)
         except sqlite3.Error as error:
-            raise self._error_of(error) from error
+            raise self.error_of(error) from error
         except OSError as error:
             raise StoreError(f"{self.store.path}: {error}") from error
 

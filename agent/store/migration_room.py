@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections import Counter
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from agent.errors import StoreError
+from agent.store.scratch import temporary_folder
 
 MARGIN_BYTES = 2**20
 
@@ -21,7 +21,7 @@ def check_room(pending: Mapping[Path, Collection[str]]) -> None:
     and then for the blocks in the file itself. Before the migration "journal", the index has to be
     written first.
     """
-    temporary = _temporary_folder()
+    temporary = temporary_folder()
     needed, folders = Counter[int](), dict[int, Path]()
 
     def add(folder: Path, size_bytes: int) -> None:
@@ -42,10 +42,3 @@ def check_room(pending: Mapping[Path, Collection[str]]) -> None:
                 f"{folder}: the upgrade needs {needed_bytes} bytes of free disk space, but only"
                 f" {free_bytes} are available; no data was changed{hint}"
             )
-
-
-def _temporary_folder() -> Path:
-    """Where SQLite creates temporary files: the first usable folder, in its documented order."""
-    names = *map(os.environ.get, ("SQLITE_TMPDIR", "TMPDIR")), "/var/tmp", "/usr/tmp", "/tmp"  # noqa: S108 -- only measured
-    usable = (Path(name) for name in names if name and os.access(name, os.W_OK | os.X_OK))
-    return next((folder for folder in usable if folder.is_dir()), Path())

@@ -10,10 +10,12 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import IO
 
 from agent.store.lock import flush_lock
 
 PREFIX = "tallyring-scratch-"
+SPOOLED_BYTES = 2**20
 
 
 def temporary_database() -> sqlite3.Connection:
@@ -22,6 +24,18 @@ def temporary_database() -> sqlite3.Connection:
     Any thread may close it, because a cancelled job leaves its generators to the event loop.
     """
     return sqlite3.connect("", isolation_level=None, check_same_thread=False)
+
+
+def temporary_folder() -> Path:
+    """Where SQLite creates temporary files: the first usable folder, in its documented order."""
+    names = *map(os.environ.get, ("SQLITE_TMPDIR", "TMPDIR")), "/var/tmp", "/usr/tmp", "/tmp"  # noqa: S108 -- for files without a name
+    usable = (Path(name) for name in names if name and os.access(name, os.W_OK | os.X_OK))
+    return next((folder for folder in usable if folder.is_dir()), Path())
+
+
+def temporary_file() -> IO[bytes]:
+    """Open a file without a name, which stays in memory while it is small."""
+    return tempfile.SpooledTemporaryFile(SPOOLED_BYTES, dir=str(temporary_folder()))
 
 
 @contextmanager

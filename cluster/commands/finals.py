@@ -299,8 +299,11 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
     lines += [_other(signed["version"], certificate) for certificate in answer["history"]]
     pending = answer["pending"]
     if pending is not None:
-        waits = ", ".join(map(safe, pending["waits_for"]))
-        lines.append(f"version {pending['version']} is being certified; waiting for {waits}")
+        state = "waiting for " + ", ".join(map(safe, pending["waits_for"]))
+        if progress := pending.get("progress"):
+            percent = "" if progress["stage"] == "queued" else f", {progress['percent']}%"
+            state = safe(progress["stage"]) + percent
+        lines.append(f"version {pending['version']} is being certified; {state}")
     if answer["conflict"]:
         lines.append(CONFLICT)
     lines += filter(None, [review_line(answer)])

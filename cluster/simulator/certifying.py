@@ -16,6 +16,7 @@ from collections.abc import (
     Coroutine,
     Generator,
     Iterator,
+    Mapping,
     Sequence,
 )
 from contextlib import closing, nullcontext, suppress
@@ -39,6 +40,7 @@ from agent.finals.drafting import draft_of, merged_list
 from agent.finals.expired_bans import expired_bans_in
 from agent.finals.expiry import report_in
 from agent.finals.parts import Part, basis_of, part_of
+from agent.finals.progress import Progresses
 from agent.finals.removed import changes_prizes
 from agent.finals.reviews import Reviews, progress_of
 from agent.finals.shard_calls import LateCount, Moderated, PartQuery, Report, Survey
@@ -133,6 +135,7 @@ class Certifying:
         # Seeds, old certificates, the status and late comparisons are not modeled here.
         self.awaited_seeds, self.is_converted = list[str], lambda: True
         self.trouble, self.late_counts = str, dict[bytes, LateCount]
+        self.progress = Progresses()
         self.around, self._steady_s = Surroundings(), 0.0
         self._is_unconfirmed = self._is_paused = self._has_changed = False
         self._turn: Task | None = None
@@ -291,8 +294,11 @@ class Certifying:
             self._seen["released by time" if is_release else "excluded agent returned"] += 1
         return answer is True
 
-    async def run_all(self, steps: Sequence[Callable[[], Awaitable[bool]]]) -> list[bool]:
-        return [await step() for step in steps]
+    async def run_all(self, steps: Mapping[bytes, Callable[[], Awaitable[bool]]]) -> list[bytes]:
+        return [space for space, step in steps.items() if await step()]
+
+    def running_s(self, space: bytes) -> None:
+        return None
 
     async def find_closed(self, elsewhere: set[bytes]) -> set[bytes]:
         return closed_in(self._disk.snapshot(), self.state(), elsewhere)

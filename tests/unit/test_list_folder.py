@@ -1,5 +1,6 @@
 """Lists of final standings as files: erasures, corruption and disk space."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -121,3 +122,15 @@ def test_shard_0_has_the_same_folder_at_any_shard_count(tmp_path):
     folders = [tmp_path / name for name in ("", "shard-0-of-2", "shard-0-of-16", "shard-1-of-2")]
     *first_shards, other = (lists_folder(folder / "tallyring.db") for folder in folders)
     assert set(first_shards) == {tmp_path / "finals"} != {other}
+
+
+def test_erasing_from_one_list_does_not_delay_another_window(lists):
+    large, others = add(lists, b"large", [b"ann", b"bob"]), []
+
+    def add_another():
+        if not others:
+            with ThreadPoolExecutor(1) as thread:
+                others.append(thread.submit(add, lists, b"small", [b"cy"]).result(timeout=30))
+
+    assert len([*lists.erasing(erasures(b"ann"), [b"ann"], add_another)]) == 1
+    assert (names_in(lists, large), names_in(lists, others[0])) == ([None, b"bob"], [b"cy"])

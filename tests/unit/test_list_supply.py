@@ -27,7 +27,7 @@ async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
     for number in range(30):
         supply.request(StoredList(b"lost", bytes([number]), 1), Need.URGENT)
     supply.request(available, Need.CURRENT)
-    running = asyncio.create_task(supply.loop.run())
+    running = asyncio.create_task(supply.loops[0].run())
     try:
         await eventually(lambda: attempts[available], equals=1 + fails_at_first)
     finally:
@@ -47,7 +47,7 @@ async def test_a_list_is_obtainable_until_every_peer_has_denied_it(all_respond):
     supply = Peers(None, LISTS, calls, 0.001, None, None)
     supply.request(held, Need.EARLIER)
     assert supply.count_obtainable() == 1
-    running = asyncio.create_task(supply.loop.run())
+    running = asyncio.create_task(supply.loops[0].run())
     try:
         await eventually(lambda: supply.has_failed(held))
     finally:

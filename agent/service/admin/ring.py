@@ -337,10 +337,11 @@ def _most(parts: Sequence[FinalsStatus]) -> FinalsStatus:
     waiting = Counter[str]()
     for part in parts:
         waiting |= Counter(part.waiting)
-    others = {each.name for each in fields(FinalsStatus)} - {"waiting", "trouble"}
+    others = {each.name for each in fields(FinalsStatus)} - {"waiting", "trouble", "working"}
     numbers = {name: max(getattr(part, name) for part in parts) for name in others}
     trouble = next((part.trouble for part in parts if part.trouble), "")
-    return FinalsStatus(**numbers, waiting=dict(waiting), trouble=trouble)
+    working = tuple(chain(*(part.working for part in parts)))
+    return FinalsStatus(**numbers, waiting=dict(waiting), trouble=trouble, working=working)
 
 
 def _leaving_all(parts: Sequence[LeavingAnswer | None]) -> LeavingAnswer | None:

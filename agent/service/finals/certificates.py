@@ -12,6 +12,7 @@ from agent.boards.finals.rows import Order
 from agent.boards.score_format import ScoreFormat
 from agent.crdt.total import NEVER_MS
 from agent.entry import rfc3339
+from agent.finals.progress import CertificationProgress
 from agent.service.answers import answer_from, time_text
 from agent.service.services import Services
 
@@ -48,7 +49,10 @@ class CertificateAnswer(msgspec.Struct):
 
 
 class PendingFinal(msgspec.Struct):
-    """A version awaiting certification, and the agents it is waiting for."""
+    """A version awaiting certification, and the agents it is waiting for.
+
+    progress: present while this agent's own work on it takes a while.
+    """
 
     version: int
     without: list[str]
@@ -56,6 +60,7 @@ class PendingFinal(msgspec.Struct):
     by: str
     began_at: str
     waits_for: list[str]
+    progress: CertificationProgress | UnsetType = UNSET
 
 
 def certificate_answer(final: Final, certificate: Certificate) -> CertificateAnswer:
@@ -105,4 +110,5 @@ def pending_of(services: Services, space: bytes, final: Final) -> PendingFinal |
         override,
         began_at=rfc3339(override.at_ms),
         waits_for=services.certifier.waits_for(space, final),
+        progress=services.certifier.progress(space) or UNSET,
     )

@@ -39,6 +39,7 @@ LACKS = {
 
 TAG_SEPARATOR = "."  # in an ETag, after the hash
 GOES_ON = "use POST .../certify to exclude an unreachable agent"
+TAKES_TIME = "try again later; each agent's status shows its progress and any problem"
 CLOSES = (
     "an agent closes a window after its grace period; in a ring of one or two agents, its clock"
     " must also have been stable for keeping.clock_settle_s (default 10 minutes)"
@@ -314,9 +315,14 @@ async def not_certified(services: Services, requested: RequestedFinal) -> NotFou
     if override is not None:
         without = ", ".join(override.without) or "no agent"
         version = f" version {override.version} excludes {without};"
+    detail = f"is {stage} on this agent;{version} waiting for {names}: {LACKS[waiting.lack]}"
+    if progress := services.certifier.progress(requested.space):
+        detail = f"is being certified ({progress})"
+    hint = TAKES_TIME
+    if not {*waiting.agents}.isdisjoint(services.certifier.unreachable()):
+        hint = GOES_ON
     return NotFound(
         "not_certified",
-        f"{requested.window} is {stage} on this agent;{version} waiting for {names}:"
-        f" {LACKS[waiting.lack]}",
-        hint=CLOSES if waiting.lack == Lack.CLOSE else GOES_ON,
+        f"{requested.window} {detail}",
+        hint=CLOSES if waiting.lack == Lack.CLOSE else hint,
     )

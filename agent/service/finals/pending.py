@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from agent.boards.finals.protocol import Final
 from agent.finals.deadline import deadline_ms
+from agent.finals.progress import CertificationProgress
 from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import gets_final, is_closed, waits
 from agent.service.answers import time_text
@@ -20,12 +22,14 @@ class PendingWindowAnswer(msgspec.Struct):
 
     waits_for: the agents that certification is waiting for.
     deadline: when a majority may certify it; null without `certify_after`, or after an override.
+    progress: present while this agent's own work on the window takes a while.
     """
 
     board: str
     window: str
     waits_for: list[str]
     deadline: str | None
+    progress: CertificationProgress | UnsetType = UNSET
 
 
 class PendingWindowsAnswer(msgspec.Struct):
@@ -63,5 +67,6 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
         if (board_window := state.catalog.window_of(space)) is not None:
             deadline = None if final.version else time_text(deadline_ms(space, state))
             waits_for = [*waits(space, final, state, others).agents]
-            windows.append(PendingWindowAnswer(board_window.board.name, name, waits_for, deadline))
+            board, progress = board_window.board.name, certifier.progress(space) or UNSET
+            windows.append(PendingWindowAnswer(board, name, waits_for, deadline, progress))
     return PendingWindowsAnswer(sorted(windows, key=lambda each: (each.board, each.window)))

@@ -23,6 +23,12 @@ def _version_of(path: str) -> _Version:
     return status.st_ino, status.st_mtime_ns, status.st_size
 
 
+def connect_to_list(path: str) -> sqlite3.Connection:
+    """Open the finished list at an absolute path."""
+    uri = f"file:{quote(path)}?immutable=1&mode=ro"
+    return sqlite3.connect(uri, uri=True, check_same_thread=False)
+
+
 class OpenLists:
     """Lends read-only connections to one thread at a time."""
 
@@ -40,8 +46,7 @@ class OpenLists:
         if db is not None and opened != version:
             db.close()
         if db is None or opened != version:
-            uri = f"file:{quote(path)}?immutable=1&mode=ro"
-            db = sqlite3.connect(uri, uri=True, check_same_thread=False)
+            db = connect_to_list(path)
         try:
             yield db
         except BaseException:

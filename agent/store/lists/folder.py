@@ -17,17 +17,20 @@ import sqlite3
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from hashlib import blake2b
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import FinalRow, ListHeader, split_chunk
 from agent.crdt.space import holds_items
 from agent.errors import StoreError, words_of
-from agent.store.lists.connections import OpenLists
+from agent.store.lists.connections import OpenLists, connect_to_list
 from agent.store.lists.list_file import IsErased, ListReader, Paced, StoredList, write_list
 from agent.store.lists.members import ListedMembers
 from agent.store.lock import copy_owner, make_folder, sync_file, sync_folder
+from agent.store.writeback import write_out
 
 FOLDER = "finals"
 UNFINISHED = "*.part"
@@ -59,10 +62,39 @@ def _members_in(name: str) -> int:
 
 def _publish(part: Path, path: Path) -> None:
     with part.open("rb+") as file:
+        write_out(file.fileno())  # one large sync would delay the journal's
         sync_file(file.fileno())
     copy_owner(part, path.parent)
     part.replace(path)
     sync_folder(path.parent)
+
+
+def write_part(
+    space: bytes,
+    header: ListHeader,
+    rows: Iterable[FinalRow],
+    pace: Paced,
+    part: Path,
+    erased: Erasures,
+) -> StoredList:
+    """Write the file for `ListFolder.add_written`, in any process."""
+    if len(erased := erased.in_space(space)):
+        rows = (
+            row.erased() if row.member is not None and erased.closed(row.member) else row
+            for row in rows
+        )
+    uri = f"{part.absolute().as_uri()}?mode=rw"
+    with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as db:
+        return write_list(db, space, header, rows, pace)
+
+
+@contextmanager
+def read_list(path: Path) -> Iterator[ListReader]:
+    """As `ListFolder.open`, in any process. Raises sqlite3.Error if the disk fails."""
+    if not path.exists():
+        raise ValueError("cannot read the final standings: their file is missing")
+    with closing(connect_to_list(str(path.absolute()))) as db:
+        yield ListReader(db, members=_members_in(path.name))
 
 
 class RestoredLists:
@@ -105,7 +137,8 @@ class ListFolder:
     def __init__(self, folder: Path, missing_bytes: Callable[[int], int]) -> None:
         self.folder, self._missing_bytes = folder, missing_bytes
         self._prefix, self._connections = f"{folder.absolute()}/", OpenLists()
-        self._lock = threading.Lock()  # for changes of the folder
+        self._locks = WeakValueDictionary[str, threading.Lock]()  # of the windows being changed
+        self._locks_lock = threading.Lock()
         self._windows: dict[str, dict[bytes, int]] = {}
         self._members = ListedMembers(folder / MEMBERS)
         for path in list_files(folder):
@@ -115,6 +148,11 @@ class ListFolder:
         """Close all files."""
         self._connections.release(permanently=True)
         self._members.close()
+
+    def _lock_of(self, name: str) -> threading.Lock:
+        """The lock for changing the files of one window, by its tag or a file's name."""
+        with self._locks_lock:
+            return self._locks.setdefault(name.partition(".")[0], threading.Lock())
 
     def remove_unfinished(self) -> None:
         """Delete what an earlier process was writing. Call before this one writes a list."""
@@ -189,22 +227,30 @@ class ListFolder:
         members: int,
         expected: bytes | None = None,
     ) -> StoredList:
+        """As `add_written`, for rows that this thread writes."""
+        write = partial(write_part, space, header, rows, pace)
+        return self.add_written(write, erasures, pace, members=members, expected=expected)
+
+    def add_written(
+        self,
+        write: Callable[[Path, Erasures], StoredList],
+        erasures: Callable[[], Erasures],
+        pace: Paced,
+        *,
+        members: int,
+        expected: bytes | None = None,
+    ) -> StoredList:
         """Store a list durably, without the names that have been erased by the time it appears.
 
         Args:
+            write: calls `write_part` with this file and these erasures.
             erasures: returns the current erasures.
             members: at least the number of rows, to check for disk space.
             expected: the hash that the rows must have.
         """
-        erased = erasures().in_space(space)
-        if len(erased):
-            rows = (
-                row.erased() if row.member is not None and erased.closed(row.member) else row
-                for row in rows
-            )
         with self._unfinished(members * ROW_BYTES) as part:
-            with closing(sqlite3.connect(part, isolation_level=None)) as db:
-                held = write_list(db, space, header, rows, pace)
+            part.touch(0o644)  # here, so that a killed agent's process cannot create it later
+            held = write(part, erased := erasures())
             if expected is not None and (expected, members) != held[1:]:
                 raise ValueError("the rows do not match the certificate")
             self._add_part(part, self.path(held).name, erased, erasures, pace)
@@ -224,8 +270,8 @@ class ListFolder:
     ) -> None:
         """Publish a finished file that has none of the names in `erased`."""
         self._cover(part.name, name, pace)
-        # A purge that misses this list took the lock first, so `current` includes its erasures.
-        with self._lock:
+        # A purge that misses this list began before this lock, so `current` has its erasures.
+        with self._lock_of(name):
             if len(current := erasures()) != len(erased) and not name.startswith(_ITEMS):
                 names = [
                     each.name or b"" for each in current.unfinished() if not erased.has(each.id)
@@ -241,7 +287,7 @@ class ListFolder:
 
     def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Delete a window's other lists."""
-        with self._lock:
+        with self._lock_of(_tag(space)):
             for hash_, members in self.of(space).items():
                 if hash_ not in hashes:
                     try:
@@ -266,15 +312,19 @@ class ListFolder:
         self, erased: Erasures, names: Collection[bytes] | None, pace: Paced
     ) -> Iterator[None]:
         """Remove erased names from all lists, one list per step. Without `names`, read all rows."""
-        with self._lock:
-            files = {name for name in self.names() if not name.startswith(_ITEMS)}
-            covered = self._members.covered
-            uncovered = files - covered
+        with self._locks_lock:
+            locks = [*self._locks.values()]
+        for lock in locks:  # wait for the lists that are being published
+            with lock:
+                pass
+        files = {name for name in self.names() if not name.startswith(_ITEMS)}
+        covered = self._members.covered
+        uncovered = files - covered
         listed = None if names is None else self._members.among(names)
         if covered is not self._members.covered:  # the set has just failed
             listed = names if names is None else [*names]
         for name in sorted(uncovered if listed == [] else files):
-            with self._lock, suppress(ValueError):  # the file was deleted
+            with self._lock_of(name), suppress(ValueError):  # the file was deleted
                 self._erase(
                     name, _members_in(name), erased, names if name in uncovered else listed, pace
                 )

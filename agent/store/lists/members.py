@@ -10,8 +10,10 @@ import sqlite3
 import threading
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
+
+import msgspec
 
 from agent.store.lists.index import name_hash
 from agent.store.lists.list_file import Paced
@@ -62,8 +64,9 @@ class ListedMembers:
         remaining, steps, covered = iter(buckets), 0, self.covered
         while step := list(islice(remaining, BUCKETS_PER_STEP)):
             with self._connection() as db:
-                hashes = [(hash_,) for bucket in step for hash_ in bucket]
-                db.executemany("INSERT OR IGNORE INTO names VALUES (?)", hashes)
+                # One statement, because each releases the interpreter lock and then waits for it.
+                hashes = msgspec.json.encode([*chain.from_iterable(step)]).decode()
+                db.execute("INSERT OR IGNORE INTO names SELECT value FROM json_each(?)", (hashes,))
                 if (steps := steps + 1) % STEPS_PER_COMMIT == 0:
                     db.commit()
             pace()

@@ -422,7 +422,12 @@ async def test_a_pending_window_is_certified_without_a_region(ring, page, sessio
         (pending,) = (await answer(session, eu, "GET", "/v1/finals/pending"))[1]["windows"]
         await expect(row.locator("time")).to_have_attribute("datetime", pending["deadline"])
         await expect(page.get_by_text("cannot be certified")).to_have_count(0)
+        await expect(row.get_by_role("cell").nth(2)).to_have_text("waiting")
+        sorting = {"windows": [pending | {"progress": {"stage": "sorting", "percent": 40}}]}
+        await page.route("**/v1/finals/pending", lambda route: route.fulfill(json=sorting))
         await page.get_by_role("link", name="Finals").click()
+        await expect(row.get_by_role("cell").nth(2)).to_have_text("sorting, 40%")
+        await page.unroute("**/v1/finals/pending")
         await row.get_by_role("link").click()
         await expect(page.get_by_role("heading", name="Top of")).to_have_text(
             "Top of 1 player closed"

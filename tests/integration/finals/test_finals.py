@@ -17,7 +17,7 @@ from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE
 from agent.entry import Entry
 from agent.finals.making import ListMaker
-from agent.finals.steps import Copied, CopyStandings
+from agent.finals.steps import Copied
 from agent.replica.board_changes import Define
 from agent.replica.collection import DeleteCells
 from agent.replica.entries import Write
@@ -79,21 +79,21 @@ async def test_a_sum_of_all_regions_is_certified(tmp_path: Path) -> None:
         assert {name for _, name, _ in found} == {"m", *NAMES}
 
 
-async def test_an_agent_copies_one_window_at_a_time(
+async def test_an_agent_copies_one_window_of_a_size_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make, running, most = ListMaker.make, Counter[int](), 0
+    make, running, most = ListMaker._make, Counter[int](), 0
 
-    async def counted(copies: ListMaker, copy: CopyStandings) -> Copied | None:
+    async def counted(copies: ListMaker, *arguments) -> Copied | None:
         nonlocal most
         running[id(copies)] += 1
         most = max(most, running[id(copies)])
         try:
-            return await make(copies, copy)
+            return await make(copies, *arguments)
         finally:
             running[id(copies)] -= 1
 
-    monkeypatch.setattr(ListMaker, "make", counted)
+    monkeypatch.setattr(ListMaker, "_make", counted)
     async with ring_of(tmp_path) as ring:
         await with_cup(ring)
         a = ring.agents["a"]

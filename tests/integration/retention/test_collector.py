@@ -260,11 +260,11 @@ async def test_a_turn_drops_a_whole_window(tmp_path: Path) -> None:
         entries = [Entry(f"m{number}", add=1) for number in range(3 * DROP_CELLS)]
         await a.do(Write((BoardEntries("daily", entries, range(len(entries))),)))
         clock.ms = NOON + 3 * DAY
-        async with running_loops({"sorting": a.services.own_part.loop.run}, []):
+        async with running_loops({"certifier": a.loops["certifier"]}):
             while await has(a, DAY_ID):
                 assert a.collector.counts.dropped == 0
                 await a.collector.turn()
-                await a.certifier.turn()
+                await asyncio.sleep(0.01)
         assert a.collector.counts.dropped == 3 * DROP_CELLS + 2  # its digest and its frozen mark
         assert await a.total("m0", "daily") == 1
 

@@ -1,0 +1,63 @@
+"""Sorts a window's members into a temporary file, from which they are read in pages."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, suppress
+from functools import partial
+from itertools import islice
+
+import msgspec
+
+from agent.boards.catalog import BoardWindow
+from agent.boards.finals.rows import Ranked
+from agent.finals.progress import counter
+from agent.finals.standings import PAGE_CELLS, Ordered, Summed
+from agent.finals.worker import Work
+from agent.replica.state import State
+from agent.store.reads import Snapshot
+from agent.store.scratch import temporary_file
+
+PAGES_PER_CALL = 8
+
+_decode_page = msgspec.msgpack.Decoder(list[Ranked]).decode
+
+
+def sort_members(
+    board_window: BoardWindow, state: State, page_rows: int, snapshot: Snapshot, work: Work
+) -> Summed:
+    """A scan that calls `progress`, and then `add` with the pages."""
+    with closing(Ordered(snapshot, board_window, state, counter(work, PAGE_CELLS))) as ordered:
+        pages = map(msgspec.msgpack.encode, iter(partial(ordered.page, page_rows), []))
+        while some := [*islice(pages, PAGES_PER_CALL)]:
+            work.call("add", some)
+            work.rest()
+        return ordered.summed
+
+
+class SortedPages:
+    """The pages of a sort: first added, then read once. Methods raise OSError."""
+
+    def __init__(self) -> None:
+        self._file, self._sizes = temporary_file(), list[int]()
+        self.next_page = 0
+
+    async def add(self, pages: list[bytes]) -> None:
+        """Append some pages."""
+        self._sizes += map(len, pages)
+        await asyncio.to_thread(self._file.write, b"".join(pages))
+
+    async def next(self) -> list[Ranked]:
+        """The next page; empty at the end."""
+        number, self.next_page = self.next_page, self.next_page + 1
+        return await asyncio.to_thread(self._read, number) if number < len(self._sizes) else []
+
+    def _read(self, number: int) -> list[Ranked]:
+        if number == 0:
+            self._file.seek(0)
+        return _decode_page(self._file.read(self._sizes[number]))
+
+    def close(self) -> None:
+        """Delete the file."""
+        with suppress(OSError):  # a full disk can fail the buffered data, which nobody needs
+            self._file.close()
