@@ -20,7 +20,7 @@ from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.rows import Ranked
 from agent.boards.windows.retention_marks import window_fields
-from agent.errors import StoreError, Unavailable
+from agent.errors import StoreError, TallyringError, Unavailable
 from agent.finals.expiry import report_in
 from agent.finals.parts import SUM_BYTES, Part, basis_of, part_of
 from agent.finals.progress import CertificationProgress, Progresses
@@ -50,6 +50,7 @@ logger = structlog.get_logger()
 
 SUM_WAIT_S = 0.5  # before a part is returned without its sum
 SORT_WAIT_S = 5.0  # below the timeout of calls between shards
+MARK_WAIT_S = 1.0
 SUM_KEPT_S = 5.0  # after its last query, once shard 0 has finished with the window
 SORT_KEPT_S = 900.0  # without a request; a shard's first row can be the last of a long list
 RETRY_S, EXPIRY_S = 1.0, 10.0
@@ -267,7 +268,14 @@ class OwnPart:
         if release.made is None or read is None or board_window is None:
             return
         if release.hidden_sum == hex(state.bans.hidden_sum(board_window.scope)):
-            await self._queue.submit(MarkUnchanged(*release.made, read.summed.lsn, state.bans))
+            # The mark waits for a flush or a rewrite. Only a large comparison would cost more.
+            mark = MarkUnchanged(*release.made, read.summed.lsn, state.bans)
+            timeout_s = None if is_large(release.made.members) else MARK_WAIT_S
+            await asyncio.wait([self._tasks.create_task(self._submit(mark))], timeout=timeout_s)
+
+    async def _submit(self, mark: MarkUnchanged) -> None:
+        with suppress(TallyringError):  # the members are then compared with the list
+            await self._queue.submit(mark)
 
     def _discard(self, agent: str) -> None:
         if (sort := self._sorts.pop(agent, None)) is not None:

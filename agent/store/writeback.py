@@ -13,7 +13,6 @@ from __future__ import annotations
 import errno
 import os
 import sqlite3
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -26,7 +25,6 @@ CLEAN_S = 0.000_05  # a slice that takes less had nothing to write
 _WRITE_AND_WAIT = 7  # SYNC_FILE_RANGE_WAIT_BEFORE | _WRITE | _WAIT_AFTER
 _WRITE_ERRORS = frozenset({errno.EIO, errno.ENOSPC, errno.EDQUOT})  # others mean "unsupported"
 _WAL_HEADER_BYTES, _FRAME_HEADER_BYTES = 32, 24
-_writing_out = threading.Lock()  # two threads would fill each other's pauses
 
 
 class SyncFailed(Exception):
@@ -71,11 +69,8 @@ def try_checkpoint(db: sqlite3.Connection) -> None:
         checkpoint(db, "PASSIVE")
 
 
-def write_out(file: int, offset: int = 0, rest_times: float = 1.0) -> None:
-    """Write a file's dirty pages in slices, with pauses. Does nothing outside Linux.
-
-    Args:
-        rest_times: the pause after a slice, as a multiple of its duration.
+def write_out(file: int) -> None:
+    """Write a file's dirty pages, using the disk half of the time. Does nothing outside Linux.
 
     Raises:
         OSError: the disk did not store some of the pages.
@@ -86,30 +81,24 @@ def write_out(file: int, offset: int = 0, rest_times: float = 1.0) -> None:
         sync_file_range = CDLL(None, use_errno=True).sync_file_range
     except (ImportError, OSError, AttributeError):
         return
-    for start in range(offset, os.fstat(file).st_size, SLICE_BYTES):
-        with _writing_out:
-            began = time.monotonic()
-            failed = sync_file_range(file, c_int64(start), c_int64(SLICE_BYTES), _WRITE_AND_WAIT)
-            if failed and (code := get_errno()) in _WRITE_ERRORS:
-                raise OSError(code, os.strerror(code))
-            if (spent_s := time.monotonic() - began) > CLEAN_S:
-                time.sleep(rest_times * spent_s)
+    for start in range(0, os.fstat(file).st_size, SLICE_BYTES):
+        began = time.monotonic()
+        failed = sync_file_range(file, c_int64(start), c_int64(SLICE_BYTES), _WRITE_AND_WAIT)
+        if failed and (code := get_errno()) in _WRITE_ERRORS:
+            raise OSError(code, os.strerror(code))
+        if (spent_s := time.monotonic() - began) > CLEAN_S:
+            time.sleep(spent_s)
 
 
 @contextmanager
 def synced_gradually(
-    db: sqlite3.Connection,
-    reader: sqlite3.Connection,
-    database_file: int,
-    wal_file: int,
-    rest_times: float = 1.0,
+    db: sqlite3.Connection, reader: sqlite3.Connection, database_file: int, wal_file: int
 ) -> Iterator[None]:
     """Make the transactions inside durable only on exit, and checkpoint them.
 
     Args:
         reader: a second connection.
         database_file: must outlive both connections, since closing it releases their POSIX locks.
-        rest_times: see `write_out`.
 
     Raises:
         sqlite3.Error: the transactions may be visible without being durable.
@@ -123,7 +112,7 @@ def synced_gradually(
     finally:
         db.execute("PRAGMA synchronous = FULL")
     with checked_sync():
-        write_out(wal_file, 0, rest_times)
+        write_out(wal_file)
         # SQLite syncs the database once a checkpoint reaches the end of the log. A reader that is
         # one commit behind makes this one stop just short of that.
         with reader:
@@ -131,5 +120,5 @@ def synced_gradually(
             reader.execute("SELECT 1 FROM state").fetchall()
             force_sync(db)
             checkpoint(db, "PASSIVE")
-        write_out(database_file, 0, rest_times)
+        write_out(database_file)
         checkpoint(db, "RESTART")

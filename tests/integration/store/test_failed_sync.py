@@ -42,12 +42,12 @@ elif fault == "database sync":
         lambda db, mode: drop_new_pages(failed_sync) if mode == "RESTART" else checkpoint(db, mode)
     )
 elif fault == "database writeback":
-    writeback.write_out = lambda its, *rest: (
+    writeback.write_out = lambda its: (
         drop_new_pages(OSError(errno.EIO, "I/O error")) if os.path.sameopenfile(its, file)
-        else write_out(its, *rest)
+        else write_out(its)
     )
 else:
-    writeback.write_out = lambda *_: os._exit(9)
+    writeback.write_out = lambda _: os._exit(9)
 flush.main(database, sys.argv[2])
 """
 
