@@ -7,6 +7,8 @@ system that discards freed blocks. Each step is followed by a pause of the same 
 from __future__ import annotations
 
 import os
+import signal
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,6 +17,7 @@ from pathlib import Path
 from agent.store.lock import sync_file
 
 STEP_BYTES = 2 * 2**20
+RUN_S = 0.005  # in which a process can write about STEP_BYTES
 
 
 def sync_step(*paths: Path) -> None:
@@ -23,6 +26,29 @@ def sync_step(*paths: Path) -> None:
         for path in paths:
             with suppress(FileNotFoundError), path.open("rb") as file:
                 sync_file(file.fileno(), data_only=True)
+
+
+def pace_own_writes(*paths: Path) -> None:
+    """Until this process exits, have a fork stop it for a sync whenever it has changed these files.
+
+    This limits the unwritten data of code that cannot be called in steps. Call it before starting
+    a thread or opening SQLite. A failed sync is also reported to this process's own next one.
+    """
+    writer, modified = os.getpid(), list[int]()
+    if os.fork():
+        return
+    try:
+        os.close(sys.stdout.fileno())
+        while os.getppid() == writer:
+            if modified != (modified := [path.stat().st_mtime_ns for path in paths]):
+                os.kill(writer, signal.SIGSTOP)
+                try:
+                    sync_step(*paths)
+                finally:
+                    os.kill(writer, signal.SIGCONT)
+            time.sleep(RUN_S)
+    finally:
+        os._exit(0)
 
 
 def remove_gradually(path: Path) -> None:

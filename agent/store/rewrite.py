@@ -21,11 +21,10 @@ import threading
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from select import POLLIN, poll
 from typing import Literal, NoReturn, TypeAlias
 
 from agent.store.backup_format import Progress, no_progress
-from agent.store.gradual_files import STEP_BYTES, paced_step, shrink_gradually
+from agent.store.gradual_files import STEP_BYTES, pace_own_writes, paced_step, shrink_gradually
 from agent.store.lock import file_ids
 from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep
@@ -38,8 +37,6 @@ Task: TypeAlias = Literal["rewrite", "truncate"]
 LARGE_BYTES = 64 * 2**20  # a smaller database is rewritten in about a second
 # The process is killed if it takes longer than this, plus the time for its size at this rate.
 TIMEOUT_S, BYTES_PER_S_MIN = 300.0, 2**20
-REST_TIMES = 3.0  # longer than in a flush: some disks accept a long burst, and then stall
-WRITE_OUT_MS = 250  # between passes over the database and its write-ahead log
 PROGRESS_STEPS = 2_000  # of SQLite's virtual machine, between checks of the temporary file
 
 _responding = threading.Lock()  # two threads can exit
@@ -120,7 +117,7 @@ class _TemporaryFile:
                     self.file = os.dup(file)
         elif (size := os.fstat(self.file).st_size) >= self._written_bytes + STEP_BYTES:
             try:
-                write_out(self.file, self._written_bytes, REST_TIMES)
+                write_out(self.file, self._written_bytes)
             except OSError as error:
                 self._error = error
             self._written_bytes = size
@@ -148,7 +145,7 @@ def _truncate_gradually(db: sqlite3.Connection, wal_file: int) -> bool:
 
 def _run(db: sqlite3.Connection, reader: sqlite3.Connection, files: list[int], task: str) -> bool:
     gradually, temporary = (
-        partial(synced_gradually, db, reader, files[0], files[1], REST_TIMES),
+        partial(synced_gradually, db, reader, files[0], files[1]),
         _TemporaryFile(),
     )
     with gradually():  # without a transaction, this checkpoints what a reader had held back
@@ -167,19 +164,9 @@ def _check_files(database: Path, ids: str) -> None:
         raise OSError("the agent's files were removed or replaced")
 
 
-def _write_out_meanwhile(files: list[int]) -> NoReturn:
-    """Write out what SQLite copies, since it has no hook there. Exits when the agent does.
-
-    The agent's next start waits for this process, and then repeats the rewrite.
-    """
-    agent = poll()
-    agent.register(sys.stdin, POLLIN)
-    try:
-        while not agent.poll(WRITE_OUT_MS):
-            for file in files:
-                write_out(file, 0, REST_TIMES)
-    except OSError as error:
-        _exit(sync_failed=str(error))
+def _exit_with_agent() -> NoReturn:
+    """The agent's next start waits for this process, and then repeats the rewrite."""
+    os.read(sys.stdin.fileno(), 1)
     _exit(error="the agent has exited")
 
 
@@ -199,12 +186,14 @@ def main(database: Path, ids: str, task: str) -> NoReturn:
     """
     try:
         _check_files(database, ids)
-        files = [os.open(name, os.O_RDONLY) for name in (database, f"{database}-wal")]
+        paths = database, Path(f"{database}-wal")
+        pace_own_writes(*paths)  # SQLite has no hook while it copies into these files
+        files = [os.open(path, os.O_RDONLY) for path in paths]
         db, reader = open_flusher(database), open_reader(database)
         for connection in (db, reader):
             connection.execute("SELECT commits FROM state").fetchone()
         _check_files(database, ids)
-        threading.Thread(target=_write_out_meanwhile, args=(files,), daemon=True).start()
+        threading.Thread(target=_exit_with_agent, daemon=True).start()
         _exit(is_empty=_run(db, reader, files, task))
     except SyncFailed as error:
         _exit(sync_failed=str(error))

@@ -69,7 +69,7 @@ def try_checkpoint(db: sqlite3.Connection) -> None:
         checkpoint(db, "PASSIVE")
 
 
-def write_out(file: int) -> None:
+def write_out(file: int, offset: int = 0) -> None:
     """Write a file's dirty pages, using the disk half of the time. Does nothing outside Linux.
 
     Raises:
@@ -81,7 +81,7 @@ def write_out(file: int) -> None:
         sync_file_range = CDLL(None, use_errno=True).sync_file_range
     except (ImportError, OSError, AttributeError):
         return
-    for start in range(0, os.fstat(file).st_size, SLICE_BYTES):
+    for start in range(offset, os.fstat(file).st_size, SLICE_BYTES):
         began = time.monotonic()
         failed = sync_file_range(file, c_int64(start), c_int64(SLICE_BYTES), _WRITE_AND_WAIT)
         if failed and (code := get_errno()) in _WRITE_ERRORS:

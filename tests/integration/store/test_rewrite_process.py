@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sqlite3
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -96,7 +97,7 @@ def test_log_shrinks_in_steps(store):
 @pytest.mark.skipif(sys.platform != "linux", reason="requires /proc")
 def test_temporary_file_is_written_out_as_it_grows(store, monkeypatch):
     offsets = []
-    monkeypatch.setattr(rewrite, "write_out", lambda _file, offset, _s: offsets.append(offset))
+    monkeypatch.setattr(rewrite, "write_out", lambda _file, offset: offsets.append(offset))
     temporary = rewrite._TemporaryFile()
     temporary.vacuum(store._db)
     size_bytes = os.fstat(temporary.file).st_size
@@ -135,3 +136,37 @@ def test_error_of_the_process_is_raised(store):
     store._ids = "other files"
     with pytest.raises(sqlite3.OperationalError, match="removed or replaced"):
         store.vacuum()
+
+
+PACED_WRITER = """
+import os, sys, time
+from pathlib import Path
+import psutil
+from agent.store import gradual_files
+
+file, log = map(Path, sys.argv[1:])
+writer = psutil.Process()
+
+def sync_step(path):
+    while writer.status() != psutil.STATUS_STOPPED:
+        time.sleep(0.001)
+    with log.open("a") as lines:
+        print(path.stat().st_size, file=lines)
+
+gradual_files.sync_step = sync_step
+gradual_files.pace_own_writes(file)
+for size in (1, 2, 3):
+    while str(size) not in log.read_text().split():
+        file.write_bytes(bytes(size))
+        time.sleep(0.05)
+"""
+
+
+def test_writer_is_stopped_for_each_sync_and_its_pacer_exits_with_it(tmp_path):
+    file, log = tmp_path / "file", tmp_path / "log"
+    file.touch()
+    log.touch()
+    # The pacer shares the pipe for errors, so this also waits for its exit.
+    command = [sys.executable, "-c", PACED_WRITER, file, log]
+    subprocess.run(command, capture_output=True, check=True, timeout=60)
+    assert {"1", "2", "3"} <= {*log.read_text().split()}
