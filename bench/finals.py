@@ -1,7 +1,7 @@
 """Measures certification on four shards, and lookups in the list that it makes.
 
 CPU time and memory are measured without other load, in a window that has left Redis. The game's
-mix would add its own CPU time and slow certification severalfold, so it has a separate run.
+mix would add its own CPU time, so it has a separate run.
 """
 
 from __future__ import annotations
@@ -104,7 +104,8 @@ async def start_closing(ring: LocalRing) -> None:
     await ring.start(AGENT, workload.START_S)
 
 
-def _definition(end_ms: int, **options: str) -> dict[str, object]:
+def definition_of(end_ms: int, **options: str) -> dict[str, object]:
+    """A board whose only window has lasted an hour."""
     bounds = {"start": rfc3339(end_ms - HOUR_MS), "end": rfc3339(end_ms)}
     return {"rule": "sum", "windows": [{"name": WINDOW, **bounds, **options}]}
 
@@ -130,7 +131,7 @@ async def _is_certified(agent: LocalAgent, rows: int) -> bool:
 
 
 async def _certify(folder: Path, rows: int) -> _Certification:
-    definition = _definition(time.time_ns() // 1_000_000 - HOUR_MS, grace="0s", keep="1s")
+    definition = definition_of(time.time_ns() // 1_000_000 - HOUR_MS, grace="0s", keep="1s")
     async with AsyncExitStack() as stack:
         ring = await _filled(stack, folder, definition, rows)
         began_s = time.monotonic()
@@ -146,7 +147,7 @@ async def _certify(folder: Path, rows: int) -> _Certification:
 
 async def _certify_under_mix(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
     end_ms, players = time.time_ns() // 1_000_000 - HOUR_MS, scale.mix_population
-    ring = await _filled(stack, folder, _definition(end_ms, grace="1d"), players, players)
+    ring = await _filled(stack, folder, definition_of(end_ms, grace="1d"), players, players)
     await start_closing(ring)
     load = MixLoad(ring[AGENT], players, scale.rate or RESULTS_PER_S)
     await workload.drain(load.agent)
@@ -155,7 +156,7 @@ async def _certify_under_mix(stack: AsyncExitStack, folder: Path, scale: Scale) 
         began_s = time.monotonic()
         await asyncio.sleep(BASELINE_S)
         load.intervals["before certification"] = began_s, time.monotonic()
-        await call(f"{load.agent.url}/v1/boards/{BOARD}", "PUT", _definition(end_ms, grace="0s"))
+        await call(f"{load.agent.url}/v1/boards/{BOARD}", "PUT", definition_of(end_ms, grace="0s"))
         await load.until("certification", partial(_is_certified, load.agent, players))
     return load
 

@@ -32,6 +32,10 @@ DESIGN_LOAD_FIGURES = {
     "redis_primary_us": "Valkey CPU per exact read and additional primary",
     "redis_estimate_us": "sustained estimates: Valkey CPU per read",
     "redis_cluster_us": "estimated ranks on 32 shards and Cluster: Valkey CPU per read",
+    "final_sort_us": "certification per member, sorting",
+    "final_write_us": "certification per member, writing",
+    "rebuild_us": "Redis rebuild per score",
+    "rebuild_redis_us": "Redis rebuild per score, Valkey CPU",
 }
 FIGURES = {
     "game_per_s": GAME_RATE,

@@ -18,7 +18,7 @@ from cluster.unit_costs import UnitCosts
 PEAK = 10.0  # peak rate divided by the daily mean
 MEMORY_USED_MAX = 0.8
 CORES, MEMORY_BYTES, DISK_BYTES_PER_S = 8, 64_000_000_000, 500_000_000  # per machine
-SEASON_DAYS = 90
+SEASON_DAYS, SEASON_MEMBERS = 90, 4  # the members are per daily player
 DAY_S = 86_400
 KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their retention
 KEY_INDEX_BYTES = 12  # the memory budget per live key
@@ -81,6 +81,8 @@ class Size:
     backup_bytes, backup_bytes_per_day: what this region keeps in the backup store, and uploads.
     continuous_*: the same with `backup.continuous`, and its upload requests if no shard is idle.
     archive_requests_per_day: to the store, if the archive is enabled and every board is active.
+    *_certification_s: of one window, with a spare core per shard.
+    rebuild_s: until an empty Redis has every retained window again.
     """
 
     results_a_s: float
@@ -115,6 +117,9 @@ class Size:
     redis_read_replicas: int
     cores: float
     redis_copies_bytes: int
+    day_certification_s: int
+    season_certification_s: int
+    rebuild_s: int
     rings: int = 1
 
     @property
@@ -132,6 +137,7 @@ class Size:
 _PER_RING = {
     *("rings", "shards", "shard_load", "busy", "direct_reads"),
     *("shard_0_disk_bytes", "other_disk_bytes", "outage_at_peak_s", "outage_at_mean_s"),
+    *("day_certification_s", "season_certification_s", "rebuild_s"),
 }
 
 
@@ -259,6 +265,9 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
     extra_chains = results_per_day * costs.journal_bytes / shards // REPLAY_BYTES_MAX  # per day
     chain_bytes = extra_chains * backups_bytes + copies * results_per_day * costs.piece_bytes
     chain_days = min(load.backup_days, PIECES_MS / DAY_MS) + 1  # they expire once a day
+    # The shards sort concurrently, and shard 0 then writes all rows.
+    day_s = load.players * (costs.final_sort_us / shards + costs.final_write_us) / 1e6
+    rebuild_us = max(costs.rebuild_us / shards, costs.rebuild_redis_us / ranking.primaries)
     return Size(
         results_a_s=results_per_s,
         reads_per_s=traffic.reads,
@@ -309,6 +318,9 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         redis_read_replicas=ranking.servers - ranking.primaries,
         cores=cores + stateless_cores,
         redis_copies_bytes=round(redis_bytes) * redis_servers // ranking.primaries,
+        day_certification_s=math.ceil(day_s),
+        season_certification_s=math.ceil(SEASON_MEMBERS * day_s),
+        rebuild_s=math.ceil(scores * (1 + load.groupings) * rebuild_us / 1e6),
     )
 
 
@@ -319,7 +331,7 @@ def _backups_kept(load: Workload) -> int:
 
 def _windows(load: Workload) -> Iterator[tuple[int, int, int]]:
     """Each ranking's length in days, its members, and how many of its windows are retained."""
-    kinds = ((1, 1, load.days), (7, 2, load.weeks), (SEASON_DAYS, 4, load.seasons))
+    kinds = ((1, 1, load.days), (7, 2, load.weeks), (SEASON_DAYS, SEASON_MEMBERS, load.seasons))
     for length_days, members_per_daily_player, retained in islice(cycle(kinds), load.boards):
         yield length_days, math.ceil(load.players) * members_per_daily_player, retained
 

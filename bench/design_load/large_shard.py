@@ -54,7 +54,9 @@ async def _build(players: int, folder: Path) -> None:
         agents, at_ms = [*ring.agents.values()], time.time_ns() // 1_000_000
         await asyncio.gather(*map(ring.stop, REGIONS))
         for home, agent in enumerate(agents):
-            await workload.fill_shards(agent, partial(_rows, players, home, at_ms))
+            await workload.fill_shards(
+                agent, partial(shard_rows, players, home, len(agents), at_ms)
+            )
         await asyncio.gather(*(ring.start(name, workload.START_S) for name in REGIONS))
         await workload.drain(*agents)
         await asyncio.gather(*map(workload.flushed, agents))
@@ -64,13 +66,15 @@ async def _build(players: int, folder: Path) -> None:
     shutil.rmtree(work)
 
 
-def _rows(players: int, home: int, at_ms: int, database: Path, _: workload.Owns) -> Iterator[Row]:
-    """Member n has its scores in region n modulo three. The first `players` are in all windows."""
+def shard_rows(
+    players: int, home: int, regions: int, at_ms: int, database: Path, _: workload.Owns
+) -> Iterator[Row]:
+    """Member n has its scores in region n % `regions`. The first `players` are in all windows."""
     state = state_in(database)
     counted = state.catalog.board(workload.BOARD).counted
     slot = slot_of_replica(Kind.UP, state.inc)
     for route in WindowRouting(counted, state.marks, state.agent, at_ms).at(at_ms).open:
-        for number in range(home, MEMBERS_PER_PLAYER[route.window] * players, len(REGIONS)):
+        for number in range(home, MEMBERS_PER_PLAYER[route.window] * players, regions):
             name, score = requests.member(number).encode(), workload.first_score(number)
             yield row_of((route.space, name, slot, score, at_ms, b"", state.inc, state.seq + 1))
 

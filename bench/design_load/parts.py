@@ -6,6 +6,7 @@ from argparse import ArgumentTypeError
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+from bench.design_load.maintenance import maintenance
 from bench.design_load.reads import countries, reads, shard_counts
 from bench.design_load.receiver import receiver
 from bench.design_load.shard import shard
@@ -18,6 +19,7 @@ PARTS = {
     "countries": countries,
     "shard": shard,
     "receiver": receiver,
+    "maintenance": maintenance,
 }
 
 

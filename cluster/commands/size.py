@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
+from agent.region.diagnosis import duration_of
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
 from cluster.helm_values import helm_values
 from cluster.sizing import SHARDS_RESOURCE, Size, Workload, size_of, size_with_estimates
@@ -193,6 +194,9 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("continuous instead: uploads per day", gigabytes(found.continuous_bytes_per_day)),
         ("continuous instead: requests per day", f"{found.continuous_requests_per_day:,}"),
         ("archive requests per day, if enabled", f"{found.archive_requests_per_day:,}"),
+        ("certification of a day", duration_of(found.day_certification_s)),
+        ("certification of a season", duration_of(found.season_certification_s)),
+        ("rebuild of an empty Redis", duration_of(found.rebuild_s)),
     ]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import fields, replace
 from random import Random
 
@@ -98,6 +99,21 @@ def test_final_standings_are_on_the_machine_of_shard_0():
     output = CliRunner().invoke(size, ["--players", "25M"]).output
     assert "machines that run shard 0" in output
     assert gigabytes(large.shard_0_disk_bytes) in output
+
+
+def test_shards_share_the_sort_and_the_rebuild_but_not_the_list():
+    costs = replace(
+        measured_costs(), final_sort_us=32, final_write_us=10, rebuild_us=16, rebuild_redis_us=1e-3
+    )
+    one, many = (size_of(Workload(n, estimates=True), costs) for n in (1_000_000, 25_000_000))
+    assert (one.shards, one.day_certification_s, one.season_certification_s) == (1, 42, 168)
+    assert (many.shards, many.day_certification_s) == (32, 25 * 11)
+    assert (one.rebuild_s, many.rebuild_s) == (25 * 16, 313)  # 25 retained scores per player
+    slow_redis = size_of(Workload(25_000_000, estimates=True), replace(costs, rebuild_redis_us=16))
+    assert slow_redis.rebuild_s == 25 * 25 * 16 // slow_redis.redis_primaries
+    printed = CliRunner().invoke(size, ["--players", "25M"]).output
+    assert re.search(r"certification of a day +\d+ min", printed)
+    assert re.search(r"rebuild of an empty Redis +\d+ min", printed)
 
 
 def test_archive_requests_follow_shards_boards_and_the_interval():

@@ -1,0 +1,207 @@
+"""Measures one shard under its load through a full backup, a window's end and regular erasures.
+
+One region runs, and gets the results of all three as merged writes, which leaves a core to spare.
+The closed window has the shard's daily players. A tournament of one member ends just after it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from math import isfinite
+from pathlib import Path
+
+from redis.asyncio import Redis
+
+from agent.background_loop import is_set_within
+from agent.crdt.cell import Row
+from agent.gossip.ring_secret import shard_token
+from bench import finals, requests, workload
+from bench.design_load import shares
+from bench.design_load.large_shard import DEFINITION, MEMBERS_PER_PLAYER, SETTINGS, shard_rows
+from bench.figures import Aim, Figure
+from bench.load import Clients
+from bench.mix import P99_LIMITS_MS, Mix, Played, play, pooled
+from bench.scale import Scale
+from bench.shard_calls import ShardCalls
+from bench.systems import target_of
+from bench.usage import cpu_s_of, resident_bytes_of
+from bench.workload import MIB, START_S, call
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.ring import LocalRing
+from cluster.process_plan import calls_per_s
+
+TOURNAMENT = "tournament"
+POLL_S = 0.25
+ERASURES = 10  # in a round of ten minutes
+SMALL_WINDOW_S = 15
+
+
+@dataclass(slots=True)
+class _Round:
+    """The work that runs under the load, and its intervals."""
+
+    agent: LocalAgent
+    players: int
+    end_ms: int
+    intervals: dict[str, tuple[float, float]] = field(default_factory=dict)
+    stages_s: dict[str, float] = field(default_factory=lambda: defaultdict(float))
+    complete_s: list[float] = field(default_factory=list)
+    added_bytes: int = 0
+
+    async def erase(self, every_s: float, ended: asyncio.Event) -> None:
+        """Erase members of every window, without waiting for the previous erasure."""
+        async with asyncio.TaskGroup() as tasks:
+            for number in count():
+                tasks.create_task(self._erase(self._url_of(number)))
+                if await is_set_within(ended, every_s):
+                    return
+
+    def _url_of(self, number: int) -> str:
+        """The load uses none of these members, because their writes would be rejected."""
+        return f"{self.agent.url}/v1/members/{requests.member(self.players - 1 - number)}"
+
+    async def _erase(self, url: str) -> None:
+        began_s = time.monotonic()
+        await call(url, "DELETE")
+        await _until(url, "complete")
+        self.complete_s.append(time.monotonic() - began_s)
+
+    async def maintain(self) -> None:
+        """The agent's start has begun the backup."""
+        began_s = time.monotonic()
+        while not isfinite(await workload.metric(self.agent, "tallyring_backup_age_seconds")):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        self.intervals["full backup"] = began_s, time.monotonic()
+        await asyncio.gather(self._certify_large(), self._certify_small())
+        await _until(self._url_of(0), "complete")
+        began_s = time.monotonic()
+        await call(f"{self.agent.url}/v1/purge", "POST", {})
+        await _until(self._url_of(0), "purged")
+        self.intervals["rewrite"] = began_s, time.monotonic()
+
+    async def _close(self, board: str) -> None:
+        definition = finals.definition_of(self.end_ms, grace="0s")
+        await call(f"{self.agent.url}/v1/boards/{board}", "PUT", definition)
+
+    async def _is_certified(self, board: str) -> bool:
+        return bool((await call(f"{self.agent.url}/v1/finals?board={board}"))["finals"])
+
+    async def _certify_large(self) -> None:
+        pid, stage = workload.pid_of(self.agent), "sorting"
+        before_bytes, began_s = resident_bytes_of(pid), time.monotonic()
+        await self._close(finals.BOARD)
+        while not await self._is_certified(finals.BOARD):
+            polled_s = time.monotonic()
+            await asyncio.sleep(POLL_S)
+            for each in (await call(f"{self.agent.url}/v1/ring"))["finals"]["working"]:
+                stage = each["progress"]["stage"] if each["board"] == finals.BOARD else stage
+            self.added_bytes = max(self.added_bytes, resident_bytes_of(pid) - before_bytes)
+            self.stages_s[stage] += time.monotonic() - polled_s
+        self.intervals["certification"] = began_s, time.monotonic()
+
+    async def _certify_small(self) -> None:
+        await asyncio.sleep(10 * POLL_S)
+        began_s = time.monotonic()
+        await self._close(TOURNAMENT)
+        while not await self._is_certified(TOURNAMENT):  # noqa: ASYNC110 -- another process
+            await asyncio.sleep(POLL_S)
+        self.intervals[TOURNAMENT] = began_s, time.monotonic()
+
+
+async def _until(url: str, flag: str) -> None:
+    while not (await call(url))[flag]:  # noqa: ASYNC110 -- another process
+        await asyncio.sleep(POLL_S)
+
+
+def _rows(players: int, database: Path, owns: workload.Owns) -> Iterator[Row]:
+    yield from shard_rows(players, 0, 1, time.time_ns() // 1_000_000, database, owns)
+    yield from finals.score_rows([finals.WINDOW], players, database, owns)
+
+
+async def _filled(stack: AsyncExitStack, folder: Path, players: int, end_ms: int) -> LocalRing:
+    ring = await workload.start_ring(stack, folder, (finals.AGENT,), DEFINITION, SETTINGS)
+    boards = f"{ring[finals.AGENT].url}/v1/boards"
+    for board in (finals.BOARD, TOURNAMENT):
+        await call(f"{boards}/{board}", "PUT", finals.definition_of(end_ms, grace="1d"))
+    await call(
+        f"{boards}/{TOURNAMENT}/entries", "POST", {"member": "a", "add": 1, "at": end_ms - 1}
+    )
+    await ring.stop(finals.AGENT)
+    await workload.fill_shards(ring[finals.AGENT], partial(_rows, players))
+    return ring
+
+
+async def _rebuild(ring: LocalRing, scores: int) -> list[Figure]:
+    """Start the agent with an empty Redis, and wait until all windows are in it."""
+    began_s, agent = time.monotonic(), ring[finals.AGENT]
+    await ring.start(agent.name, START_S)
+    await workload.drain(agent)
+    await call(agent.url + finals.RANK.format(requests.member(0)))
+    name, elapsed_s = "Redis rebuild per score", time.monotonic() - began_s
+    async with Redis.from_url(agent.redis_url) as redis:
+        valkey_s = cpu_s_of((await redis.info())["process_id"])
+    return [
+        Figure(name, "µs", (elapsed_s * 1e6 / scores,)),
+        Figure(f"{name}, Valkey CPU", "µs", (valkey_s * 1e6 / scores,)),
+    ]
+
+
+async def maintenance(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure latencies during each kind of work, and how long certification and a rebuild take."""
+    players, seconds = scale.design_players // shares.SHARDS, 2 * shares.long_s(scale)
+    end_ms = time.time_ns() // 1_000_000 - finals.HOUR_MS
+    rate = scale.rate or (shares.TRAFFIC.local + shares.TRAFFIC.remote) / shares.SHARDS
+    per_s = calls_per_s(shares.TRAFFIC.local, shares.SHARDS, shares.RECEIVERS) / shares.SHARDS
+    async with AsyncExitStack() as stack:
+        ring = await _filled(stack, folder, players, end_ms)
+        agent, scores = ring[finals.AGENT], players * (1 + sum(MEMBERS_PER_PLAYER.values()))
+        for figure in await _rebuild(ring, scores):
+            yield figure
+        await ring.stop(agent.name)
+        ring.change(agent.name, "backup", "to", str(folder / "store"))
+        ring.change(agent.name, "backup", "continuous", value=True)
+        secret = (ring.folder / "ring.secret").read_bytes()
+        token = shard_token(secret, agent.name, agent.settings["ring"]["name"])
+        calls, stop_file = (ShardCalls(token, min(per_s, rate), rate),), folder / "stop-load"
+        targets, round_ = (await target_of(agent),), _Round(agent, players, end_ms)
+        mix = Mix(targets, players // 2, rate, START_S, stop_file, has_reads=False, calls=calls)
+        clients, ended = stack.enter_context(Clients()), asyncio.Event()
+        await clients.run(pooled, ())  # start its process
+        await finals.start_closing(ring)
+        async with asyncio.timeout(START_S), asyncio.TaskGroup() as tasks:
+            stack.callback(stop_file.touch)
+            playing = tasks.create_task(clients.run(play, mix))
+            erasing = tasks.create_task(round_.erase(seconds / ERASURES, ended))
+            await asyncio.gather(round_.maintain(), asyncio.sleep(seconds))
+            ended.set()
+            await erasing
+            stop_file.touch()
+    for figure in _figures(round_, playing.result(), f"{players:,} players, {rate:.0f} results/s"):
+        yield figure
+
+
+def _figures(round_: _Round, played: Played, load: str) -> Iterator[Figure]:
+    first_s, last_s = round_.intervals.pop(TOURNAMENT)
+    aim = Aim(SMALL_WINDOW_S, at_least=False)
+    yield Figure("a tournament behind a large window, duration", "s", (last_s - first_s,), aim)
+    whole = played.began_s, max(each.at_s for own in played.samples.values() for each in own)
+    for name, (first_s, last_s) in {"maintenance round": whole, **round_.intervals}.items():
+        part = played.between(first_s, last_s)
+        note = f"{load}, {part.failures} failed"
+        yield Figure(f"{name}, duration", "s", (last_s - first_s,), note=note)
+        for kind in filter(part.samples.get, part.samples):
+            aim = Aim(P99_LIMITS_MS[kind], at_least=False)
+            yield Figure(f"{name}, p99 of {kind}", "ms", (part.latency_ms(kind, 0.99),), aim)
+    stages_us = {name: 1e6 * spent_s / round_.players for name, spent_s in round_.stages_s.items()}
+    writing_us = stages_us.pop("writing", 0.0)
+    yield Figure("certification per member, sorting", "µs", (sum(stages_us.values()),))
+    yield Figure("certification per member, writing", "µs", (writing_us,))
+    yield Figure("certification, added memory", "MiB", (round_.added_bytes / MIB,))
+    yield Figure("an erasure, until complete", "s", tuple(round_.complete_s))
