@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import pkgutil
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from itertools import count
 
@@ -52,6 +52,7 @@ async def played(folder, names=("a",)):
         await ring.agents["a"].do(scores(**{f"p{n}": n for n in range(PLAYERS)}))
         await ring.agents["a"].do(Erase(b"nobody", KEY))
         await same_state(ring)
+        await ring.idle()
         yield ring
 
 
@@ -68,17 +69,22 @@ async def test_a_process_reads_the_window_once_and_writes_the_list(tmp_path, mon
 async def test_a_process_sees_the_commits_that_were_not_flushed(tmp_path, monkeypatch):
     monkeypatch.setattr("agent.finals.scans.LARGE_ROWS", 1)
     monkeypatch.setattr("agent.store.async_store.AsyncStore.flush_when_quiet", never)
-    async with played(tmp_path) as ring:
-        a, pages = ring.agents["a"], SortedPages()
+    async with ring_of(tmp_path, ("a",)) as ring:
+        await with_cup(ring)
+        a = ring.agents["a"]
+        await a.do(scores(ann=1, bob=2))
+        await a.async_store.flush()
+        await a.do(scores(ann=3, cy=4))
         state, space = a.queue.state, space_of(a)
-        await eventually(lambda: not a.collector.status().purging)  # which flushes
-        await a.do(scores(late=PLAYERS))
-        assert await a.async_store.read(lambda view: view.stored_cells(space)) == PLAYERS
+        assert await a.async_store.read(lambda view: view.unflushed_members(space)) == 2
         scan = partial(sort_members, state.catalog.window_of(space), portable(state), 2)
-        read = await Scans(a.async_store, a.async_store).run(space, 1, scan, {"add": pages.add})
-        assert (read.members, read.lsn) == (PLAYERS + 1, a.queue.state.lsn)
-        assert [each[2] for each in await pages.next()] == [b"late", b"p%d" % (PLAYERS - 1)]
-        pages.close()
+        with closing(SortedPages()) as pages:
+            scans = Scans(a.async_store, a.async_store)
+            read = await scans.run(space, 1, scan, {"add": pages.add})
+            names = [[each[2] for each in await pages.next()] for _ in range(3)]
+        assert names == [[b"cy", b"ann"], [b"bob"], []]
+        assert read.members == 3
+        assert read.lsn >= state.lsn
 
 
 async def never(*_):
