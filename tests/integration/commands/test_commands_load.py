@@ -86,6 +86,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["results", "laps", "ann"],
             ["retract", "laps", "ann", "k2", "--dry-run"],
             ["erase", "eve", "--dry-run"],
+            ["purge"],
             ["status"],
             ["audit", "--background"],
             ["ring", "status"],
