@@ -203,12 +203,13 @@ async def test_an_unreachable_store_raises_the_alarm_and_blocks_no_write(tmp_pat
         (link := tmp_path / "blocked").symlink_to(tmp_path / "missing")
         (store / "_journal").rename(tmp_path / "journal")
         link.rename(store / "_journal")
+        earlier_log = agent.log.read_text()  # a slow start of the uploader drops pieces too
 
         async def has_dropped_pieces():
             nonlocal total
             await add(session, agent, ANN, 1)
             total += 1
-            return "backup_pieces_dropped" in agent.log.read_text()
+            return "backup_pieces_dropped" in agent.log.read_text().removeprefix(earlier_log)
 
         await eventually(has_dropped_pieces, poll_s=0.1)
         assert await metric(session, agent, ALARM) == 1
