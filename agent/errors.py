@@ -28,6 +28,7 @@ class EntryError:
     """Why one entry of a batch was refused.
 
     `index` counts from 0 in the request's own order. `field`, `text`: see Refused.
+    `definite` is false if the entry may have been stored.
     """
 
     index: int
@@ -35,6 +36,7 @@ class EntryError:
     text: str
     hint: str = ""
     field: str = ""
+    definite: bool = True
 
     @property
     def detail(self) -> str:

@@ -40,7 +40,7 @@ _board_entry_batch: Decoder[BoardEntryBatch] = Decoder(BoardEntryBatch)
 CounterBatch = Annotated[
     dict[Name, Amount], msgspec.Meta(min_length=1, max_length=BATCH_ENTRIES_MAX)
 ]
-"""Additions to several counters, by name: all are counted, or none."""
+"""Additions to several counters, by name."""
 
 _counter_batch: Decoder[dict[str, int | float]] = Decoder(CounterBatch)
 _raw_values: Decoder[dict[str, msgspec.Raw]] = Decoder(dict[str, msgspec.Raw])

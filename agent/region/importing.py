@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
@@ -70,8 +70,10 @@ async def import_rows(region: Region, rows: ImportRows) -> ImportReceipt:
             summary.add(outcome.summary)
         elif receipts and isinstance(outcome, Refused | Indefinite):
             summary.refused += refused_with(outcome, parts[shard].indexes)
-        else:
+        elif not isinstance(outcome, Refused):
             raise outcome
+    if outcomes and not receipts:  # the request is definite only if every shard's error is
+        raise cast("Refused", outcomes[0])
     summary.refused.sort(key=lambda error: error.index)
     position = ",".join(receipt.position for receipt in receipts)
     return ImportReceipt(summary, position, least_fresh([receipt.fresh for receipt in receipts]))
@@ -88,11 +90,17 @@ async def _import_here(region: Region, rows: ImportRows) -> ImportReceipt:
     for start in range(0, len(rows.entries), COMMIT_ROWS_MAX):
         end = start + COMMIT_ROWS_MAX
         board_entries = BoardEntries(rows.board, rows.entries[start:end], rows.indexes[start:end])
-        receipt = await region.queue.submit(
-            ImportResults(board_entries, rows.dry_run)
-            if rows.window is None
-            else ImportScores(board_entries, rows.dry_run, rows.window, rows.replace, rows.by)
-        )
+        try:
+            receipt = await region.queue.submit(
+                ImportResults(board_entries, rows.dry_run)
+                if rows.window is None
+                else ImportScores(board_entries, rows.dry_run, rows.window, rows.replace, rows.by)
+            )
+        except Refused as error:
+            if not start or rows.dry_run:
+                raise
+            detail = f"only some rows were imported: {error.detail}"
+            raise Indefinite(detail, hint="repeat the request") from None
         assert isinstance(receipt.answer, Imported)
         summary.add(receipt.answer)
         state = receipt.state

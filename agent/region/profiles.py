@@ -102,7 +102,10 @@ async def _set_here(
 
 def _failed(changes: Sequence[ProfileChange], error: Refused | Indefinite) -> list[EntryError]:
     hint = "resend this profile"
-    return [EntryError(change.position, error.code, error.detail, hint) for change in changes]
+    return [
+        EntryError(change.position, error.code, error.detail, hint, definite=error.definite)
+        for change in changes
+    ]
 
 
 class ProfileLookup:

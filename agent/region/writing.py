@@ -115,10 +115,10 @@ def _failure(
     if isinstance(first, Refused | NotReplicated):
         known = [
             each.errors
-            if isinstance(first, Refused) or isinstance(each, NotReplicated)
+            if isinstance(each, Refused | NotReplicated) and each.definite == first.definite
             else refused_with(each, _indexes(parts[shard]))
             for shard, each in outcomes.items()
-            if isinstance(each, Refused | NotReplicated)
+            if isinstance(each, Refused | Indefinite)
         ]
         first.errors = tuple(sorted(chain(*known), key=lambda each: each.index))
     return first
@@ -131,7 +131,10 @@ def refused_with(error: BaseException, places: Iterable[int]) -> list[EntryError
     if isinstance(error, Indefinite):
         hint = "retry with the same `key` and `at`; without a key, a retry may count twice"
         text = f"the entry may have been counted: {error.detail}"
-        return [by_index.get(at) or EntryError(at, error.code, text, hint) for at in places]
+        return [
+            by_index.get(at) or EntryError(at, error.code, text, hint, definite=False)
+            for at in places
+        ]
     code, text, hint = error.code, error.detail, error.hint
     if by_index:
         code, hint = "not_counted", "resend this entry without the rejected one"

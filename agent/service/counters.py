@@ -42,7 +42,8 @@ class CounterAnswer(msgspec.Struct):
 class CountersAnswer(msgspec.Struct):
     """The updated counters, in request order.
 
-    With `partial=true`, rejected increments are listed in `refused` and are null in `counters`.
+    With `partial=true`, or if only some shards accept their part, failed increments are listed in
+    `refused` and are null in `counters`. Resend one only if its error is `definite`.
     """
 
     position: str

@@ -118,7 +118,9 @@ class Sender:
         write.accept(response, call.region.url)
         if problems := response.get("refused"):
             error = min((refusal({**each, "errors": problems}) for each in problems), key=_priority)
-            error.definite = isinstance(error, RateLimited) or not isinstance(error, Unavailable)
+            # Older agents omit `definite`, so it is inferred from the code.
+            inferred = isinstance(error, RateLimited) or not isinstance(error, Unavailable)
+            error.definite = all(each.get("definite", inferred) for each in problems)
             call.failed(call.region, error, monotonic())
 
     async def send_queued(self, entries: Sequence[Entry]) -> list[Written | Refused]:

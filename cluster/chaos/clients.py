@@ -40,7 +40,7 @@ def entry_outcome(outcome: Outcome, document: Any, index: int) -> Outcome:
     if outcome is Outcome.OK:
         for problem in document.get("refused", ()):
             if problem["index"] == index:
-                return Outcome.REFUSED if problem["code"] == "not_counted" else Outcome.INDEFINITE
+                return Outcome.REFUSED if problem["definite"] else Outcome.INDEFINITE
     return outcome
 
 

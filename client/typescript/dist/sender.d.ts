@@ -1,4 +1,4 @@
-// Made by `make typescript` from 361229d6dbb1415b
+// Made by `make typescript` from 2dc20b9701fa7065
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
 import { type Transport } from "./transport.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 361229d6dbb1415b
+// Made by `make typescript` from 2dc20b9701fa7065
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, passes, refusal } from "./errors.js";
 import { nowMs } from "./regions.js";
@@ -140,6 +140,7 @@ function decisive(errors) {
     const error = errors
         .map((problem) => refusal({ ...problem, errors }))
         .reduce((first, each) => (priority(each) < priority(first) ? each : first));
-    error.problem.definite = error.code === "rate_limited" || !passes(error);
+    const inferred = error.code === "rate_limited" || !passes(error); // older agents omit `definite`
+    error.problem.definite = errors.every((each) => each.definite ?? inferred);
     return error;
 }

@@ -152,6 +152,7 @@ function decisive(errors: Schemas["EntryProblem"][]): Refused {
   const error = errors
     .map((problem) => refusal({ ...problem, errors }))
     .reduce((first, each) => (priority(each) < priority(first) ? each : first));
-  error.problem.definite = error.code === "rate_limited" || !passes(error);
+  const inferred = error.code === "rate_limited" || !passes(error); // older agents omit `definite`
+  error.problem.definite = errors.every((each) => each.definite ?? inferred);
   return error;
 }

@@ -53,6 +53,15 @@ test("an unknown outcome without a key is not replicated twice", async () => {
   assert.deepEqual([error.code, error.entries], ["busy", entries.slice(1)]);
 });
 
+test("entries without keys fail over only if all are definite", async () => {
+  const [ann, bob] = pairs.pop();
+  const [first, unsent, unknown] = [entry("hot", ann, 1), entry("hot", bob, 10), entry("hot", bob, 11)];
+  const write = (...entries) => new Client([halfDown, us], patient).write(entries, { ack: "replicated" });
+  const { entries, problem } = await failure(write(first, unsent, unknown));
+  assert.deepEqual([entries, problem.definite], [[unsent, unknown], false]);
+  assert.deepEqual(each(await write(first, unsent), "region"), [halfDown, us]);
+});
+
 test("without a region all entries are returned or queued", async () => {
   const entries = pairs.pop().map((member) => entry("xp", member, 1));
   const error = await failure(new Client(closed, { timeoutMs: 100 }).write(entries));

@@ -17,6 +17,7 @@ from tests.integration.fixtures.node_rig import needs_node, node
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PATIENT = {"timeout_s": 60, "after_s": 30}
+DEFINITE = {10: {"definite": True}, 11: {"definite": False}}
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -46,7 +47,10 @@ async def pairs(ring):
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def half_down(ring):
-    """The URL of `eu` as it responds if it stores the first entry of a batch, and no others."""
+    """The URL of `eu` as it responds if it stores the first entry of a batch, and no others.
+
+    The error of an entry has `definite` only if its amount is in DEFINITE, as older agents omit it.
+    """
 
     async def respond(request):
         problem = {"code": "busy", "detail": "shard 1 did not respond"}
@@ -57,7 +61,10 @@ async def half_down(ring):
             response = await sent.json()
         if sent.status == 200:
             response["entries"] += [None] * len(others)
-            response["refused"] = [problem | {"index": n + 1} for n in range(len(others))]
+            response["refused"] = [
+                problem | {"index": index} | DEFINITE.get(each["add"], {})
+                for index, each in enumerate(others, 1)
+            ]
         return web.json_response(response, status=sent.status)
 
     async with aiohttp.ClientSession() as session, RawTestServer(respond) as server:
@@ -128,6 +135,18 @@ async def test_an_unknown_outcome_without_a_key_is_not_replicated_twice(ring, pa
     assert (raised.value.entries, raised.value.definite) == (entries[1:], False)
 
 
+async def test_entries_without_keys_fail_over_only_if_all_are_definite(ring, pairs, half_down):
+    (ann, bob), urls = pairs.pop(), [half_down, ring["us"].url]
+    first, unsent = Entry("hot", ann, add=1), Entry("hot", bob, add=10)
+    unknown = Entry("hot", bob, add=11)
+    async with AsyncClient(urls, **PATIENT) as game:
+        with pytest.raises(Busy) as raised:
+            await game.write(first, unsent, unknown, ack="replicated")
+        assert (raised.value.entries, raised.value.definite) == ((unsent, unknown), False)
+    async with AsyncClient(urls, **PATIENT) as game:
+        assert [each.region for each in await game.write(first, unsent, ack="replicated")] == urls
+
+
 async def test_without_a_region_all_entries_are_returned_or_queued(ring, pairs, tmp_path):
     (ann, bob), closed = pairs.pop(), f"http://127.0.0.1:{free_port()}"
     entries = Entry("xp", ann, add=1), Entry("likes", bob, actor="cy")
@@ -149,4 +168,4 @@ async def test_without_a_region_all_entries_are_returned_or_queued(ring, pairs, 
 @needs_node
 async def test_typescript(ring, pairs, half_down):
     urls = ring["eu"].url, ring["us"].url, half_down, f"http://127.0.0.1:{free_port()}"
-    await node("test/batches.test.js", *urls, json.dumps([pairs.pop() for _ in range(5)]))
+    await node("test/batches.test.js", *urls, json.dumps([pairs.pop() for _ in range(6)]))
