@@ -38,6 +38,7 @@ class Contexts:
     """One version of the files. `expiry_s` has the Unix expiry time of each, by setting name."""
 
     client: ssl.SSLContext
+    any_name: ssl.SSLContext
     server: ssl.SSLContext | None
     expiry_s: dict[str, float]
 
@@ -100,10 +101,16 @@ class Tls:
         events = "tls_reloaded", "tls_files_unusable"
         self._files = Reloading(paths, lambda: _load(settings) if paths else None, events)
 
-    def client(self) -> ssl.SSLContext | None:
-        """The context for calls to other agents, or None to use the system's defaults."""
+    def client(self, *, any_name: bool = False) -> ssl.SSLContext | None:
+        """The context for calls to other agents, or None to use the system's defaults.
+
+        Args:
+            any_name: check only a certificate's issuer and validity, for an agent on this machine.
+        """
         contexts = self._files.current()
-        return contexts.client if contexts else None
+        if contexts is None:
+            return None
+        return contexts.any_name if any_name else contexts.client
 
     def server(self) -> ssl.SSLContext | None:
         """The context for incoming connections, or None if this agent has no certificate."""
@@ -169,15 +176,16 @@ def _der(certificates: list[x509.Certificate]) -> bytes:
 def _load(settings: TlsSection) -> Contexts:
     authorities = read_certificates(settings.ca_file, "tls.ca_file") if settings.ca_file else []
     client, server, expiry_s = client_context(authorities), None, {}
-    chain = []
+    any_name, chain = client, []
     if settings.cert_file and settings.key_file:
         chain = read_certificates(settings.cert_file, "tls.cert_file")
         _check_purposes(chain, settings)
         expiry_s["cert_file"] = min(each.not_valid_after_utc for each in chain).timestamp()
-        server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        server, any_name = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), client_context(authorities)
+        any_name.check_hostname = False
         with _key_errors(settings):
             read_limited(settings.key_file)  # OpenSSL has no limit
-            for context in (server, client):
+            for context in (server, client, any_name):
                 context.load_cert_chain(settings.cert_file, settings.key_file, _reject_password)
         if settings.mutual:
             # Optional in the handshake, because clients share the port with peers.
@@ -189,7 +197,7 @@ def _load(settings: TlsSection) -> Contexts:
         issuers = [ca for ca in authorities if chain and ca.subject == chain[-1].issuer]
         expiry = max(ca.not_valid_after_utc for ca in issuers or authorities)
         expiry_s["ca_file"] = expiry.timestamp()
-    return Contexts(client, server, expiry_s)
+    return Contexts(client, any_name, server, expiry_s)
 
 
 def _check_purposes(chain: list[x509.Certificate], settings: TlsSection) -> None:

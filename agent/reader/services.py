@@ -17,6 +17,7 @@ from agent.node import physical_ms
 from agent.ranks.client import RankClient
 from agent.ranks.keys import Watermark, watermark_in
 from agent.ranks.rank_store import RankStore
+from agent.reader.agent_search import AgentSearch
 from agent.region.merged_ranks import region_ranks
 from agent.region.profiles import ProfileLookup
 from agent.region.reader_policy import PolicyFollower, PolicyVersion
@@ -87,7 +88,8 @@ def reader_services(stack: AsyncExitStack, config: Config) -> ReaderServices:
     stack.push_async_callback(store.close)
     shards = Shards(config, secrets.current, is_reader=True)
     stack.push_async_callback(shards.close)
-    follower, poller = PolicyFollower(shards, physical_ms), WatermarkPoller(store.reads)
+    follower = PolicyFollower(shards, physical_ms, AgentSearch(config, shards).run)
+    poller = WatermarkPoller(store.reads)
     ranks = region_ranks(shards, config, store, None, poller)
     return ReaderServices(
         config=config,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from operator import is_not
@@ -115,10 +115,15 @@ class PolicyFollower:
 
     heard_ms: when shard 0 last responded; None until it has.
     tokens_digest: of shard 0's tokens; None until it has responded, or if it is older than 0.7.0.
+
+    Args:
+        search: finds shard 0; called at the start and after each failure.
     """
 
-    def __init__(self, shards: Shards, machine_ms: Callable[[], int]) -> None:
-        self._shards, self._machine_ms = shards, machine_ms
+    def __init__(
+        self, shards: Shards, machine_ms: Callable[[], int], search: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._shards, self._machine_ms, self._search = shards, machine_ms, search
         self.version = PolicyVersion()
         self.heard_ms: int | None = None
         self.tokens_digest: str | None = None
@@ -149,6 +154,8 @@ class PolicyFollower:
         return requests
 
     async def _turn(self) -> float:
+        if self.heard_ms is None or self.loop.error:
+            await self._search()
         await self._fetch(waits=True)
         return 0.0
 

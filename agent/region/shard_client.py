@@ -128,6 +128,8 @@ class Shards:
 
     own: the shard of this process; NO_SHARD in a reader. count: the number of shards.
     silent: the addresses that calls skip; the caller runs `silent.run()`.
+    machines: the URLs of the machines at which shards are called.
+    own_host: an address of this machine, at which a certificate may have any name.
 
     Args:
         config: of this process; None for the only shard.
@@ -144,15 +146,16 @@ class Shards:
         is_reader: bool = False,
     ) -> None:
         self.own, self.count = 0, 1
-        self._machines: Sequence[str] = ()
+        self.machines: Sequence[str] = ()
+        self.own_host: str | None = None
         self._reached: dict[int, str] = {}
         self._listening: dict[str, str] = {}
         if config is not None:
             self.own, self.count = NO_SHARD if is_reader else config.served[0], config.ring.shards
-            self._machines, self._advertised = config.ring.machines, config.advertise
+            self.machines, self._advertised = config.ring.machines, config.advertise
             self._region, self._ring = config.agent.region, config.ring.name
             if is_reader:
-                self._machines = self._machines or (config.advertise,)
+                self.machines = self.machines or (config.advertise,)
             else:
                 self._listening = {
                     self._local_url(shard): url_of(
@@ -201,8 +204,8 @@ class Shards:
         # This machine comes first, as the shard may be back; a closed port fails at once.
         urls = [] if self.own == NO_SHARD else [self._local_url(shard)]
         if shard != self.own and not local:
-            urls += [self._reached[shard]] if shard in self._reached else []
-            urls += (url_of(machine, shard) for machine in self._machines)
+            others = (url_of(machine, shard) for machine in self.machines)
+            urls += sorted(others, key=lambda url: url != self._reached.get(shard))
         return [url for url in dict.fromkeys(urls) if url not in self.silent]
 
     def reached(self, shard: int, url: str) -> None:
@@ -253,6 +256,13 @@ class Shards:
                 with suppress(Unavailable):
                     return _result(*await self._send_batch(shard, name, (request,), (url,)))
             raise
+
+    async def probe(self, shard: int, name: str, machine: str) -> None:
+        """Send an empty batch of calls; raises Unavailable unless a machine runs that shard."""
+        try:
+            await self._send_batch(shard, name, (), (url_of(machine, shard),))
+        except (Indefinite, msgspec.DecodeError) as error:
+            raise Unavailable("busy", f"shard {shard} is not at {machine}: {error}") from None
 
     async def _send_calls(
         self, subject: tuple[int, str], calls: Sequence[tuple[bytes, float]]
@@ -357,11 +367,12 @@ class Shards:
                 cookie_jar=aiohttp.DummyCookieJar(),
                 auto_decompress=False,
             )
+        target = URL(self._listening.get(url, url) + path, encoded=True)
         return self._session.request(
             method,
-            URL(self._listening.get(url, url) + path, encoded=True),
+            target,
             allow_redirects=False,
-            ssl=self._tls.client() or True,
+            ssl=self._tls.client(any_name=target.host == self.own_host) or True,
             **options,
         )
 
