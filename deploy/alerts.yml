@@ -46,6 +46,10 @@ groups:
         expr: max without (process) (tallyring_reader_tokens_differ) == 1
         for: 5m
         labels: {severity: warning}
+      - alert: TallyringReaderStale
+        expr: max without (process) (tallyring_reader_stale_shards) > 0
+        for: 1m
+        labels: {severity: warning}
       - alert: TallyringQueueLong
         expr: tallyring_queue_waiting > 50000
         for: 1m

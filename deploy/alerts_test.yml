@@ -20,6 +20,7 @@ tests:
       - {series: 'tallyring_request_duration_seconds_bucket{instance="eu", le="+Inf", method="GET", route="/v1/boards/{board}/entries/{member}"}', values: 0+100x90}
       - {series: 'tallyring_reader_definitions_age_seconds{instance="eu", process="0"}', values: 0+60x90}
       - {series: 'tallyring_reader_tokens_differ{instance="eu", process="0"}', values: 1x90}
+      - {series: 'tallyring_reader_stale_shards{instance="eu", process="0"}', values: 1x90}
       - {series: 'tallyring_queue_waiting{instance="eu"}', values: 60000x90}
       - {series: 'tallyring_projection_behind_seconds{instance="eu"}', values: 6x90}
       - {series: 'tallyring_projection_phase{instance="eu", phase="following"}', values: 0x90}
@@ -49,6 +50,7 @@ tests:
       - {alertname: TallyringSlowReads, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringReaderDetached, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringReaderTokensDiffer, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
+      - {alertname: TallyringReaderStale, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringQueueLong, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringRanksOld, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
       - {alertname: TallyringRanksNotServed, eval_time: 80m, exp_alerts: [{exp_labels: {instance: eu, severity: warning}}]}
@@ -79,6 +81,7 @@ tests:
       - {series: 'tallyring_request_duration_seconds_bucket{instance="us", le="+Inf", method="GET", route="/v1/boards/{board}/entries/{member}"}', values: 0+100x90}
       - {series: 'tallyring_reader_definitions_age_seconds{instance="us", process="0"}', values: 1x90}
       - {series: 'tallyring_reader_tokens_differ{instance="us", process="0"}', values: 0x90}
+      - {series: 'tallyring_reader_stale_shards{instance="us", process="0"}', values: 0x90}
       - {series: 'tallyring_projection_phase{instance="us", phase="following"}', values: 0x90}
       - {series: 'tallyring_projection_phase{instance="us", phase="waiting"}', values: 1x90}
       - {series: 'tallyring_peer_state{instance="us", peer="eu", state="down"}', values: 0x90}
@@ -100,6 +103,7 @@ tests:
       - {alertname: TallyringSlowReads, eval_time: 80m}
       - {alertname: TallyringReaderDetached, eval_time: 80m}
       - {alertname: TallyringReaderTokensDiffer, eval_time: 80m}
+      - {alertname: TallyringReaderStale, eval_time: 80m}
       - {alertname: TallyringQueueLong, eval_time: 80m}
       - {alertname: TallyringRanksOld, eval_time: 80m}
       - {alertname: TallyringRanksNotServed, eval_time: 80m}

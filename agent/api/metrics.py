@@ -39,6 +39,7 @@ class ServerSources:
         self.services = frontend.services
         self.counts = frontend.services.counts
         self.live = frontend.live
+        self.staleness = frontend.staleness
         self.player_reads = frontend.player_reads
 
 

@@ -66,6 +66,11 @@ READER_METRICS: tuple[Metric[ReaderSources], ...] = (
         "1 if a reader's tokens differ from shard 0's; absent while those are unknown.",
         _tokens_differ,
     ),
+    gauge(
+        "reader_stale_shards",
+        "Shards whose ranks a reader marks as stale.",
+        lambda of: len(of.staleness.shards),
+    ),
     gauge("process_up", "1 if this process of a reader is running.", lambda _of: 1.0),
 )
 
@@ -107,7 +112,7 @@ class ReaderSite:
         is_empty = self._services.follower.heard_ms is None
         is_forwarded = route.adapter is forward or route.scope == "submit"
         if is_empty and not is_forwarded and route.tag.name != "agent":
-            hint = "check that shard 0 is running at ring.machines, and use another URL meanwhile"
+            hint = "check shard 0 and this reader's log, and use another URL meanwhile"
             raise Unavailable("busy", "this reader has not loaded the definitions yet", hint=hint)
 
     async def _ready(self, call: RankCall) -> Response:

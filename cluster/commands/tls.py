@@ -73,6 +73,9 @@ def init(agents: tuple[str, ...], folder: Path, days: int, renew: bool) -> None:
     for setting, file in (("cert", f"{first}.pem"), ("key", f"{first}.key"), ("ca", "ca.pem")):
         path = json.dumps(str(folder.absolute() / file), ensure_ascii=False)
         click.echo(f"{setting}_file = {path}")
+    if renew:
+        say("\nAgents and readers load replaced files without a restart. A proxy does not:")
+        say("after copying the files, run `nginx -s reload` or `caddy reload --force`.")
 
 
 def _hosts_by_name(agents: tuple[str, ...], folder: Path, *, renew: bool) -> dict[str, list[str]]:
