@@ -5,6 +5,7 @@ import ssl
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from itertools import count, starmap
 
 import aiohttp
 import msgspec
@@ -13,6 +14,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from agent.api.http.problem import Problem
+from agent.config import GossipSection
 from cluster.local_ring.agent import free_port
 from tests.integration.docs.test_docs_install import get
 from tests.integration.fixtures.command_rig import Cli
@@ -22,18 +24,27 @@ from tests.waiting import eventually
 
 TOP, LIVE = "/v1/boards/cup/entries", "/v1/boards/cup/live"
 READS = (("POST", "/v1/ranks"), ("GET", TOP))
+LIKE = "/v1/boards/cup/actors/song/ann"
+WRITES = (("POST", TOP), ("PUT", LIKE), ("DELETE", LIKE))
+SERVERS = "agent", "reader", "receiver"
+REPLICATED_S = GossipSection().replicated_s
 
 
 class Region:
-    """Stand-ins for an agent and a reader, which respond with their name and the request body."""
+    """Stand-ins for a region's servers, which respond with their name and the request body."""
 
     def __init__(self, session):
         self.session, self.port = session, free_port()
         self.url = f"https://127.0.0.1:{self.port}"
-        self.faults = {}
-        self.servers = {n: RawTestServer(partial(self.serve, n)) for n in ("agent", "reader")}
+        self.faults, self.writes = {}, []
+        self.servers = {name: RawTestServer(partial(self.serve, name)) for name in SERVERS}
 
     async def serve(self, name, request):
+        if "write" in request.query:
+            self.writes.append((request.query["write"], name))
+            if self.faults.get(name) == "crashing":
+                request.transport.abort()
+            await asyncio.sleep(REPLICATED_S if "ack" in request.query else 0)
         while self.faults.get(name) == "hung":  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         if self.faults.get(name) == "unready":
@@ -44,7 +55,10 @@ class Region:
             while True:
                 await stream.write(f"{name}\n".encode())
                 await asyncio.sleep(1)
-        return web.Response(text=name + await request.text())
+        response = web.Response(text=name + await request.text())
+        if request.path == "/healthz":
+            response.force_close()
+        return response
 
     async def served_by(self, method, path):
         """The server's name, or the status of an error."""
@@ -59,7 +73,7 @@ class Region:
 
 
 @asynccontextmanager
-async def region_behind(program, folder, site=None):
+async def region_behind(program, folder, site=None, *, has_receiver=False):
     await Cli().says("tls", "init", "eu", "--dir", folder)
     tls = ssl.create_default_context(cafile=folder / "ca.pem")
     async with AsyncExitStack() as stack:
@@ -69,6 +83,7 @@ async def region_behind(program, folder, site=None):
         ports = {
             f"{name}_port": (await stack.enter_async_context(server)).port
             for name, server in region.servers.items()
+            if has_receiver or name != "receiver"
         }
         stack.enter_context(
             reverse_proxy(program, folder / "eu", port=region.port, site=site, **ports)
@@ -95,6 +110,51 @@ async def test_agent_serves_the_reads_of_a_failed_reader(program, fault, tmp_pat
         if fault == "unready":
             del region.faults["reader"]
             await eventually(partial(region.served_by, "GET", TOP), equals="reader", poll_s=0.2)
+
+
+@pytest.mark.parametrize("program", ALL_BUILDS)
+@pytest.mark.parametrize("fault", ["stopped", "crashing", "hung"])
+async def test_failed_receiver_is_bypassed_and_no_write_is_sent_twice(program, fault, tmp_path):
+    async with region_behind(program, tmp_path, has_receiver=True) as region:
+        numbers = count()
+
+        def write_each():
+            writes = [(method, f"{path}?write={next(numbers)}") for method, path in WRITES]
+            return asyncio.gather(*starmap(region.served_by, writes))
+
+        if fault == "stopped":  # with no connection left open, on which a write could still be sent
+            await region.servers["receiver"].close()
+        else:
+            await eventually(write_each, equals=["receiver"] * 3, poll_s=0.2)
+        region.faults["receiver"] = fault
+        first = await write_each()
+        if fault == "hung":
+            assert first == [504] * 3
+        elif fault == "crashing":
+            assert 502 in first
+            await region.servers["receiver"].close()
+        elif program != "caddy-debian":  # it cannot repeat a body, so it needs a health check
+            assert first == ["agent"] * 3
+        await eventually(write_each, equals=["agent"] * 3, poll_s=0.2)
+        assert len(dict(region.writes)) == len(region.writes), region.writes
+
+
+@pytest.mark.parametrize("program", NGINX_BUILDS)
+@pytest.mark.parametrize("has_receiver", [False, True])
+async def test_write_that_fails_at_the_agent_affects_no_other(program, has_receiver, tmp_path):
+    async with region_behind(program, tmp_path, has_receiver=has_receiver) as region:
+        await region.servers["receiver"].close()
+        region.faults["agent"] = "crashing"  # on requests with `write`
+        for method, path in WRITES:
+            assert await region.served_by("POST", TOP) == "agent"
+            assert await region.served_by(method, f"{path}?write={method}") == 502
+        assert region.writes == [(method, "agent") for method, _ in WRITES]
+
+
+@pytest.mark.parametrize("program", ALL_BUILDS)
+async def test_write_may_wait_for_replication(program, tmp_path):
+    async with region_behind(program, tmp_path, has_receiver=True) as region:
+        assert await region.served_by("POST", f"{TOP}?write=1&ack=replicated") == "receiver"
 
 
 @pytest.mark.parametrize("program", ALL_BUILDS)
