@@ -68,6 +68,7 @@ class Gossip:
                 for url in [url for url in running if url not in self._peers.links]:
                     running.pop(url).cancel()
                 self._make_due()
+                await self._seeds.note_owners(self._queue.state.ring)
                 await self._check_own_state()
                 self._new_links.clear()
                 pause_s = schedule.jittered(self._settings.interval_s, self._random)

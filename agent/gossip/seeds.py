@@ -10,6 +10,7 @@ import asyncio
 import socket
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -17,7 +18,9 @@ import msgspec
 from agent.config import Config
 from agent.replica.membership import Ring
 
-REPORTS_FILE = "seeds.json"
+REPORTS_FILE, OWNERS_FILE = "seeds.json", "seed-agents.json"
+
+Stored = TypeVar("Stored")
 
 
 class ShardReport(msgspec.Struct, frozen=True):
@@ -47,21 +50,33 @@ class Seeds:
         self.reached: dict[str, str] = {}
         # Stored, because a restart may coincide with the loss of the only shards that know.
         self._file = config.agent.data_dir / REPORTS_FILE
-        self._reports = _read_reports(self._file)
+        self._reports = _read(self._file, dict[int, ShardReport])
+        # By seed, the agent that has advertised it. The ring keeps only an agent's newest URL.
+        self._owners_file = config.agent.data_dir / OWNERS_FILE
+        self._owners = _read(self._owners_file, dict[str, str])
         self.without_shard = self._without_shard()
 
     def awaited(self, ring: Ring) -> list[str]:
         """Return the seeds that may be agents missing from `ring`.
 
-        Joining, catching up and certification wait for them. A known agent's URL is not among them:
-        that agent is awaited by name, unless an operator has excluded or removed it. A region that
-        only other shards know counts too.
+        Joining, catching up and certification wait for them. A known agent's present or former URL
+        is not among them: that agent is awaited by name, unless an operator has excluded or removed
+        it. A region that only other shards know counts too.
         """
         peer_urls = {agent.url for agent in ring.agents.values() if agent.name != self._config.name}
         urls = self.urls - self.without_shard
         if peer_urls:
             urls -= {*peer_urls, *self.reached, *self.own_urls, *ring.former_urls()}
+            urls -= {url for url, name in self._owners.items() if name in ring.agents}
         return sorted(urls | self._in_unknown_regions(ring))
+
+    async def note_owners(self, ring: Ring) -> None:
+        """Remember which seeds are the URLs of known agents, in case those agents move."""
+        seeds = {seed.rstrip("/") for seed in self._config.ring.seeds}
+        owners = {agent.url: agent.name for agent in ring.agents.values() if agent.url in seeds}
+        if not owners.items() <= self._owners.items():
+            self._owners |= owners
+            await asyncio.to_thread(_write, self._owners_file, msgspec.json.encode(self._owners))
 
     async def note_report(self, shard: int, report: ShardReport) -> None:
         """Record another shard's report. A seed that it no longer identifies keeps its entry."""
@@ -71,7 +86,7 @@ class Seeds:
         if report != previous:
             self._reports[shard] = report
             self.without_shard = self._without_shard()
-            await asyncio.to_thread(_write_reports, self._file, msgspec.json.encode(self._reports))
+            await asyncio.to_thread(_write, self._file, msgspec.json.encode(self._reports))
 
     def _without_shard(self) -> set[str]:
         claims = {claim for report in self._reports.values() for claim in report.runs_shard.items()}
@@ -94,16 +109,16 @@ class Seeds:
             self.urls.discard(url)
 
 
-def _read_reports(file: Path) -> dict[int, ShardReport]:
+def _read(file: Path, kind: type[Stored]) -> Stored:
     try:
-        return msgspec.json.decode(file.read_bytes(), type=dict[int, ShardReport])
+        return msgspec.json.decode(file.read_bytes(), type=kind)
     except (OSError, msgspec.DecodeError):
-        return {}
+        return kind()
 
 
-def _write_reports(file: Path, content: bytes) -> None:
+def _write(file: Path, content: bytes) -> None:
     temp_file = file.with_suffix(".new")
-    with suppress(OSError):  # without the file, a restarted shard waits for the reports again
+    with suppress(OSError):  # without the file, a restarted shard waits for those seeds again
         temp_file.write_bytes(content)
         temp_file.replace(file)
 

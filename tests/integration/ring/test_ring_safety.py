@@ -7,6 +7,8 @@ import pytest
 
 from agent.boards.windows.zones import zone_of
 from agent.gossip import zone_check
+from agent.gossip.seeds import OWNERS_FILE
+from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import SHARDS, LocalRing
 from tests.integration.fixtures.gossip_rig import running
 from tests.integration.fixtures.local_ring_rig import all_met, refused_start
@@ -104,6 +106,28 @@ async def test_agent_with_peers_waits_for_an_unknown_seed():
         assert await regions.metric("b", "tallyring_finals_certified_total") == 0
         await regions.start("c")
         assert (await final(regions, "b"))["certificate"]["agents"] == ["a", "b", "c"]
+
+
+async def test_former_url_of_a_known_agent_blocks_nothing():
+    async with stopped_agents("a", "b") as regions:
+        ring = regions.ring
+        for name in "ab":
+            await regions.start(name)
+        await regions.define("b", rule="sum", windows=DAYS)
+        await regions.write("b", "b", member="ann", add=1)
+        await eventually(lambda: [*ring["b"].data_dir.rglob(OWNERS_FILE)])
+        for name in "ab":
+            await ring.stop(name)
+        former_url, ring["a"].port = ring["a"].url, free_port(count=ring["a"].shards)
+        ring.change("a", "agent", "listen", f"127.0.0.1:{ring['a'].port}")
+        ring.change("a", "ring", "advertise", ring["a"].url)
+        for name in "ab":
+            await regions.start(name)
+        assert ring["b"].settings["ring"]["seeds"] == [former_url]
+        await regions.set_clock(CLOSED)
+        assert (await final(regions, "b"))["certificate"]["agents"] == ["a", "b"]
+        _, status = await regions.ask("b", "GET", "/v1/ring")
+        assert status["alarms"] == []
 
 
 @pytest.mark.parametrize(("rule", "revise"), [("sum", True), ("best", False)])
