@@ -281,6 +281,7 @@ def assemble(
     ]
     loops: dict[str, Loop] = {
         "writer": queue.watch,
+        "stalls": queue.watch_stalls,
         "readers": async_store.watch,
         "samples": partial(take_samples, services),
         "projector": partial(_project_once_joined, peers, projector),
@@ -335,6 +336,7 @@ def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | N
         client=rank_store.writes,
         now_ms=peers.now_ms,
         board_now_ms=clock.now_ms if clock else None,
+        is_behind_peers=peers.is_behind,
     )
 
 

@@ -95,6 +95,8 @@ class ExchangeClient:
             link.ahead = merges
         else:
             await self._merge(link, merges, waits_for)
+        if reply.chunks:
+            peers.backlogs.record(link.name, reply.chunks[-1], self._read_to(link) or 0, start_s)
         sent = len(exchange.rows_in(request.push))
         received = sum(len(chunk.rows) for chunk in reply.chunks)
         logger.debug("exchange_made", peer=link.name, rows_sent=sent, rows_received=received)
@@ -127,8 +129,12 @@ class ExchangeClient:
         """Commit chunks in order, one at a time, so that local writes can run between them."""
         for merge in merges:
             can_wait = link.receiving.can_wait(asyncio.get_running_loop().time())
-            if not await commit_merge(self._peers.queue, merge, can_wait=can_wait):
-                return
+            link.is_merging = True
+            try:
+                if not await commit_merge(self._peers.queue, merge, can_wait=can_wait):
+                    return
+            finally:
+                link.is_merging = False
             link.receiving.advance(merge.chunk, asyncio.get_running_loop().time(), waits_for)
             if merge.chunk.head and merge.vv is not None:
                 link.log_read = link.log

@@ -57,6 +57,7 @@ class PeerConnection(Endpoint):
     clock_offset_ms: its clock minus the local clock, as of the last exchange.
     receiving, sending: this agent's progress through its log, and the reverse.
     chunks, ahead: how many chunks to request next, and those to merge during that request.
+    is_merging: its reply waits for the local writer, which is no sign of the peer's failure.
     reachable: set when it calls, or responds to a probe.
     pulled_from, pulls_until: where its last pull of the local log started, and the time until which
         pushes are suspended.
@@ -80,6 +81,7 @@ class PeerConnection(Endpoint):
     sending: Transfer = field(default_factory=Transfer)
     chunks: int = 1
     ahead: Sequence[Merge] = ()
+    is_merging: bool = False
     reachable: asyncio.Event = field(default_factory=asyncio.Event)
     pulled_from: int = 0
     pulls_until: float = 0.0
@@ -116,6 +118,8 @@ class PeerConnection(Endpoint):
     @property
     def state(self) -> str:
         """ "ok"; "suspect" after 5 s, and "down" after 30 s without a successful exchange."""
+        if self.is_merging:
+            return "ok"
         now = asyncio.get_running_loop().time()
         idle_s = now - (self.began if self.last_success is None else self.last_success)
         return "down" if idle_s > DOWN_S else "suspect" if idle_s > SUSPECT_S else "ok"

@@ -18,6 +18,7 @@ from agent.config import Config
 from agent.crdt.cell import Key
 from agent.crdt.member_status import Status
 from agent.errors import Conflict, ExchangeRefused, Forbidden
+from agent.gossip.backlogs import Backlogs
 from agent.gossip.incidents import AlarmName, Incidents, Restarts
 from agent.gossip.peer_connection import DOWN_S, Joiner, PeerConnection
 from agent.gossip.ring_secret import Secrets
@@ -97,6 +98,7 @@ class Peers:
         self._restarts.check(config.name, [ms / 1_000 for ms in starts_ms])
         self.joining: dict[str, Joiner] = {}
         self.seeds = Seeds(config)
+        self.backlogs = Backlogs(config.gossip.request_timeout_s)
         self.joined = asyncio.Event()  # see agent/startup/joining.py
         self.joined.set()
         # By peer: the process that last reported its time zones, and those that differ here.
@@ -321,6 +323,13 @@ class Peers:
     def unread(self) -> list[str]:
         """The peers or seeds that a new or restored agent awaits; see `State.awaited`."""
         return self.state.awaited(self.logs_read(), self.awaited_seeds())
+
+    def is_behind(self) -> bool:
+        """Whether this agent cannot store its peers' writes, or has yet to catch up with them."""
+        if self.queue.refusing:
+            self.backlogs.restart()
+            return bool(self.others())
+        return self.backlogs.remain({name: self.link_of(name) for name in self._peer_names()})
 
     def awaited_seeds(self) -> list[str]:
         """The seeds that must respond before this agent certifies final standings."""

@@ -40,6 +40,8 @@ class ConditionalWriter:
 
     Raises `WatermarkMismatch` if Redis has a different watermark. After RedisError or OSError
     the change may or may not have been applied, so the caller must reread the watermark.
+
+    is_stale: whether changes mark the ranks as stale.
     """
 
     def __init__(
@@ -56,6 +58,7 @@ class ConditionalWriter:
         self._on_move = on_move
         self._watermark: Watermark | None = None
         self.in_full_rebuild = False
+        self.is_stale = False
         self.changes = 0
 
     @property
@@ -70,8 +73,8 @@ class ConditionalWriter:
 
     def next(self) -> Watermark:
         """The watermark after one more change, with the same LSN."""
-        batch = self.watermark.batch + 1
-        return replace(self.watermark, batch=batch, lease_until_ms=self.lease_until_ms())
+        batch, until_ms = self.watermark.batch + 1, self.lease_until_ms()
+        return replace(self.watermark, batch=batch, lease_until_ms=until_ms, is_stale=self.is_stale)
 
     async def read_watermarks(self) -> tuple[Fields, Fields]:
         """Read the live watermark and the watermark of a full rebuild."""
@@ -192,8 +195,9 @@ class ConditionalWriter:
             watermark = watermark_in(fields)
             if watermark is None or watermark.claim != claim:
                 return False
+            released = replace(watermark, batch=watermark.batch + 1, lease_until_ms=0)
             change = Change()
-            change.fields(key, {"lease_until_ms": "0", "batch": str(watermark.batch + 1)})
+            change.fields(key, released.steps_of())
             if await change.apply(self.client, {key: watermark.guard()}):
                 return True
         return False

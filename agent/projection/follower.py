@@ -307,6 +307,7 @@ async def _start_at_head(parts: Parts, claim: Claim) -> tuple[_Start, Watermark]
         as_of=state.as_of(now_ms),
         lease_until_ms=parts.writer.lease_until_ms(),
         tenure=secrets.token_hex(8),
+        is_stale=parts.writer.is_stale,
     )
 
 

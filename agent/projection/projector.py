@@ -105,6 +105,7 @@ class Projector:
     """Projects the log into Redis. `run` is its loop; other methods may be called while it runs.
 
     board_now_ms: the board clock, by which windows begin and end; defaults to the system clock.
+    is_behind_peers: whether the log lacks writes of peers that respond, which makes ranks stale.
     """
 
     def __init__(
@@ -116,7 +117,9 @@ class Projector:
         now_ms: Callable[[], int],
         *,
         board_now_ms: Callable[[], int] | None = None,
+        is_behind_peers: Callable[[], bool] = bool,
     ) -> None:
+        self._is_behind_peers = is_behind_peers
         self._config = config
         self._client = client
         lease_s = config.projection.lease_s
@@ -359,6 +362,7 @@ class Projector:
     async def _run(self) -> NoReturn:
         loop = asyncio.get_running_loop()
         backoff_s = BACKOFF_MIN_S
+        self._writer.is_stale = self._is_behind_peers()
         while True:
             began_s = loop.time()
             try:
@@ -373,6 +377,7 @@ class Projector:
                     logger.warning("projection_clock_went_back")
             except (RedisError, OSError) as error:
                 self._parts.counts.failures += 1
+                self._writer.is_stale = True  # a full Redis accepts a retry's first changes
                 self._enter(Phase.DOWN, explain(error))
                 self._lease_timer.forget()
                 if loop.time() - began_s > BACKOFF_MAX_S:  # this is a new outage
@@ -410,6 +415,7 @@ class Projector:
                 self._follower = await rebuild(self._parts, live, progress, claim)
             case Wait(watermark, rebuilding, reason):
                 self._follower, self._holder_watermark = None, None if rebuilding else watermark
+                self._writer.is_stale = self._is_behind_peers()
                 self._enter(Phase.WAITING, reason)
                 if self._pace.due():
                     await self._check_server()
@@ -468,12 +474,21 @@ class Projector:
         """Project the next part of the log; returns whether it reached the head."""
         self._pace.begin()
         since_s, self._behind_since_s = self._behind_since_s, None
+        is_behind_peers = self._is_behind_peers()  # first, so that the read includes their writes
+        self._writer.is_stale |= is_behind_peers
         head = False
         try:
             head = await follower.catch_up()
         finally:
             if not head:
                 self._behind_since_s = since_s or self._behind_since_s
+        if (
+            self._writer.is_stale
+            and head
+            and not (is_behind_peers or follower.windows.rebuild_queue.serves_stale)
+        ):
+            self._writer.is_stale = False
+            self.recheck()
         return head
 
     async def _check_server(self) -> None:

@@ -213,7 +213,8 @@ class Watermark:
     batch: from a random number after each rebuild, so that a delayed duplicate of an earlier change
     never matches. lease_until_ms: other agents only see that it moves (`LeaseTimer`), or that 0
     releases the lease. has_profiles: the hash of profiles should exist; a separate key could be
-    evicted together with it.
+    evicted together with it. is_stale: the owner knows that the ranks lack writes. It is stored as
+    the `batch` to which it applies, so that it lapses when an older agent moves the watermark.
     """
 
     claim: Claim
@@ -225,6 +226,7 @@ class Watermark:
     code: int = CODE_VERSION
     tenure: str = ""
     has_profiles: bool = False
+    is_stale: bool = False
 
     def guard(self) -> Guard:
         """The fields that a change compares first."""
@@ -239,6 +241,7 @@ class Watermark:
             "batch": str(self.batch),
             "lease_until_ms": str(self.lease_until_ms),
             **({"profiles": "1"} if self.has_profiles else {}),
+            **({"stale": str(self.batch)} if self.is_stale else {}),
         }
 
     def includes(self) -> dict[str, str]:
@@ -304,6 +307,7 @@ def watermark_in(fields: Fields) -> Watermark | None:
             code=int(text["code"]),
             tenure=text.get(TENURE, ""),  # older versions did not write it
             has_profiles="profiles" in text,
+            is_stale=text.get("stale") == text["batch"],
         )
     except (KeyError, ValueError, AttributeError):
         return None

@@ -2,23 +2,27 @@
 
 A projector renews its watermark even while idle or partitioned, so one that stops changing means
 that the shard's agent is down or cannot write to Redis. The age of the region's own `as_of` would
-not do: it depends on two clocks, and also grows while a second agent of the region is down.
+not do: it depends on two clocks, and also grows while a second agent of the region is down. A
+projector that can renew the watermark but knows that the ranks lack writes marks it as stale.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
 
 from redis.exceptions import RedisError
 
+from agent.background_loop import is_set_within
 from agent.config import ProjectionSection
 from agent.errors import Unavailable
 from agent.ranks.sorted_sets import SortedSets
 
-POLL_S = 1.0
+POLL_S, STARTING_POLL_S = 1.0, 0.05
 STALE_S = 5.0
 MISSED_RENEWALS = 3  # raises the limit where renewals are configured to be rare
 
@@ -32,21 +36,35 @@ class Staleness:
         self.shards: list[int] = []
 
     async def run(self, on_change: Callable[[], None]) -> NoReturn:
-        """Watch all watermarks until cancelled. One that cannot be read counts as unchanged."""
+        """Watch all watermarks until cancelled. One that cannot be read counts as unchanged.
+
+        A shard is stale until its watermark has been seen, so the first polls are frequent.
+        """
         sets, clock = self._sets, asyncio.get_running_loop().time
-        others = [shard for shard in sets.shards if shard != sets.own]
-        renewed_s, leases = dict.fromkeys(sets.shards, clock()), dict[int, int]()
+        renewed_s, leases = dict.fromkeys(sets.shards, -math.inf), dict[int, int]()
+        self.shards, starting_until_s = [*sets.shards], clock() + STALE_S
         while True:
-            polled_s = clock()
-            watermarks = {sets.own: sets.watermarks.watermark} if sets.own in renewed_s else {}
-            if others:
+            polled_s, moved = clock(), sets.watermarks.moved
+            own = sets.watermarks.watermark if sets.own in renewed_s else None
+            watermarks = {sets.own: own}
+            if others := [shard for shard in sets.shards if watermarks.get(shard) is None]:
                 with suppress(RedisError, OSError, Unavailable):
                     watermarks |= await sets.fetch_watermarks(others)
             for shard, watermark in watermarks.items():
-                if watermark is not None and watermark.lease_until_ms != leases.get(shard):
-                    leases[shard], renewed_s[shard] = watermark.lease_until_ms, clock()
+                if watermark is None:
+                    continue
+                until_ms = watermark.lease_until_ms
+                # At first sight, only the clock can show that a watermark was abandoned.
+                if watermark.is_stale or (shard not in leases and until_ms < 1_000 * time.time()):
+                    renewed_s[shard] = -math.inf
+                elif until_ms != leases.get(shard):
+                    renewed_s[shard] = clock()
+                leases[shard] = until_ms
             stale = [shard for shard in sets.shards if polled_s - renewed_s[shard] >= self._limit_s]
             if stale != self.shards:
                 self.shards = stale
                 on_change()
-            await asyncio.sleep(POLL_S)
+            if stale and polled_s < starting_until_s:
+                await is_set_within(moved, STARTING_POLL_S)
+            else:
+                await asyncio.sleep(POLL_S)

@@ -23,7 +23,7 @@ from agent import pace
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError, Unavailable
 from agent.replica.entries import Write
 from agent.replica.operation import Answer, Merged, Operation, StoreOperation
-from agent.replica.received import RepairCorrupt
+from agent.replica.received import Merge, RepairCorrupt
 from agent.replica.state import State
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit, Committer
@@ -44,6 +44,10 @@ OFFLOADED_COST_MIN = 1_000
 GATHERED_COST_MAX = 16
 GAP_PER_READ_S, GAP_S_MIN, GAP_S_MAX = 30e-6, 0.001, 0.02
 COST_PER_S = 20_000  # approximate throughput, used to compute Retry-After
+# A batch counts as stalled after this many checks: 5 s, by when clients have timed out. Counting
+# checks instead of seconds disregards the time for which the whole process was suspended.
+STALL_CHECKS, STALL_CHECK_S = 5, 1.0
+STALLED = "stalled"  # the cause in `refusing`
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -74,6 +78,11 @@ class _Waiting(msgspec.Struct, frozen=True):
     answer: asyncio.Future[Receipt]
     cost: int
     lane: _Lane
+
+
+def _stalled() -> Refused:
+    detail = f"a commit has not completed for over {STALL_CHECKS * STALL_CHECK_S:g} s"
+    return Unavailable("busy", detail, hint="check this agent's disk; use another region meanwhile")
 
 
 class CommitQueue:
@@ -110,6 +119,8 @@ class CommitQueue:
         self._counting = asyncio.Lock()
         self._handover: queue.SimpleQueue[list[_Waiting]] = queue.SimpleQueue()
         self._thread_is_busy = False  # a batch is running or scheduled
+        self._running: list[_Waiting] = []  # the thread's batch, until it is published
+        self._running_checks = 0  # how often `watch_stalls` has seen it
         self._handed_s = 0.0  # when the thread got its last batch
         self._gathering: asyncio.TimerHandle | None = None
         self._closed = False
@@ -223,6 +234,7 @@ class CommitQueue:
                 break
         self._thread_is_busy = bool(batch)
         if batch:
+            self._running, self._running_checks = batch, 0
             self._handed_s = time.monotonic()
         if batch or self._closed:
             self._handover.put(batch)
@@ -249,6 +261,8 @@ class CommitQueue:
         for item in batch:
             item.lane.cost -= item.cost
             self._revisions -= item.operation.is_revision
+        self._running = []
+        self.refusing.pop(STALLED, None)
         self._hand_over()
         self.state = commit.state
         self.cells = commit.cells
@@ -273,6 +287,21 @@ class CommitQueue:
                 item.answer.set_result(Receipt(answer, commit.state))
         if failure is not None:
             self._end([], failure)
+
+    async def watch_stalls(self) -> None:
+        """Reject operations while a batch does not complete, as on a stalled disk."""
+        while True:
+            await asyncio.sleep(STALL_CHECK_S)
+            self._running_checks += 1
+            if not self._running or self._running_checks <= STALL_CHECKS:
+                continue
+            if STALLED not in self.refusing:
+                log.error("writes_refused", reason=_stalled().detail, hint=_stalled().hint)
+                self.refusing[STALLED] = _stalled
+            # Release the exchanges, which tell the peers. Merging a chunk again changes nothing.
+            for item in (*self._running, *self._internal.waiting):
+                if isinstance(item.operation, Merge) and not item.answer.done():
+                    item.answer.set_exception(_stalled())
 
     # --- the lanes ----------------------------------------------------------------------------
 

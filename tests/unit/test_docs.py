@@ -124,7 +124,7 @@ def window_kinds(text: str) -> Problems:
 def redis_names(text: str) -> Problems:
     parts = sections(text, 2)
     claim = keys.Claim("r", "g", "a", 1)
-    watermark = keys.Watermark(claim, 1, 1, {}, {}, 1, has_profiles=True)
+    watermark = keys.Watermark(claim, 1, 1, {}, {}, 1, has_profiles=True, is_stale=True)
     names = keys.Keys()
     for heading, real in (
         (

@@ -60,6 +60,13 @@ def test_names_of_keys() -> None:
     assert keys.Keys().identity_marker("eu-1") == "tr:{s0}:agent:eu-1"
 
 
+def test_stale_mark_lapses_when_an_older_agent_moves_the_watermark() -> None:
+    marked = replace(MARK, is_stale=True)
+    assert marked.fields() == GOLDEN | {"stale": "9007"}
+    assert keys.watermark_in(stored(marked)) == marked
+    assert keys.watermark_in({**stored(marked), b"batch": b"9008"}) == replace(MARK, batch=9008)
+
+
 def test_watermark_is_frozen() -> None:
     assert MARK.fields() == GOLDEN
     assert keys.watermark_in(stored(MARK)) == MARK

@@ -1,7 +1,8 @@
-"""The production layout survives the loss of any one process.
+"""The production layout survives the loss of any one process, and work that does not complete.
 
 Each region has a proxy from deploy/, a reader, an agent and Redis. Both clients write, read and
-stream throughout, while each process of their first region is killed, and then each is frozen.
+stream throughout, while each process of their first region is killed, and then each is frozen. That
+region also has a receiver, and its disk stalls and its Redis fills up.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from redis.asyncio import Redis
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
@@ -33,14 +35,16 @@ from tests.integration.fixtures.either_client import (
 )
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, assert_no_traceback
 from tests.integration.fixtures.proxy_rig import CADDY, NGINX, reverse_proxy
+from tests.integration.fixtures.stalling_disk import allow_stalls, stalled_disk
 from tests.waiting import eventually
 
 pytestmark = [needs_node, *NGINX.marks, *CADDY.marks, pytest.mark.timeout(900)]
 
 PAUSE_S = 0.25
 # The reader is last, because its streams may then stay on the agent.
-PROCESSES = ("proxy", "agent", "redis", "reader")
+PROCESSES = ("proxy", "agent", "redis", "receiver", "reader")
 STATES = {signal.SIGKILL: "Z", signal.SIGSTOP: "T"}
+FAULTS = [("stalled", "disk"), ("full", "redis"), *product(("SIGKILL", "SIGSTOP"), PROCESSES)]
 
 until = partial(eventually, poll_s=PAUSE_S)
 
@@ -60,12 +64,17 @@ class Region:
         self.proxy = partial(reverse_proxy, program, certificate, port=self.port)
         self.redis_folders = (ring.folder / f"redis-{name}-{n}" for n in count())
 
-    async def set_up(self):
+    async def set_up(self, *, has_receiver):
         self.ring.use_redis(self.name, f"redis://127.0.0.1:{self.redis_port}")
         self.agent = await self.ring.add(self.name, start=False)
         self.reader = LocalReader(self.agent)
-        self.stack.push_async_callback(self.reader.stop)
-        for process in ("redis", "agent", "reader", "proxy"):
+        self.readers = {"reader": self.reader}
+        if has_receiver:
+            self.readers["receiver"] = LocalReader(self.agent)
+            self.proxy = partial(self.proxy, receiver_port=self.readers["receiver"].port)
+        for reader in self.readers.values():
+            self.stack.push_async_callback(reader.stop)
+        for process in ("redis", "agent", *self.readers, "proxy"):
             await self.start(process)
 
     async def start(self, name):
@@ -76,16 +85,31 @@ class Region:
             case "agent":
                 await self.ring.start(self.name)
                 process = self.agent.process
-            case "reader":
-                await self.reader.start()
-                process = self.reader.process
+            case "reader" | "receiver":
+                await self.readers[name].start()
+                process = self.readers[name].process
             case _:
                 proxy = self.proxy(agent_port=self.agent.port, reader_port=self.reader.port)
                 process = self.stack.enter_context(proxy)
         self.pids[name] = process.pid
 
     @asynccontextmanager
-    async def fault(self, number, process):
+    async def fault(self, kind, part):
+        if kind == "stalled":
+            with stalled_disk(self.agent):
+                yield
+        elif kind == "full":
+            async with Redis(host="127.0.0.1", port=self.redis_port) as redis:
+                await redis.config_set("maxmemory", 1)
+                yield
+                assert (await redis.info("errorstats"))["errorstat_OOM"]["count"]
+                await redis.config_set("maxmemory", 0)
+        else:
+            async with self.signalled(signal.Signals[kind], part):
+                yield
+
+    @asynccontextmanager
+    async def signalled(self, number, process):
         pid = self.pids[process]
         assert state_of(pid) not in STATES.values()
         os.kill(pid, number)
@@ -175,7 +199,7 @@ async def lose_each_process(tls_folder, *programs):
             for name, program in zip(("eu", "us"), programs, strict=True)
         ]
         for region in regions:
-            await region.set_up()
+            await region.set_up(has_receiver=region is eu)
         await ring.define([SUM])
         urls, players = [eu.url, us.url], []
         direct = [await enter(python([region.reader.url])) for region in regions]
@@ -190,31 +214,37 @@ async def lose_each_process(tls_folder, *programs):
         async def is_at_home():
             return await eu.is_current() and not await us.streams() and await eu.streams() == 2
 
-        for number, process in product(STATES, PROCESSES):
+        only_eu, written_in_eu = await enter(python([eu.url], ca_file)), Counter()
+        for kind, part in FAULTS:
             await until(is_at_home)
-            phase = f"{programs[0]}-{number.name}-{process}"
-            async with eu.fault(number, process), asyncio.TaskGroup() as checks:
+            phase = f"{programs[0]}-{kind}-{part}"
+            async with eu.fault(kind, part), asyncio.TaskGroup() as checks:
                 for player in players:
                     checks.create_task(player.sees_new_writes(phase))
-                await until(eu.is_current, equals=process == "reader")
+                await until(eu.is_current, equals=part in eu.readers)
+                if part in eu.readers:
+                    entry = phase, 1, "key", time.time_ns() // 10**6
+                    await until(partial(only_eu, "add", *entry), equals=eu.url)
+                    written_in_eu[phase] = 1
                 await until(us.is_current)
         await until(is_at_home)
 
         for player in players:
             player.member = None
         await until(lambda: all(player.has_finished for player in players))
-        expected = dict(sum((player.acknowledged for player in players), Counter()))
+        expected = dict(sum((player.acknowledged for player in players), written_in_eu))
         for call in direct:
             await until(partial(call, "top"), equals=expected)
         for player in players:
             await player.sees(expected)
         for region in regions:
-            assert_no_traceback(region.agent.log, region.reader.log)
+            assert_no_traceback(region.agent.log, *(each.log for each in region.readers.values()))
 
 
 @pytest.mark.usefixtures("production_deadlines")
-async def test_no_write_is_lost_and_reads_become_current(tmp_path):
+async def test_no_write_is_lost_and_reads_become_current(tmp_path, monkeypatch):
     """The two rings run concurrently, because they mostly wait for timeouts."""
+    allow_stalls(monkeypatch)
     await Cli().says("tls", "init", "eu", "--dir", tmp_path)
     async with asyncio.TaskGroup() as rings:
         rings.create_task(lose_each_process(tmp_path, "nginx", "caddy"))
