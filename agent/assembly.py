@@ -253,7 +253,7 @@ def assemble(
         supply=supply,
         converter=converter,
         previews=previews,
-        reviews=ReviewLoop(certifying, shards, lists, previews, peers.now_ms),
+        reviews=ReviewLoop(certifying, shards, lists, previews, expired_bans, peers.now_ms),
         leagues=leagues,
         redis_scrubber=redis_scrubber,
         backups=BackupSchedule(
@@ -277,6 +277,7 @@ def assemble(
         late.committed,
         changes.committed,
         certifying.committed,
+        services.reviews.committed,
         leagues.committed,
     ]
     loops: dict[str, Loop] = {

@@ -92,6 +92,12 @@ class BoardWindow(NamedTuple):
         return self.counted.series.closes_ms(self.window)
 
     @property
+    def review(self) -> str | None:
+        """The board's `review`, unless the window opts out."""
+        exempt = (spec.name for spec in self.definition.windows if not spec.review)
+        return None if self.counted.series.name in exempt else self.definition.review
+
+    @property
     def computed(self) -> bool:
         """Whether its ranks are computed on a timer: they do not follow each change."""
         return self.board.computes(self.window.id)

@@ -55,8 +55,10 @@ export function Review({ view, hash, stamp, changed, reloadBoard, openJumps, ope
   let [title, actions] = ["Released for payment", page?.late > 0 && revision("quiet")];
   if (!page) title = "Review";
   else if (page.pending || isOutdated) [title, actions] = ["Revision in progress", null];
-  else if (needsRevision || page.conflict) [title, actions] = ["Revision needed", revision()];
-  else if (review?.blocked_by === "unrevisable") [title, actions] = ["Cannot be revised", html`<code>tallyring approve --as-is</code>`];
+  else if (needsRevision || page.conflict) {
+    // A disqualified member without a prize blocks no approval.
+    [title, actions] = ["Revision needed", html`${revision()}${page.held && review?.blocked_by === null && approval("quiet")}`];
+  } else if (review?.blocked_by === "unrevisable") [title, actions] = ["Cannot be revised", html`<code>tallyring approve --as-is</code>`];
   else if (page.held && !(review && winners.rows)) [title, actions] = ["Checking the winners", null];
   else if (page.held && open === undefined) [title, actions] = ["Looking for jumps", jumps.problem && approval("quiet")];
   else if (page.held && (open || flagged)) {
@@ -80,11 +82,12 @@ function State({ page: { held, late, overdue, waits_for: awaited, needs_revision
   const facts = [
     needsRevision && (held ? "These standings are outdated. " : `A disqualified ${noun} still has a row. `),
     late > 0 && "A revision would include later changes. ",
+    needsRevision && held && releaseAt && "The timer will revise them. ",
     overdue && "The review is overdue. ",
     awaited?.length > 0 && `The timer waits to hear from ${awaited.join(", ")}. `,
   ].filter(Boolean).join("");
   if (!held) return `${facts}Payout jobs can read this window.`;
-  return html`${facts}Payout jobs wait for an approval, which cannot be undone${releaseAt && !needsRevision && !awaited?.length
+  return html`${facts}Payout jobs wait for an approval, which cannot be undone${releaseAt && !awaited?.length
     && html`, or until <${Time} at=${releaseAt} />`}.`;
 }
 

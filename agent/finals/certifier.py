@@ -209,7 +209,7 @@ class Host(Protocol):
         """Read this shard's sum into `window`."""
 
     async def keep_out(self, board_window: BoardWindow, final: Final) -> None:
-        """Disqualify the members without a row whose ban has expired."""
+        """Disqualify the members whose expired ban still counts."""
 
     async def make_list(self, copy: CopyStandings) -> Copied | None:
         """Store the list of all shards; None if the standings no longer have the digest."""
@@ -465,7 +465,7 @@ class Certifier:
             case Finish(kept):
                 return partial(self._finish, space, kept)
             case FetchRows(certificate):
-                wanted, is_vote = _held(space, certificate), final.in_force is None
+                wanted, is_vote = _held(space, certificate), certificate.hash not in final.hashes
                 self._host.request(wanted, Need.URGENT if is_vote else Need.CURRENT)
                 window.obstacle = obstacles.LIST_MISSING if self._host.is_overdue(wanted) else ""
                 return None

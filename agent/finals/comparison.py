@@ -51,10 +51,10 @@ class Result(NamedTuple):
         return self.score, self.band, places
 
     def prizes(self) -> dict[str, object]:
-        """Its bands and moves, by grouping or OVERALL."""
-        places = {name: (its.band or None, its.move or None) for name, its in self.groups.items()}
+        """Its bands and promotions, by grouping or OVERALL."""
+        places = {name: (its.band or None, its.move == "up") for name, its in self.groups.items()}
         return {
-            name: its for name, its in {OVERALL: (self.band, None), **places}.items() if any(its)
+            name: its for name, its in {OVERALL: (self.band, False), **places}.items() if any(its)
         }
 
 

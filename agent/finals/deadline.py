@@ -3,7 +3,8 @@
 After `certify_after`, an agent that reaches a strict majority leaves the others out of its digest.
 Agents with equal digests propose their copy by voting for it. Each agent votes once, for its own
 copy or for one that it has fetched, and a majority of equal votes certifies. Two majorities share
-an agent, so version 0 has one content, whether or not it turns out to be unanimous.
+an agent, so a version has one content, whether or not it turns out to be unanimous. This applies to
+version 0, and to the revision that ends a timed review.
 
 The concurrent outcomes are listed in docs/reference/final-standings.md.
 """
@@ -32,6 +33,46 @@ def deadline_ms(space: bytes, state: State) -> int | None:
     return board_window.closes_ms + after_ms
 
 
+def waits_until_ms(final: Final, space: bytes, state: State, agents: Collection[str]) -> int | None:
+    """Until when a majority waits for some unreachable agents; None without `certify_after`.
+
+    The wait starts again at the end of a timed review for an agent that has certified the window,
+    because it may know of later moderation. It is not repeated for one that is still absent.
+    """
+    board_window, due_ms = state.catalog.window_of(space), deadline_ms(space, state)
+    has_certified = any(name in agents for _, name in final.certificates)
+    if board_window is None or due_ms is None or not has_certified:
+        return due_ms
+    return due_ms + max(0, (final.review_ends_ms or 0) - board_window.closes_ms)
+
+
+def left_out(
+    final: Final,
+    space: bytes,
+    state: State,
+    now_ms: int | None,
+    unreachable: Collection[str],
+    others: Sequence[Part] = (),
+) -> tuple[str, ...]:
+    """The agents that a majority no longer waits for.
+
+    An agent that one shard cannot reach is left out in all, if each of them keeps a majority.
+
+    Args:
+        now_ms: None if the time is not confirmed.
+    """
+    absent = {name for name in state.ring.names() if name in unreachable}
+    absent.update(*(part.unreachable for part in others))
+    absent |= stranded(state.ring, others, absent)
+    due_ms = waits_until_ms(final, space, state, absent)
+    if due_ms is None or now_ms is None or now_ms < due_ms:
+        return ()
+    for agents in (state.ring.names(), *(part.regions for part in others)):
+        if not is_majority(len({*agents} - absent), len(agents)):
+            return ()
+    return tuple(sorted(absent))
+
+
 def with_deadline(
     final: Final,
     space: bytes,
@@ -40,30 +81,17 @@ def with_deadline(
     unreachable: Collection[str],
     others: Sequence[Part] = (),
 ) -> Final:
-    """The final as this agent pursues it now. An operator's override takes precedence.
-
-    An agent that one shard cannot reach is left out in all, if each of them keeps a majority.
-
-    Args:
-        now_ms: None if the time is not confirmed.
-    """
-    due_ms = deadline_ms(space, state)
-    if final.version or due_ms is None or now_ms is None or now_ms < due_ms:
+    """The final without the agents that are `left_out`. An operator's override takes precedence."""
+    if not final.allows_majority:
         return final
-    absent = {name for name in state.ring.names() if name in unreachable}
-    absent.update(*(part.unreachable for part in others))
-    absent |= stranded(state.ring, others, absent)
-    for agents in (state.ring.names(), *(part.regions for part in others)):
-        if not is_majority(len({*agents} - absent), len(agents)):
-            return final
-    return replace(final, absent=tuple(sorted(absent)))
+    return replace(final, absent=left_out(final, space, state, now_ms, unreachable, others))
 
 
-def elected(votes: Mapping[str, bytes], agents: int) -> Certificate | None:
+def elected(votes: Mapping[str, bytes], agents: int, version: int = 0) -> Certificate | None:
     """The certificate with a majority or, once all agents have voted, with the most votes."""
     ranked = _ranked(votes)
     if ranked and (is_majority(ranked[0][0], agents) or len(votes) == agents):
-        return vote_in(ranked[0][1])
+        return vote_in(ranked[0][1], version)
     return None
 
 

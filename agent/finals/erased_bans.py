@@ -8,6 +8,7 @@ from contextlib import suppress
 from agent.boards.bans import space_scope
 from agent.boards.finals.rows import FinalRow
 from agent.crdt.space import holds_items
+from agent.finals.expired_bans import banned_among
 from agent.finals.removed import alias_of
 from agent.replica.moderation import SetBan
 from agent.store.lists.folder import ListFolder
@@ -20,12 +21,11 @@ def row_disqualifications(
     lists: ListFolder, members: Collection[bytes], snapshot: Snapshot
 ) -> list[SetBan]:
     """What to commit before deleting these members' bans. Lists lose their names afterwards."""
-    bans = snapshot.state.bans
     return [
-        SetBan(alias_of(row), scope, bans.hidden_until(member, scope), "", "erasure")
+        SetBan(alias_of(row), scope, None, "", "erasure")
         for space in held_in(snapshot)
         for scope, member, row in _held_rows(lists, members, space, snapshot)
-        if bans.hides(member, scope)
+        if banned_among(snapshot, [member], space, final_in(snapshot, space))
     ]
 
 

@@ -7,12 +7,13 @@ agents agree on the result even if they knew different histories.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from agent.boards.bans import Ban
 from agent.boards.catalog import BoardWindow
-from agent.boards.finals.expired_bans import expired_ban
+from agent.boards.finals.expired_bans import ban_period, expired_ban
 from agent.boards.finals.protocol import Final
+from agent.crdt.fingerprint import is_value
 from agent.crdt.space import BANS_SPACE
 from agent.finals.supply import Supply
 from agent.job import Job
@@ -29,19 +30,33 @@ COMMIT_MEMBERS = 200
 
 
 def expired_bans_in(
-    snapshot: Snapshot, board_window: BoardWindow, final: Final, pace: Paced
+    snapshot: Snapshot, space: bytes, final: Final, pace: Paced
 ) -> Iterator[tuple[bytes, Ban]]:
     """The members with an `expired_ban`, with or without a row. This reads all bans."""
-    after = b""
+    period, after = ban_period(space, snapshot.state.catalog, final), b""
     while page := intact_after(snapshot, BANS_SPACE, after, PAGE_CELLS):
         for member, slots in page:
-            ban = expired_ban(slots, board_window, final)
-            if ban is not None and not snapshot.state.erased.in_space(board_window.space).closed(
-                member
-            ):
+            if (ban := expired_ban(slots, period)) is not None:
                 yield member, ban
         after = page[-1][0]
         pace()
+
+
+def banned_among(
+    snapshot: Snapshot, members: Iterable[bytes], space: bytes, final: Final
+) -> set[bytes]:
+    """The members whom an active or an expired ban keeps out of a held window's revision."""
+    state = snapshot.state
+    period = ban_period(space, state.catalog, final)
+    assert period is not None
+
+    def has_expired_ban(member: bytes) -> bool:
+        slots = [cell for cell in snapshot.slots_of(BANS_SPACE, member) if is_value(cell[1])]
+        return expired_ban(slots, period) is not None
+
+    return {
+        each for each in members if state.bans.hides(each, period.scope) or has_expired_ban(each)
+    }
 
 
 class ExpiredBans:
@@ -53,7 +68,7 @@ class ExpiredBans:
         self._queue, self._scans, self._lists, self._supply = queue, scans, lists, supply
         self._keeping_out = asyncio.Lock()
 
-    async def find(self, board_window: BoardWindow, final: Final) -> dict[bytes, Ban]:
+    async def find(self, space: bytes, final: Final) -> dict[bytes, Ban]:
         """The members that a revision keeps out. Some of them may have no score.
 
         Raises:
@@ -61,10 +76,11 @@ class ExpiredBans:
         """
         with Job() as job:
             expired = await self._scans.read(
-                lambda snapshot: dict(expired_bans_in(snapshot, board_window, final, job.rest))
+                lambda snapshot: dict(expired_bans_in(snapshot, space, final, job.rest))
             )
-            for certificate in final.lists if expired else ():
-                held = StoredList(board_window.space, certificate.hash, certificate.members)
+            period = ban_period(space, self._queue.state.catalog, final)
+            for certificate in period.excusing if period and expired else ():
+                held = StoredList(space, certificate.hash, certificate.members)
                 try:
                     expired = await asyncio.to_thread(self._without_row, held, expired, job)
                 except ValueError:
@@ -86,7 +102,7 @@ class ExpiredBans:
     async def keep_out(self, board_window: BoardWindow, final: Final) -> None:
         """Disqualify the members that `find` returns."""
         async with self._keeping_out:  # more would occupy all of the threads for scans
-            members = [*(await self.find(board_window, final)).items()]
+            members = [*(await self.find(board_window.space, final)).items()]
         for start in range(0, len(members), COMMIT_MEMBERS):
             part = tuple(members[start : start + COMMIT_MEMBERS])
             await self._queue.submit(

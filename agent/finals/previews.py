@@ -153,7 +153,7 @@ class Previews:
     async def changes_prizes(
         self, board_window: BoardWindow, final: Final, only: set[bytes] | None
     ) -> bool:
-        """Whether a revision would change a band or a move. Call it for one window at a time."""
+        """Whether a revision would change a prize. Call it for one window at a time."""
         compare_prizes = partial(changes_prizes, only=only)
         return await self._dry_run(
             board_window, final, "reviews", compare_prizes, current_rules=False
@@ -175,7 +175,7 @@ class Previews:
             for league in leagues_of(board_window.board)
         ):
             await self._await_seats(board_window.space)
-        expired = await self._expired_bans.find(board_window, final)
+        expired = await self._expired_bans.find(board_window.space, final)
 
         base = StoredList(board_window.space, current.hash, current.members)
         try:

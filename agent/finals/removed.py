@@ -1,20 +1,21 @@
-"""Decides whether moderation has outdated a list of final standings. Pure."""
+"""Decides whether moderation has outdated a list of final standings. Pure.
+
+A prize is a band or a promotion, and a winner is a member with one.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 
 import msgspec
 
-from agent.boards.bans import Bans, space_scope
+from agent.boards.bans import space_scope
 from agent.boards.finals.rows import FinalRow, Ranked
 from agent.crdt.total import NEVER_MS
 from agent.entry import ERASED_ACTOR
 from agent.finals.comparison import Result, paired
 from agent.finals.drafting import Draft, drafted
 from agent.store.lists.list_file import ListReader, Paced
-
-TOP_ROWS = 100
 
 
 def scope_of(space: bytes) -> str:
@@ -30,25 +31,28 @@ def alias_of(row: FinalRow) -> bytes:
 
 
 def has_prize(reader: ListReader, row: FinalRow) -> bool:
-    """Whether a row has a band or a move."""
+    """Whether a row has a band or a promotion."""
     if (rewards := reader.summary.header.rewards) is None:
         return False
     band = rewards.band(row, reader.summary.members) or None
     return bool(Result(row.rank, row.score, band, reader.places(row, rewards)).prizes())
 
 
-def lists_removed(reader: ListReader, space: bytes, bans: Bans, *, is_held: bool) -> bool:
-    """What shows without a dry run: a disqualified row, or a held list's banned top winner."""
-    scope, rewards = scope_of(space), reader.summary.header.rewards
-    if any(reader.find_all(bans.disqualified(scope))):
-        return True
-    if rewards is None or not is_held or not bans:
-        return False
-    return any(
-        has_prize(reader, row)
-        for row in map(reader.row, reader.numbers(None, 0, TOP_ROWS))
-        if row.member and bans.hides(row.member, scope)
-    )
+def offers_prizes(reader: ListReader) -> bool:
+    """Whether a list was certified with any band or league."""
+    rewards = reader.summary.header.rewards
+    return bool(rewards and (rewards.bands or rewards.leagues or any(rewards.groups.values())))
+
+
+def has_removed_winner(
+    reader: ListReader, is_removed: Callable[[bytes], bool], pace: Paced
+) -> bool:
+    """Whether a winner is removed, under its name or its alias. This reads the whole list."""
+    for row in reader.rows():
+        if (is_removed(row.member or b"") or is_removed(alias_of(row))) and has_prize(reader, row):
+            return True
+        pace()
+    return False
 
 
 def changes_prizes(
@@ -58,7 +62,7 @@ def changes_prizes(
     pace: Paced,
     only: Container[bytes] | None = None,
 ) -> bool:
-    """Whether a revision would give other bands or moves than one that only applies erasures.
+    """Whether a revision would change a prize. Erasures and bans of other members do not count.
 
     Args:
         expired: the members whom an expired ban keeps out.
@@ -66,23 +70,25 @@ def changes_prizes(
     """
     base, composite = draft.base, draft.board_window.encoding.composite
     assert base is not None
+    if has_removed_winner(base, lambda member: draft.hides(member) or member in expired, pace):
+        return True
 
-    def certified(*, with_aliases: bool) -> Iterator[Ranked]:
+    def certified() -> Iterator[Ranked]:
         for row in base.rows():
-            is_kept = row.member and (not draft.is_erased(row.member) or draft.hides(row.member))
-            if is_kept or (with_aliases and draft.hides(alias_of(row))):
+            if row.member:
                 at_ms = NEVER_MS if row.reached_ms is None else row.reached_ms
                 groups = msgspec.msgpack.encode(row.groups) if row.groups else None
-                yield row.score, composite(0, at_ms), row.member or row.proof, at_ms, groups
+                yield row.score, composite(0, at_ms), row.member, at_ms, groups
 
     def hides(member: bytes) -> bool:
         return draft.hides(member) or draft.is_erased(member) or member in expired
 
     if only is not None:
-        listed = (each for each in certified(with_aliases=False) if each[2] not in only)
+        listed = (each for each in certified() if each[2] not in only)
         shards = [listed, *((each for each in shard if each[2] in only) for shard in shards)]
-    before = drafted(draft._replace(hides=lambda _: False), [certified(with_aliases=True)], pace)
-    with paired(before, drafted(draft._replace(hides=hides), shards, pace), pace) as (members, _):
+    revision = draft._replace(hides=hides)
+    before, after = drafted(revision, [certified()], pace), drafted(revision, shards, pace)
+    with paired(before, after, pace) as (members, _):
         return any(
             (was.prizes() if was else {}) != (now.prizes() if now else {})
             for _, was, now in members

@@ -6,14 +6,18 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import TypeVar
 
 from cachetools import TTLCache
 
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.finals.protocol import Final
+from agent.boards.windows.retention_marks import window_fields
 from agent.errors import TallyringError, words_of
+from agent.finals.expired_bans import ExpiredBans
 from agent.finals.loop import CertifierLoop
 from agent.finals.previews import Previews
+from agent.finals.review_timer import DueWindow, ReviewTimer
 from agent.finals.reviews import Review, Reviews, progress_of
 from agent.finals.shard_calls import SHARD_MODERATED, SHARD_PROGRESS, Moderated, Progress
 from agent.finals.supply import Need
@@ -22,6 +26,8 @@ from agent.pace import rest_after
 from agent.region.shard_client import Shards
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import ListReader, StoredList
+
+Result = TypeVar("Result")
 
 WAIT_S = 2.0  # of a request; `status` waits longer than this
 RETRY_S = 10.0  # an approval that is repeated within this time continues its wait
@@ -42,19 +48,38 @@ class ReviewLoop:
         shards: Shards,
         lists: ListFolder,
         previews: Previews,
+        expired_bans: ExpiredBans,
         wall_ms: Callable[[], int],
     ) -> None:
         self._host, self._shards, self._lists = host, shards, lists
-        self.log, self.state, self.confirmed_ms = host.log, host.state, host.confirmed_ms
-        self.read, self.submit = host.read, host.submit
-        self.wall_ms, self.changes_prizes = wall_ms, previews.changes_prizes
+        self.state, self.read = host.state, host.read
+        self.changes_prizes, self.expired_bans = previews.changes_prizes, expired_bans.find
         self._approving: TTLCache[bytes, int] = TTLCache(APPROVALS_MAX, RETRY_S)
         self._rests_until_s: dict[bytes, float] = {}
         self._turn_ended = asyncio.Event()
         self.errors: dict[bytes, str] = {}
         self.loop = BackgroundLoop("reviewing", self._turn, retry_s=host.interval_s)
         self._reviews = Reviews(self)
-        self.last_known = self._reviews.review
+        self._timer = ReviewTimer(host, self._reviews, wall_ms)
+        self.last_known, self.committed = self._reviews.review, self._reviews.committed
+
+    def late_releases(self) -> list[str]:
+        """A sentence for each timed window that is late, with the cause."""
+        late, held = [*self._timer.late()], self._host.certifier.held_windows()
+        return [self._cause(space, due) for space, due in late if space in held]
+
+    def _cause(self, space: bytes, due: DueWindow) -> str:
+        where, review = "{board} {window}".format_map(window_fields(space)), due.review
+        if error := self.errors.get(space):
+            return f"{where} cannot be checked or released: {error}"
+        if review.blocked_by == "unrevisable":
+            return f"{where} cannot be revised, so it needs 'tallyring approve --as-is'"
+        if review.blocked_by == "revising":
+            names = ", ".join(self._host.certifier.waits_for(space, due.final))
+            return f"the revision of {where} waits for {names or 'its certificate'}"
+        if review.waits_for:
+            return f"{where} waits to hear from {', '.join(review.waits_for)}"
+        return f"{where} is still being checked"
 
     async def current(
         self, finals: Mapping[bytes, Final], since: int | None = None
@@ -69,7 +94,9 @@ class ReviewLoop:
         while True:
             turn_ended = self._turn_ended
             for space in unchecked:
-                reviews[space] = await self._reviews.review(space, finals[space], shards, since)
+                review = await self._reviews.review(space, finals[space], shards, since)
+                waits_for = self._timer.unheard(space, shards) if finals[space].is_held else ()
+                reviews[space] = review._replace(waits_for=waits_for)
             unchecked = [space for space in unchecked if reviews[space].blocked_by == "unchecked"]
             if not shards or all(map(self._is_resting, unchecked)) or time.monotonic() > deadline_s:
                 return reviews
@@ -85,11 +112,11 @@ class ReviewLoop:
         return review
 
     async def read_list(
-        self, held: StoredList, function: Callable[[ListReader], bool]
-    ) -> bool | None:
+        self, held: StoredList, function: Callable[[ListReader], Result]
+    ) -> Result | None:
         """See `Host`."""
 
-        def read() -> bool:
+        def read() -> Result:
             with self._lists.open(held) as reader:
                 return function(reader)
 
@@ -115,14 +142,19 @@ class ReviewLoop:
     async def _turn(self) -> float:
         spaces, began_s = self._host.certifier.held_windows(), time.monotonic()
         self._reviews.keep_only(spaces)
+        self._timer.keep_only(spaces)
         self._rests_until_s = {s: at_s for s, at_s in self._rests_until_s.items() if at_s > began_s}
-        shards, errors = await self._progress(spaces) if spaces else [], {}
+        shards, errors = list[Progress](), dict[bytes, str]()
+        try:
+            shards = await self._progress(spaces) if spaces else []
+        except TallyringError as error:  # the timer still notes the deadlines, for the alarm
+            errors = dict.fromkeys(spaces, words_of(error))
         for space in sorted(spaces, key=lambda space: space not in self._approving):
             if self._is_resting(space):
                 continue
             started_s = time.monotonic()
             try:
-                await self._reviews.advance(space, shards)
+                await self._timer.advance(space, shards)
             except TallyringError as error:
                 errors[space] = words_of(error)
             if (took_s := time.monotonic() - started_s) > WAIT_S:

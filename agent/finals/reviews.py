@@ -1,37 +1,36 @@
-"""Decides what blocks the release of a held window, and releases those whose review has ended.
+"""Decides what blocks the release of a held window: whether a revision would change a prize.
 
-Invariant: the timer releases no window in which an act before its deadline would change a prize.
-
-1. Every shard has heard from every agent since the deadline.
-2. The last dry run has the inputs that the shards reported then, or began later.
-3. The window's marks, read after that, show no revision or conflict.
+A dry run decides that once. Later bans are looked up in the list, so that a stream of them does
+not repeat it. It is repeated after a change of the scores, or when a member may re-enter.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal, NamedTuple, Protocol, TypeAlias, TypeVar
 
-from structlog.typing import FilteringBoundLogger
-
+from agent.boards.bans import scopes_over
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import Final
-from agent.boards.windows.retention_marks import window_fields
+from agent.crdt.space import BANS_SPACE
+from agent.entry import ERASED_ACTOR
 from agent.errors import Unavailable
-from agent.finals.removed import lists_removed, scope_of
+from agent.finals.expired_bans import banned_among
+from agent.finals.removed import has_prize, offers_prizes, scope_of
 from agent.finals.shard_calls import Moderated, Progress
 from agent.finals.steps import gets_final, is_undecided
 from agent.finals.unrevisable import may_be_outdated
-from agent.replica.final_marks import AddMarks, approval_cell
-from agent.replica.operation import Operation
 from agent.replica.state import State
+from agent.store.committer import Commit
 from agent.store.lists.list_file import ListReader, StoredList
-from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
 Result = TypeVar("Result")
 Blocker: TypeAlias = Literal["unrevisable", "revising", "conflict", "needs_revision", "unchecked"]
+
+LOOKUPS_MAX = 10_000  # more changed bans are left to a dry run
 
 
 class Review(NamedTuple):
@@ -43,36 +42,69 @@ class Review(NamedTuple):
 
 
 class _DryRun(NamedTuple):
-    held: StoredList
+    """`removals` only matter if it `changes_prizes`: one may have undone the change."""
+
     inputs: object
+    removals: object
     number: int
     changes_prizes: bool
+
+
+@dataclass(slots=True)
+class _Check:
+    """What is known about the current list of a held window.
+
+    changed_bans: the members to look up, each with the lsn of its last change.
+    banned_winners: those that the lookups have found.
+    doubts: the number of changes that a lookup cannot decide.
+    """
+
+    stored: StoredList
+    dry_run: _DryRun | None = None
+    changed_bans: dict[bytes, int] = field(default_factory=dict)
+    banned_winners: set[bytes] = field(default_factory=set)
+    doubts: int = 0
+
+    def note_ban(self, member: bytes, lsn: int) -> None:
+        """Note that a member's bans have changed. An erased member's alias has no row to find."""
+        if member.startswith(ERASED_ACTOR) or len(self.changed_bans) >= LOOKUPS_MAX:
+            self.doubt_all()
+        else:
+            self.changed_bans[member] = lsn
+
+    def doubt_all(self) -> None:
+        """Leave all changes so far to the next dry run."""
+        self.changed_bans, self.banned_winners, self.doubts = {}, set(), self.doubts + 1
+
+    def take(
+        self, changed: Mapping[bytes, int], banned: Collection[bytes], wins: Mapping[bytes, bool]
+    ) -> None:
+        """Record a lookup, unless a concurrent one has. `wins` has the members with a row."""
+        for member in changed.keys() & self.changed_bans.keys():
+            self.banned_winners.discard(member)
+            if member in banned and wins.get(member):
+                self.banned_winners.add(member)
+            self.doubts += member not in banned and member not in wins
+            if self.changed_bans[member] == changed[member]:
+                del self.changed_bans[member]
 
 
 class Host(Protocol):
     """The agent around `Reviews`. Any awaited call may raise a `TallyringError`."""
 
-    log: FilteringBoundLogger
-
     def state(self) -> State:
         """The newest durable state."""
-
-    def confirmed_ms(self) -> int | None:
-        """The boards' time; None while it is not confirmed."""
-
-    def wall_ms(self) -> int:
-        """The clock by which agents report how far they have replicated."""
 
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         """Run a function over a snapshot."""
 
     async def read_list(
-        self, held: StoredList, function: Callable[[ListReader], bool]
-    ) -> bool | None:
+        self, stored: StoredList, function: Callable[[ListReader], Result]
+    ) -> Result | None:
         """Run a function over a list; None if that cannot be read."""
 
-    async def submit(self, operation: Operation) -> bool:
-        """Commit an operation; returns whether it changed a cell."""
+    async def expired_bans(self, space: bytes, final: Final) -> Collection[bytes]:
+        """Call `ExpiredBans.find`."""
 
     async def changes_prizes(
         self, board_window: BoardWindow, final: Final, only: set[bytes] | None
@@ -93,7 +125,7 @@ def progress_of(state: State, seeds: Sequence[str], spaces: Sequence[bytes]) -> 
 
 
 class Reviews:
-    """Remembers the last dry run of each held window, in shard 0.
+    """Checks the held windows, in shard 0. Call `committed` after each commit.
 
     Attributes:
         dry_runs: how many have begun.
@@ -101,15 +133,23 @@ class Reviews:
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._last: dict[bytes, _DryRun] = {}
-        self._due_wall_ms: dict[bytes, int] = {}  # when each deadline was first seen to have passed
+        self._checks: dict[bytes, _Check] = {}
         self.dry_runs = 0
 
     def keep_only(self, spaces: Sequence[bytes]) -> None:
         """Forget the windows that are no longer held."""
-        for known in self._last, self._due_wall_ms:
-            for space in known.keys() - {*spaces}:
-                del known[space]
+        self._checks = {space: self._checks[space] for space in spaces if space in self._checks}
+
+    def committed(self, commit: Commit) -> None:
+        """Note the changed bans. Their history counts too, because it shows the expired ones."""
+        outcomes = [outcome for outcome in commit.outcomes if BANS_SPACE in outcome.spaces]
+        for space, check in self._checks.items() if outcomes or commit.repaired else ():
+            scopes = {scope.encode() for scope in scopes_over(scope_of(space))}
+            for row in (row for outcome in outcomes for row in outcome.rows):
+                if row.space == BANS_SPACE and row.slot[1:].partition(b"\0")[0] in scopes:
+                    check.note_ban(row.member, commit.state.lsn)
+            if commit.repaired:
+                check.doubt_all()
 
     async def review(
         self, space: bytes, final: Final, shards: Sequence[Progress] = (), since: int | None = None
@@ -121,57 +161,75 @@ class Reviews:
             since: an earlier value of `dry_runs`. A dry run that began after it counts as current,
                 so that continuous moderation cannot block a large window forever.
         """
-        state, held, last = self._host.state(), _list_of(space, final), self._last.get(space)
+        state, stored = self._host.state(), _list_of(space, final)
         is_revisable = gets_final(space, state)
-        if not final.is_held and not (is_revisable and state.bans.disqualified(scope_of(space))):
+        disqualified = state.bans.disqualified(scope_of(space))
+        if not final.is_held and not (is_revisable and disqualified):
             return Review(False)
-        is_evident = await self._host.read_list(
-            held, partial(lists_removed, space=space, bans=state.bans, is_held=final.is_held)
+        facts = await self._host.read_list(
+            stored, lambda reader: (any(reader.find_all(disqualified)), offers_prizes(reader))
         )
+        lists_disqualified, has_prizes = facts or (False, True)
         if not final.is_held:
-            return Review(bool(is_evident))
-        is_current = changes_prizes = False
-        if last is not None and last.held == held and is_evident is not None:
-            is_recent = since is not None and last.number > since
-            is_current = is_recent or last.inputs == _inputs(space, state, shards)
-            changes_prizes = last.changes_prizes
-        is_outdated = is_evident or changes_prizes
+            return Review(lists_disqualified)
+        # Without prizes, the game may pay any row.
+        is_current, is_outdated = facts is not None, lists_disqualified
+        is_evident = lists_disqualified and not has_prizes
+        if has_prizes:
+            is_current = is_outdated = False
+            check = self._checks.get(space)
+            if check and check.stored == stored and await self._look_up_bans(check, final):
+                is_current = facts is not None and self._is_current(check, shards, since)
+                is_evident = bool(check.banned_winners)
+                is_outdated = is_evident or bool(check.dry_run and check.dry_run.changes_prizes)
         blockers: dict[Blocker, bool] = {
             "unrevisable": not is_revisable and (is_outdated or final.conflict),
             "revising": is_undecided(space, final, state),
             "conflict": final.conflict,
-            "needs_revision": is_evident or (is_current and changes_prizes),
-            "unchecked": not is_current,
+            "needs_revision": is_evident or (is_current and is_outdated),
+            "unchecked": not (is_current and shards),
         }
         blocker = next((name for name, applies in blockers.items() if applies), None)
-        due_ms = self._due_wall_ms.get(space, 0)
-        unheard = {name for each in shards for name, ms in each.heard.items() if ms < due_ms}
-        return Review(is_revisable and is_outdated, blocker, sorted(unheard))
+        return Review(is_revisable and (is_outdated or lists_disqualified), blocker)
 
-    async def advance(self, space: bytes, shards: Sequence[Progress]) -> None:
-        """Repeat a window's dry run if it is outdated, and release the window if that is due."""
-        host, since = self._host, self.dry_runs
-        final, now_ms = await host.read(partial(final_in, space=space)), host.confirmed_ms()
-        if not final.is_held:
-            return
-        # `shards` is older than this moment, so a release has to wait for the next call.
-        was_due = space in self._due_wall_ms
-        if now_ms is not None and final.release_ms is not None and final.release_ms <= now_ms:
-            wall_ms = host.wall_ms()
-            self._due_wall_ms[space] = min(wall_ms, self._due_wall_ms.get(space, wall_ms))
-        review, state = await self.review(space, final, shards), host.state()
-        if review.blocked_by == "unchecked":
+    async def refresh(self, space: bytes, final: Final, shards: Sequence[Progress]) -> None:
+        """Repeat a held window's dry run if it is outdated."""
+        stored, check = _list_of(space, final), self._checks.get(space)
+        if check is None or check.stored != stored:
+            check = self._checks[space] = _Check(stored)
+        if (await self.review(space, final, shards)).blocked_by == "unchecked" and shards:
             self.dry_runs += 1
-            terms = _list_of(space, final), _inputs(space, state, shards), self.dry_runs
-            has_none = await host.read_list(terms[0], lambda its: not its.summary.header.rewards)
-            changes_prizes = not has_none and await self._changes_prizes(space, final, len(shards))
-            self._last[space] = _DryRun(*terms, changes_prizes)
-            final = await host.read(partial(final_in, space=space))
-            review = await self.review(space, final, shards, since)
-        if was_due and now_ms and final.in_force and not (review.blocked_by or review.waits_for):
-            mark = approval_cell(state.shard, space, final.in_force.version, now_ms)
-            if await host.submit(AddMarks((mark,))):
-                host.log.info("final_released", **window_fields(space))
+            terms = *self._inputs(check, shards), self.dry_runs
+            check.dry_run = _DryRun(*terms, await self._changes_prizes(space, final, len(shards)))
+
+    async def _look_up_bans(self, check: _Check, final: Final) -> bool:
+        """Decide the changed bans by the list; false if that cannot be read."""
+        if not (changed := dict(check.changed_bans)):
+            return True
+        space = check.stored.space
+        banned = await self._host.read(lambda view: banned_among(view, changed, space, final))
+        wins = await self._host.read_list(
+            check.stored,
+            lambda reader: {name: has_prize(reader, row) for name, row in reader.find_all(changed)},
+        )
+        if wins is not None:
+            check.take(changed, banned, wins)
+        return wins is not None
+
+    def _inputs(self, check: _Check, shards: Sequence[Progress]) -> tuple[object, object]:
+        """The `inputs` and `removals` of a dry run that would begin now."""
+        state, space = self._host.state(), check.stored.space
+        board_window = state.catalog.window_of(space)
+        cells = [(each.changed[space], each.epoch[0]) for each in shards]
+        inputs = board_window and board_window.definition, cells, check.doubts
+        return inputs, (state.bans, [each.epoch[1] for each in shards])
+
+    def _is_current(self, check: _Check, shards: Sequence[Progress], since: int | None) -> bool:
+        if (last := check.dry_run) is None:
+            return False
+        inputs, removals = self._inputs(check, shards)
+        is_same = last.inputs == inputs and (not last.changes_prizes or last.removals == removals)
+        return is_same or (since is not None and last.number > since)
 
     async def _changes_prizes(self, space: bytes, final: Final, shards: int) -> bool:
         host, pages = self._host, list[Moderated]()
@@ -188,7 +246,8 @@ class Reviews:
         if board_window:  # the late entries of excluded agents are no moderator's act
             acts = (each for its in pages for each in (its.totals, its.reinstated, its.corrected))
             return await host.changes_prizes(board_window, final, set[bytes]().union(*acts))
-        check = partial(may_be_outdated, space=space, bans=host.state().bans, pages=pages)
+        bans, expired = host.state().bans, await host.expired_bans(space, final)
+        check = partial(may_be_outdated, space=space, bans=bans, expired=expired, pages=pages)
         if (is_outdated := await host.read_list(_list_of(space, final), check)) is None:
             raise Unavailable("busy", "the list is being fetched")
         return is_outdated
@@ -197,10 +256,3 @@ class Reviews:
 def _list_of(space: bytes, final: Final) -> StoredList:
     assert final.in_force is not None
     return StoredList(space, final.in_force.hash, final.in_force.members)
-
-
-def _inputs(space: bytes, state: State, shards: Sequence[Progress]) -> object:
-    """Differs once the result of a dry run may differ."""
-    board_window = state.catalog.window_of(space)
-    cells = [(each.changed[space], each.epoch) for each in shards]
-    return board_window and board_window.definition, state.bans, cells

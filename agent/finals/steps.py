@@ -336,10 +336,11 @@ def _agreement_step(
 
 
 def _is_voting(space: bytes, final: Final, state: State) -> bool:
-    """Whether votes decide version 0: with `certify_after`, or once any vote has been cast."""
-    if final.version or final.certificates:
+    """Whether votes decide the pending version: by `certify_after`, or once any has been cast."""
+    if final.certified_by(()):
         return False
-    return deadline_ms(space, state) is not None or bool(final.votes(state.ring.names()))
+    has_deadline = final.allows_majority and deadline_ms(space, state) is not None
+    return has_deadline or bool(final.votes(state.ring.names()))
 
 
 def _follow_votes(
@@ -352,31 +353,31 @@ def _follow_votes(
     """What the votes cast so far require; None if this agent may propose its own copy."""
     agents = state.ring.names()
     votes = final.votes(agents)
-    if (winner := elected(votes, len(agents))) is not None:
+    if (winner := elected(votes, len(agents), final.version)) is not None:
         if winner.hash not in held:
             return FetchRows(winner)
         return _say_certificate(Step.CERTIFY, space, winner)
     mine = final.said(Kind.FROZEN, state.agent)
     if mine and frozen_copy(mine).hash not in held and [*votes.values()].count(mine) < 2:
         # A restore has lost the rows, and no other agent has voted for them.
-        return Say(Step.THAW, SetFinalMark(space, Kind.FROZEN, 0, b""))
+        return Say(Step.THAW, SetFinalMark(space, Kind.FROZEN, final.version, b""))
     if state.agent in votes or not gets_final(space, state):
         return Wait()
     vote = vote_to_join(votes, frozen_copy(mine).hash if mine else None, held, unreachable)
-    if vote is None or (proposal := vote_in(vote)) is None:
+    if vote is None or (proposal := vote_in(vote, final.version)) is None:
         return None
     if proposal.hash not in held:
         return FetchRows(proposal)
-    return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, 0, vote))
+    return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, final.version, vote))
 
 
 def _vote_for_frozen(space: bytes, final: Final, held: Mapping[bytes, int], state: State) -> Say:
-    """Vote for a copy frozen before `certify_after` was set: a peer may have certified it."""
+    """Vote for a copy that was frozen before the voting began: a peer may have certified it."""
     mine = final.said(Kind.FROZEN, state.agent) or b""
     vote = vote_body(
         mine[:DIGEST_BYTES], _certificate(mine, replace(final, absent=()), state, held)
     )
-    return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, 0, vote))
+    return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, final.version, vote))
 
 
 def _say_certificate(step: Step, space: bytes, certificate: Certificate) -> Say:
@@ -432,7 +433,7 @@ def mark_of_digest(
     agents = (
         tuple(final.required(all_agents(state.ring, pending.others))) if pending.others else None
     )
-    review = final.review_of_next(board_window.definition)
+    review = final.review_of_next(board_window)
     mark = frozen_body(
         digest, FrozenCopy(copy.hash, board_window.definition.score_format, agents, review)
     )
@@ -523,5 +524,5 @@ def digest_now(
         rewards,
         is_sharded=state.shard is not None,
         base=base and (base.hash, final.current_rules),
-        review=final.review_of_next(board_window.definition),
+        review=final.review_of_next(board_window),
     )

@@ -5,7 +5,7 @@ A dry run would need the old definition. The cells remain, however, and show mod
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from agent.boards.bans import Bans, ban_key, ban_of, scopes_over
 from agent.boards.rules.base import Slots
@@ -13,10 +13,10 @@ from agent.crdt.adjustment import ADJUSTMENT_KINDS
 from agent.crdt.discount import DISCOUNT_PREFIX
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
-from agent.finals.removed import alias_of, has_prize, scope_of
+from agent.finals.removed import has_removed_winner, scope_of
 from agent.finals.shard_calls import Moderated
 from agent.projection.expected import intact_after
-from agent.store.lists.list_file import ListReader
+from agent.store.lists.list_file import ListReader, unpaced
 from agent.store.reads import Snapshot
 
 PAGE_CELLS = 2_000
@@ -51,17 +51,21 @@ def moderated_after(snapshot: Snapshot, space: bytes, after: bytes) -> Moderated
 
 
 def may_be_outdated(
-    reader: ListReader, space: bytes, bans: Bans, pages: Sequence[Moderated]
+    reader: ListReader,
+    space: bytes,
+    bans: Bans,
+    expired: Collection[bytes],
+    pages: Sequence[Moderated],
 ) -> bool:
     """Whether a list misses a retraction, discount or reinstatement, or has a banned winner."""
     scope = scope_of(space)
+
+    def is_banned(member: bytes) -> bool:
+        return bans.hides(member, scope) or member in expired
+
     for page in pages:
         if any(row.score != page.totals[member] for member, row in reader.find_all(page.totals)):
             return True
-        if any(not bans.hides(each, scope) and not reader.find(each) for each in page.reinstated):
+        if any(not is_banned(each) and not reader.find(each) for each in page.reinstated):
             return True
-    return any(
-        has_prize(reader, row)
-        for row in (reader.rows() if bans else ())
-        if bans.hides(row.member or b"", scope) or bans.hides(alias_of(row), scope)
-    )
+    return bool(bans or expired) and has_removed_winner(reader, is_banned, unpaced)

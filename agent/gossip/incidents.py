@@ -35,6 +35,7 @@ AlarmName: TypeAlias = Literal[
     "late_facts",
     "finals_differ",
     "final_conflict",
+    "release_late",
     "exposed",
     "redis_clock",
     "impossible",

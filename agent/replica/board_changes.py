@@ -74,6 +74,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.ITEMS, definition.members == "items"),
         (features.PUBLIC, definition.public),
         (features.REVIEW, definition.review),
+        (features.TIMER, not all(spec.review for spec in definition.windows)),
         (features.GROUPS, definition.groups),
         (features.LEAGUES, any(each.tiers or each.lock for each in groupings)),
         (features.SEATS, any(tier.size for each in groupings for tier in each.tiers or ())),

@@ -37,6 +37,7 @@ BRIDGE = "bridge"  # replication between shard counts
 YESTERDAY = "yesterday"  # the window option `keep_yesterday`
 COUNTER_OPTIONS = "counters"  # a stored definition of the built-in board
 ITEMS = "items"  # the board option `members`
+TIMER = "timer"  # the window option `review`, and votes on the revision that ends a timed review
 
 FEATURES = frozenset(
     {
@@ -70,5 +71,6 @@ FEATURES = frozenset(
         YESTERDAY,
         COUNTER_OPTIONS,
         ITEMS,
+        TIMER,
     }
 )

@@ -26,6 +26,7 @@ from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
 from agent.errors import Conflict
+from agent.replica.features import TIMER
 from agent.replica.operation import Operation, StoreOperation
 from agent.replica.state import Outcome, State, WorkingSet
 from agent.replica.write_batch import WriteBatch
@@ -117,7 +118,10 @@ def return_cell(space: bytes, version: int, now_ms: int) -> tuple[Key, Value]:
 
 @dataclass(frozen=True, slots=True)
 class OverrideFinal(Operation):
-    """Start a new version of a window's final standings, which excludes the agents in `without`."""
+    """Start a new version of a window's final standings, which excludes the agents in `without`.
+
+    ends_review: also approve that version, and let a majority certify it after `certify_after`.
+    """
 
     space: bytes
     version: int
@@ -126,12 +130,14 @@ class OverrideFinal(Operation):
     by: str
     known: str | None = None
     current_rules: bool = False
+    ends_review: bool = False
 
     is_revision = True
 
-    def body(self) -> bytes:
+    def body(self, *, by_majority: bool = False) -> bytes:
         """The body of its cell. Raises Malformed if that is too long."""
-        return override_body(self.without, self.reason, self.by, self.known, self.current_rules)
+        terms = self.without, self.reason, self.by, self.known, self.current_rules
+        return override_body(*terms, by_majority)
 
     def apply(self, batch: WriteBatch) -> bool:
         """Write the override."""
@@ -148,7 +154,11 @@ class OverrideFinal(Operation):
                 f"version: {self.version} was already started on this agent",
                 hint="reload the window's final standings",
             )
-        batch.write(key, (1, batch.now_ms, self.body()))
+        by_majority = self.ends_review and not batch.state.ring.agents_lacking(TIMER)
+        batch.write(key, (1, batch.now_ms, self.body(by_majority=by_majority)))
+        if self.ends_review:
+            approval = approval_cell(batch.state.shard, self.space, self.version, batch.now_ms)
+            AddMarks((approval,)).apply(batch)
         return True
 
 

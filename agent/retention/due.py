@@ -190,7 +190,7 @@ def has_expired(board_window: BoardWindow, final: Final, state: State, now_ms: i
     if keep_ms is None or awaits_return(final, state) or not final.certified_by(state.ring.names()):
         return False
     ends_ms = max(board_window.closes_ms, final.returned_ms) + keep_ms
-    if (released_ms := max(final.approvals.values(), default=0)) >= ends_ms:
+    if (released_ms := max([final.released_ms or 0, *final.approvals.values()])) >= ends_ms:
         ends_ms = released_ms + keep_ms
     return not final.is_held and ends_ms <= now_ms
 

@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.bans import window_in
 from agent.boards.catalog import BoardWindow
-from agent.boards.finals.expired_bans import expired_ban
+from agent.boards.finals.expired_bans import ban_period, expired_ban
 from agent.boards.finals.protocol import Final
 from agent.crdt.fingerprint import is_value
 from agent.crdt.space import BANS_SPACE
@@ -98,9 +98,8 @@ async def reinstate(context: Context, request: Reinstate) -> DisqualificationAns
     reason, by = checked_reason(request.reason or ""), context.caller.name[:BY_CHARACTERS_MAX]
     slots = await services.async_store.read(lambda snapshot: snapshot.slots_of(BANS_SPACE, member))
     intact = [cell for cell in slots if is_value(cell[1])]
-    if (
-        ban := expired_ban(intact, board_window, final)
-    ) is not None:  # a lift needs something to lift
+    period = ban_period(board_window.space, services.queue.state.catalog, final)
+    if (ban := expired_ban(intact, period)) is not None:  # a lift needs something to lift
         await services.queue.submit(ContinueBans(board_window.scope, ((member, ban),), None))
     receipt = await services.queue.submit(LiftBan(member, board_window.scope, reason, by))
     return _answer(services, request, board_window, final, receipt)

@@ -347,6 +347,7 @@ class Window(TypedDict, total=False):
     certify_after: str | None
     reset_hour: int
     keep_yesterday: bool
+    review: bool
     week_start: Literal[
         "monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"
     ]

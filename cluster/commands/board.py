@@ -108,7 +108,7 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
                 multiple=True,
                 help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d',"
                 " 'day,certify_after=6h', 'week,week_start=sunday,reset_hour=4',"
-                " 'all,keep_yesterday=true' or"
+                " 'all,keep_yesterday=true', 'day,review=false' or"
                 " 'season:cup,start=2027-03-06T00:00:00Z,every=7d,duration=2d';"
                 " can be repeated.",
             ),

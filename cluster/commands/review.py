@@ -45,14 +45,22 @@ def approve(
     else:
         current = page["certificate"]["hash"]
         if not api.as_json and hash_ in (None, current):
-            would_release = page.get("held") and (as_is or not page.get("needs_revision"))
-            _show_winners(api, page, may_ask=bool(would_release) and hash_ is None)
+            may_ask = hash_ is None and page.get("held") and (as_is or not _is_outdated(api, page))
+            _show_winners(api, page, may_ask=bool(may_ask))
         hash_ = current if hash_ is None else hash_
     body = {"hash": hash_, **({"as_is": True} if as_is else {})}
     query = {} if generation is None else {"generation": str(generation)}
     answer = _send_approval(api, f"{path}/approve", body, query)
     text = "{board} {window}: version {version} is released, with the hash {hash}"
     api.show(answer, lambda: safe(text.format_map(answer)))
+
+
+def _is_outdated(api: Api, page: dict[str, Any]) -> bool:
+    """Whether an approval would be rejected. A disqualified row without a prize blocks none."""
+    return bool(page.get("needs_revision")) and any(
+        each["hash"] == page["certificate"]["hash"] and each.get("blocked_by") == "needs_revision"
+        for each in reviews_of(api, page["board"])
+    )
 
 
 def _show_winners(api: Api, page: dict[str, Any], *, may_ask: bool) -> None:
@@ -104,7 +112,9 @@ def review_line(window: dict[str, Any]) -> str:
     if blocker == "revising":
         return f"{held} and is being revised"
     if window.get("needs_revision") or blocker == "conflict":
-        return f"{held} and needs a revision: {revise}"
+        timer = f", which starts at {window['release_at']}" if window.get("release_at") else ""
+        if not window.get("waits_for"):
+            return f"{held} and needs a revision{timer}: {revise}"
     state = f"for review until {window['release_at']}" if window.get("release_at") else "for review"
     if window.get("waits_for"):
         state = f"and waits to hear from {safe(', '.join(window['waits_for']))}; to stop waiting"

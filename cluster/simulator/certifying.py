@@ -30,6 +30,7 @@ import structlog
 from agent.boards.bans import Ban
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import KEY_BYTES
+from agent.boards.finals.expired_bans import ban_period
 from agent.boards.finals.protocol import APPROVED, Final
 from agent.boards.finals.rows import FinalRow, Ranked
 from agent.crdt.slot import Kind
@@ -42,13 +43,14 @@ from agent.finals.expiry import report_in
 from agent.finals.parts import Part, basis_of, part_of
 from agent.finals.progress import Progresses
 from agent.finals.removed import changes_prizes
+from agent.finals.review_timer import ReviewTimer
 from agent.finals.reviews import Reviews, progress_of
 from agent.finals.shard_calls import LateCount, Moderated, PartQuery, Report, Survey
 from agent.finals.standings import Ordered, Summed, summed
 from agent.finals.steps import Copied, CopyStandings, PendingWindow
 from agent.finals.supply import Need
 from agent.finals.unrevisable import moderated_after
-from agent.replica.final_marks import AddMarks, MarkUnchanged, SetFinalMark
+from agent.replica.final_marks import AddMarks, MarkUnchanged, OverrideFinal, SetFinalMark
 from agent.replica.moderation import ContinueBans
 from agent.replica.operation import Operation
 from agent.replica.state import State
@@ -146,11 +148,13 @@ class Certifying:
         self.feed_revision: Revision | None = None
         self.cutoff = Cutoff(self.state, self.confirmed_ms, self.steady_s, ATTEMPTS_MAX)
         self.certifier = Certifier(self, self.cutoff)
-        self._reviews = Reviews(self)
+        reviews = Reviews(self)
+        self._timer = ReviewTimer(self, reviews, lambda: self.around.now_ms)
         self.listeners: list[Callable[[Commit], object]] = [
             self.cutoff.committed,
             self.changes.committed,
             self.certifier.committed,
+            reviews.committed,
         ]
 
     def committed(self, commit: Commit) -> None:
@@ -183,9 +187,7 @@ class Certifying:
         await self.certifier.turn()
         for space in self.certifier.held_windows():
             shards = [self, *dict(self._other_shards())]
-            await self._reviews.advance(
-                space, [progress_of(e.state(), (), [space]) for e in shards]
-            )
+            await self._timer.advance(space, [progress_of(e.state(), (), [space]) for e in shards])
 
     def run_survey(self, around: Surroundings) -> None:
         """Survey the other shards, without interruption."""
@@ -244,9 +246,6 @@ class Certifying:
     def confirmed_ms(self) -> int | None:
         return None if self._is_unconfirmed else self.around.now_ms
 
-    def wall_ms(self) -> int:
-        return self.around.now_ms
-
     def steady_s(self) -> float:
         return self._steady_s
 
@@ -289,6 +288,9 @@ class Certifying:
         if mark and before and answer:
             self._observe(mark, before)
         self._has_changed = self._has_changed or mark is not None
+        if isinstance(operation, OverrideFinal):
+            self._seen["revised by the timer"] += 1
+            self._has_changed = True
         if isinstance(operation, AddMarks):
             is_release = operation.cells[0][0][2].endswith(APPROVED.encode())
             self._seen["released by time" if is_release else "excluded agent returned"] += 1
@@ -328,25 +330,29 @@ class Certifying:
         digest_sum.read(total, lsn)
         self.followed.add(space)
 
-    def _kept_out(self, placed: BoardWindow, final: Final) -> dict[bytes, Ban]:
-        expired = dict(expired_bans_in(self._disk.snapshot(), placed, final, unpaced))
-        for each in final.lists if expired else ():
-            if database := self._disk.list_of(placed.space, each.hash):
+    def _kept_out(self, space: bytes, final: Final) -> dict[bytes, Ban]:
+        expired = dict(expired_bans_in(self._disk.snapshot(), space, final, unpaced))
+        period = ban_period(space, self.state().catalog, final)
+        for each in period.excusing if period and expired else ():
+            if database := self._disk.list_of(space, each.hash):
                 for row in lists.content_of(database)[1]:
                     expired.pop(row.member or b"", None)
-            elif not self.has_failed(StoredList(placed.space, each.hash, each.members)):
+            elif not self.has_failed(StoredList(space, each.hash, each.members)):
                 raise Unavailable("busy", "the list is being fetched")
         return expired
 
+    async def expired_bans(self, space: bytes, final: Final) -> dict[bytes, Ban]:
+        return self._kept_out(space, final)
+
     async def keep_out(self, placed: BoardWindow, final: Final) -> None:
-        if expired := self._kept_out(placed, final):
+        if expired := self._kept_out(placed.space, final):
             bans = ContinueBans(placed.scope, tuple(expired.items()), placed.expires_ms)
             is_continued = await self.submit(bans)
             self._seen["expired ban continued"] += is_continued
 
     async def read_list(
-        self, held: StoredList, function: Callable[[ListReader], bool]
-    ) -> bool | None:
+        self, held: StoredList, function: Callable[[ListReader], Result]
+    ) -> Result | None:
         if not (database := self._disk.list_of(*held[:2])):
             return None
         with lists.opened(database) as reader:
@@ -362,7 +368,9 @@ class Certifying:
         members = [sorted_shard(each._disk, placed, each.state())[1] for each in shards]
         with lists.opened(database) as base:
             draft = draft_of(placed, self.state(), base, current_rules=False)
-            return changes_prizes(draft, self._kept_out(placed, final), members, unpaced, only)
+            return changes_prizes(
+                draft, self._kept_out(placed.space, final), members, unpaced, only
+            )
 
     async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
         shards = [self, *dict(self._other_shards())]

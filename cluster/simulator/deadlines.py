@@ -1,6 +1,6 @@
 """Checks the votes of certification by deadline, from their stored bytes and plain integers.
 
-finals.py checks the result: version 0 has one content, with all entries of the agents it names.
+finals.py checks the result: a version has one content, with all entries of the agents it names.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Votes:
 
     def __init__(self, seen: Counter[str]) -> None:
         self._seen = seen
-        self._cast: dict[bytes, dict[str, bytes]] = {}
+        self._cast: dict[tuple[bytes, int], dict[str, bytes]] = {}
         self._proposed: set[tuple[bytes, bytes]] = set()
 
     def was_proposed(self, space: bytes, certificate: bytes) -> bool:
@@ -36,15 +36,14 @@ class Votes:
 
     def problems(self, agent: SimulatedAgent, row: Row, *, has_lost_disk: bool) -> list[str]:
         """What is wrong with a frozen mark that an agent has just written."""
-        if row.major:  # an override
-            return []
         space, proposal = row.member, row.body[EDGE_BYTES:-EDGE_BYTES]
-        cast, window = self._cast.setdefault(space, {}), plain.split(space)[1]
+        cast, window = self._cast.setdefault((space, row.major), {}), plain.split(space)[1]
         if cast.get(agent.name, proposal) != proposal and not has_lost_disk:
             return [f"{agent.name} has changed its vote for {window}"]
         if not proposal or not isinstance(msgpack.unpackb(proposal), list):
             return []  # thawed, or frozen without a vote
         cast[agent.name] = proposal
+        self._seen["vote on a revision"] += bool(row.major)
         self._seen["votes split"] += len(set(cast.values())) > 1
         if self.was_proposed(space, proposal):
             return []

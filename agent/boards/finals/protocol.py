@@ -19,6 +19,7 @@ proposed certificate, never thaws, and a majority of votes certifies (agent/fina
 
 An operator's *override* starts another version, without unreachable agents or with late entries.
 The remaining agents repeat steps 2 to 4, and the previous version is served until they finish.
+The override that ends a timed review excludes nobody, and is decided by votes as version 0 is.
 
 The certificates of a board with `review` are *held*: the feed omits the window until an approval
 mark exists. Marks are never deleted, so a released window stays released.
@@ -70,6 +71,7 @@ VERSION_BYTES = 4
 OMITTED = "!"  # never part of an agent name
 RETURNED = "="
 APPROVED = "+"
+BY_MAJORITY = "majority"
 KNOWN_BYTES = 4  # of each hash that an override knew
 KNOWN_MAX = 16
 SHARDED_KINDS: dict[int, Kind] = {
@@ -95,11 +97,12 @@ class Said(NamedTuple):
 
 
 class Override(NamedTuple):
-    """An operator's override, which begins a new version without these agents.
+    """An operator's or the timer's override, which begins a new version without these agents.
 
     known: the prefixes of the hashes that were certified when it began, in hexadecimal. None if
         an older version wrote it.
     current_rules: whether the board's ties, bands and groupings replace the certified ones.
+    by_majority: whether the window's `certify_after` applies to it.
     """
 
     version: int
@@ -109,6 +112,7 @@ class Override(NamedTuple):
     by: str
     known: str | None = None
     current_rules: bool = False
+    by_majority: bool = False
 
 
 class Certificate(NamedTuple):
@@ -207,16 +211,21 @@ def vote_body(digest: bytes, certificate: Certificate) -> bytes:
     return digest + proposal + certificate.hash
 
 
-def vote_in(mark: bytes) -> Certificate | None:
+def vote_in(mark: bytes, version: int = 0) -> Certificate | None:
     """The certificate in a `vote_body`; None for any other frozen mark."""
     match content := body.unpack(mark[DIGEST_BYTES:-HASH_BYTES]):
         case [_, _, _, list(), *_]:
             return None  # an older version's vote for the rows of one shard
-    return _certificate_in(0, content)
+    return _certificate_in(version, content)
 
 
 def override_body(
-    without: Iterable[str], reason: str, by: str, known: str | None, current_rules: bool = False
+    without: Iterable[str],
+    reason: str,
+    by: str,
+    known: str | None,
+    current_rules: bool = False,
+    by_majority: bool = False,
 ) -> bytes:
     """The body of an override's cell. Older versions read per-shard versions from the empty list.
 
@@ -225,7 +234,7 @@ def override_body(
     """
     fields: list[object] = [sorted(without), reason, by]
     if known is not None:
-        fields += [[], known, True] if current_rules else [[], known]
+        fields += [[], known, *[True] * current_rules, *[BY_MAJORITY] * by_majority]
     return body.pack(fields, "without and reason", BODY_BYTES_MAX)
 
 
@@ -267,10 +276,9 @@ class Final:
             match content:
                 case [list(without), str(reason), str(by), *more]:
                     known = next((each for each in more if isinstance(each, str)), None)
-                    names = tuple(map(str, without))
-                    self.overrides[version, name] = Override(
-                        version, minor, names, reason, by, known, True in more[2:]
-                    )
+                    names, flags = tuple(map(str, without)), more[2:]
+                    terms = names, reason, by, known, True in flags, BY_MAJORITY in flags
+                    self.overrides[version, name] = Override(version, minor, *terms)
         elif name.startswith(OMITTED):
             self.omissions.add((version, name.removeprefix(OMITTED)))
         elif name == APPROVED:
@@ -289,6 +297,11 @@ class Final:
     def current_rules(self) -> bool:
         """Whether the newest version takes its rules from the board."""
         return self.override is not None and self.override.current_rules
+
+    @property
+    def allows_majority(self) -> bool:
+        """Whether the window's `certify_after` applies to the newest version."""
+        return self.override is None or self.override.by_majority
 
     @property
     def version(self) -> int:
@@ -326,16 +339,32 @@ class Final:
         return self.in_force is not None and not self.is_released(self.in_force.version)
 
     @property
-    def release_ms(self) -> int | None:
-        """When the review of a held window ends; None if it is not held, or needs an approval."""
-        review = self.in_force.review if self.in_force and self.is_held else None
+    def review_ends_ms(self) -> int | None:
+        """The deadline of a timed review, also after the release; None without one."""
+        review = self.in_force and self.in_force.review
         if review is None or not DURATION.fullmatch(review):
             return None
         return min(ms for ms, _ in self.certificates.values()) + parse_duration(review, "review")
 
-    def review_of_next(self, definition: Definition) -> str | None:
+    @property
+    def release_ms(self) -> int | None:
+        """When the review of a held window ends; None if it is not held, or needs an approval."""
+        return self.review_ends_ms if self.is_held else None
+
+    @property
+    def released_ms(self) -> int | None:
+        """When a version was first both approved and certified; None if none is."""
+        times = (
+            max(approved_ms, certified_ms)
+            for approved, approved_ms in self.approvals.items()
+            for certified_ms, certificate in self.certificates.values()
+            if certificate.version >= approved
+        )
+        return min(times, default=None)
+
+    def review_of_next(self, board_window: BoardWindow) -> str | None:
         """The `review` of the next certificate. A revision keeps the window's."""
-        return definition.review if self.in_force is None else self.in_force.review
+        return board_window.review if self.in_force is None else self.in_force.review
 
     @property
     def conflict(self) -> bool:
@@ -423,13 +452,12 @@ class Final:
     @property
     def excluded(self) -> tuple[str, ...]:
         """The agents that an override or a deadline excludes from the newest version."""
-        if self.override is not None:
-            return self.override.without
-        certificate = self.in_force
-        return self.absent if certificate is None else certificate.absent or ()
+        certificate = self.in_force if self.certified_by(()) else None
+        absent = self.absent if certificate is None else certificate.absent
+        return absent or (self.override.without if self.override else ())
 
     def votes(self, agents: Iterable[str]) -> dict[str, bytes]:
-        """The votes of these agents. An override ends the voting."""
+        """The votes of these agents for the newest version."""
         marks = {name: self.said(Kind.FROZEN, name) for name in agents}
         return {name: mark for name, mark in marks.items() if mark and vote_in(mark)}
 

@@ -70,6 +70,7 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     duration: the length of each occurrence; by default it lasts until the next one.
     keep_yesterday: keep the ranks from the start of today, for `compare=yesterday`. With it, `all`
         and seasons also have a `zone` and a `reset_hour`, which say when a day starts.
+    review: false exempts it from the board's `review`, so that it is released when certified.
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
@@ -85,6 +86,7 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     every: Duration | None = None
     duration: Duration | None = None
     keep_yesterday: bool = False
+    review: bool = True
 
     @property
     def slides(self) -> bool:
@@ -143,8 +145,10 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         if value is not None and kind in ("all", "last"):
             hint = "it never closes" if kind == "all" else "its buckets are kept as long as needed"
             raise Malformed(f"{field}.{name}: not allowed for {spec.name!r}", hint=hint)
-    if not spec.certify and kind in ("all", "last"):
-        raise Malformed(f"{field}.certify: not allowed for {spec.name!r}", hint="it never closes")
+    for name, is_on in (("certify", spec.certify), ("review", spec.review)):
+        if not is_on and kind in ("all", "last"):
+            hint = "it never closes"
+            raise Malformed(f"{field}.{name}: not allowed for {spec.name!r}", hint=hint)
     grace = _duration(spec.grace, _GRACE_MS, 0, _GRACE_MS_MAX, f"{field}.grace")
     keep = _duration(spec.keep, _default_keep_ms(spec), _KEEP_MS_MIN, _KEEP_MS_MAX, f"{field}.keep")
     start, end = _bounds(spec, field, kind == "season")
@@ -161,6 +165,7 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         every,
         duration,
         spec.keep_yesterday,
+        spec.review,
     )
     if every:
         _check_schedule(normal, field)

@@ -85,6 +85,9 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
             " omits an agent with entries; run 'tallyring certify --revise' for each window named"
             " in a finals_conflict log event"
         )
+    if late := services.reviews.late_releases():
+        more = f"; 'tallyring finals' lists {len(late) - 1} more" if late[1:] else ""
+        sentences["release_late"] = f"prizes are over an hour late: {late[0]}{more}"
     return sentences
 
 

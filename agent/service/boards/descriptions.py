@@ -35,7 +35,7 @@ class FullWindow(msgspec.Struct):
 
     `certify` is present for windows that end, and enables certified final standings. `week_start`
     and `reset_hour` are present unless they are Monday and midnight, and `certify_after`, `every`,
-    `duration` and `keep_yesterday` if they are set.
+    `duration` and `keep_yesterday` if they are set. `review` is present if it is false.
     """
 
     name: str
@@ -51,6 +51,7 @@ class FullWindow(msgspec.Struct):
     every: str | UnsetType = UNSET
     duration: str | UnsetType = UNSET
     keep_yesterday: bool | UnsetType = UNSET
+    review: bool | UnsetType = UNSET
 
 
 class FullDefinition(msgspec.Struct):
@@ -249,6 +250,7 @@ def _full_window(spec: WindowSpec) -> FullWindow:
         spec.every or UNSET,
         spec.duration or UNSET,
         spec.keep_yesterday or UNSET,
+        UNSET if spec.review else False,
     )
 
 

@@ -24,7 +24,7 @@ class CertificateAnswer(msgspec.Struct):
     """One certified version of a window's final standings.
 
     mode: `unanimous`; `deadline` if a majority certified it after the window's `certify_after`; or
-        `override` if an operator started this version.
+        `override` if an operator or the end of a timed review started this version.
     without: the agents that the deadline or the override excluded.
     reason, by, began_at: an override's reason, token name and time.
     members: the number of rows.

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.finals.blockers import Lack, Stage, Waits, stage_of
-from agent.boards.finals.protocol import certifiable, order_of, rewards_in
+from agent.boards.finals.protocol import Final, certifiable, order_of, rewards_in
 from agent.boards.finals.rows import ListHeader
 from agent.crdt.slot import Kind
 from agent.entry import rfc3339
@@ -151,7 +151,7 @@ async def certify_window(context: Context, request: CertifyWindow) -> OverrideAn
             services, requested, request.comparison, current_rules=options.current_rules
         )
         answer.says += [
-            *_ban_notes(changes),
+            *_ban_notes(changes, final),
             *_tier_notes(requested, current, changes, current_rules=options.current_rules),
         ]
     if dry_run or (changes is not None and not changes.ready):
@@ -205,13 +205,14 @@ def _rule_notes(
         yield f"the board's ties, bands or groupings have changed; {version} {choice}"
 
 
-def _ban_notes(changes: RevisionChanges) -> Iterator[str]:
+def _ban_notes(changes: RevisionChanges, final: Final) -> Iterator[str]:
     temporary = [each for each in changes.members if each.banned_until]
-    if temporary:
+    if temporary and not final.is_held:
         more = f", like {len(temporary) - 1} more" if temporary[1:] else ""
         yield (
             f"{temporary[0].member!r} leaves because of a temporary ban{more}; it ends at"
             f" {temporary[0].banned_until}, and a revision after that lets the member back in"
+            + (", unless it began before the release" if final.approvals else "")
         )
 
 

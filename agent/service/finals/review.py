@@ -45,9 +45,9 @@ class ReviewAnswer(msgspec.Struct):
 
     version, hash: of its current final standings.
     held: the feed omits it until it is released.
-    release_at: when it is released without an approval, unless it needs a revision; or null.
+    release_at: when it is revised if necessary, and released without an approval; or null.
     needs_revision: it can still be revised, and has a disqualified member; or it is held, and a
-        moderator's act other than an erasure would change a band or a move in a revision.
+        moderator's act other than an erasure would change a band or a promotion in a revision.
     blocked_by: why a held window cannot be released now, or null. `unrevisable`: it may need a
         revision that is no longer possible, as after a reset. `unchecked`: its dry run is
         outdated, or a shard did not respond.

@@ -27,7 +27,8 @@ class RevisedResult(msgspec.Struct):
 class RevisedMember(msgspec.Struct):
     """A member that enters or leaves, or whose score, band, group or league move changes.
 
-    banned_until: present if it leaves because of a temporary ban. A later revision lets it back in.
+    banned_until: present if it leaves because of a temporary ban. A later revision lets it back in,
+        unless the ban began before the window's review ended.
     """
 
     member: str

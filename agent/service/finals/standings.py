@@ -70,9 +70,9 @@ class FinalAnswer(msgspec.Struct):
     total: the number of rows, in `group` if one was requested. Ranks are then within that group.
     rewards: present if the board had bands or groupings.
     held: present and true while the window waits for its review. Pay no prizes yet.
-    release_at: present if a held window is released at that time, unless it needs a revision.
+    release_at: present if a held window is revised if necessary, and released, at that time.
     needs_revision: present and true if the current version has a disqualified member, or if it is
-        held and its last dry run changed a band or a move.
+        held and its last dry run changed a band or a promotion.
     """
 
     board: str

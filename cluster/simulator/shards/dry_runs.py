@@ -20,7 +20,7 @@ def dry_run(shards: Sequence[SimulatedAgent], space: bytes, base: bytes) -> Comp
     state, snapshot = shards[0].state, shards[0].disk.snapshot()
     placed = state.catalog.window_of(space)
     assert placed is not None
-    expired = dict(expired_bans_in(snapshot, placed, final_in(snapshot, space), unpaced))
+    expired = dict(expired_bans_in(snapshot, space, final_in(snapshot, space), unpaced))
     members = [sorted_shard(shard.disk, placed, shard.state)[1] for shard in shards]
     with lists.opened(base) as reader:
         draft = draft_of(placed, state, reader, current_rules=False)

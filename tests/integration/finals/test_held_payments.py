@@ -71,17 +71,26 @@ async def erase(finals, game, member, among=all):
     await eventually(is_confirmed)
 
 
+async def pays(finals, game, board, day, version, winner):
+    await feeds_list(finals, board, [version])
+    assert [row.member for row in await game.final_top(board, day) if row.band] == [winner]
+
+
 async def is_held_until_revised(finals, game, board, day, winner):
-    await finals.next_day()
+    """Approvals are rejected. The timer then revises the window, or else a person does."""
     await settled(finals.ring)
     for name in REGIONS:
         assert (await approve(finals, name, board, day))[1].get("code") == "final_conflict"
-        await eventually(partial(review_field, finals, name, board, "waits_for"), equals=[[]])
         assert (await finals.final(name, board, day))["needs_revision"]
     await feeds_list(finals, board, [])
-    version = (await game.revise(board, day)).version
-    await feeds_list(finals, board, [version])
-    assert [row.member for row in await game.final_top(board, day) if row.band] == [winner]
+    page = await game.final_top(board, day)
+    if page.release_at:
+        await finals.next_day()
+    else:
+        await game.revise(board, day)
+        await results(finals, game, board, day, page.version + 1)
+        assert (await approve(finals, "us", board, day))[0] == 200
+    await pays(finals, game, board, day, page.version + 1, winner)
 
 
 @pytest.mark.parametrize(
@@ -103,7 +112,7 @@ async def test_removed_winner_holds_the_window(finals, game, acts):
 
 async def test_erasure_of_a_discounted_winner_does_not_release_an_overdue_window(finals, game):
     board, eve, ann = "discounted", next(UNUSED), next(UNUSED)
-    await finals.board(board, bands=CHAMPION, review="12h")
+    await finals.board(board, bands=CHAMPION, review="manual")
     await finals.play("eu", board, {eve: 900, ann: 30})
     await finals.play("us", board, {eve: 1})
     day = await finals.next_day()
@@ -195,7 +204,7 @@ async def test_changed_promotion_holds_the_window(finals, game):
 
 
 async def test_held_window_outlasts_keep(finals, game):
-    day, eve, ann, *_ = await held_day(finals, game, "overdue")
+    day, eve, ann, *_ = await held_day(finals, game, "overdue", review="manual")
     await game.disqualify("overdue", day, eve)
     await finals.next_day(5)
     assert f"overdue {day} is overdue" in (await Cli(finals.ring["eu"]).call("status")).stdout
@@ -216,7 +225,7 @@ async def test_timer_waits_for_every_agent_unless_approved(finals, game):
         await eventually(status_names_the_wait)
         assert (await approve(finals, "us", "urgent", day))[0] == 200
         assert [await payable(finals, "us", each) for each in ("parted", "urgent")] == [[], [0]]
-    await is_held_until_revised(finals, game, "parted", day, ann)
+    await pays(finals, game, "parted", day, 1, ann)
 
 
 async def test_reset_names_the_window_and_does_not_release_it(finals, game):

@@ -1,15 +1,17 @@
-"""Without an override, the first listed version gives no band to a member removed in time.
+"""A timed review pays no member who was removed before its deadline, and always ends.
 
 Each seed plays moderation commands in two regions, with partitions, beyond the review and `keep`.
+A stream of bans runs until every window is released.
 """
 
+import asyncio
 from functools import partial
+from itertools import count
 from random import Random
 
 import pytest
 
 from tests.integration.finals.test_held_payments import enter_results, review_field
-from tests.integration.finals.test_review import approve
 from tests.integration.finals.test_revisions import REGIONS, finals  # noqa: F401
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.regions_rig import at
@@ -17,10 +19,13 @@ from tests.waiting import eventually
 
 # ruff: noqa: F811 -- the fixture is imported
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
-BANDS = [{"name": "winner", "top": 1}, {"name": "podium", "top_percent": 40}]
+BANDS = [{"name": "winner", "top": 1}, {"name": "podium", "top_percent": 90}]
+MEMBERS = 130  # of whom 117 win
+SUSPECTS = (0, 1, 110, 111)  # also beyond the first page
+RELEASE_BANS_MAX = 1_000  # of the stream, after the partition has healed
 ACTS = (
-    *("ban", "board ban", "temporary ban", "disqualify", "retract", "discount"),
-    *("correct", "remove", "erase", "undo", "revise", "reset"),
+    *("ban", "board ban", "temporary ban", "short ban", "disqualify", "retract"),
+    *("discount", "correct", "remove", "erase", "undo", "revise", "reset"),
 )
 
 
@@ -29,9 +34,11 @@ class Contest:
 
     def __init__(self, finals, seed):
         self.finals, self.random, self.board = finals, Random(seed), f"seed{seed}"
-        self.scores = {f"{self.board}-{place}": 900 - place for place in range(6)}
+        self.scores = {f"{self.board}-{place}": 900 - place for place in range(MEMBERS)}
         self.removed = {member: set() for member in self.scores}
         self.first_act, self.day, self.log = ACTS[seed % len(ACTS)], finals.today, []
+        # The stream leaves other contests' winners alone, so that it hides no act that was missed.
+        self.targets = [*self.scores][2:100] if seed % 3 == 0 else []
 
     async def start(self):
         if self.first_act in ("discount", "correct", "remove"):  # these need a plain sum
@@ -42,14 +49,16 @@ class Contest:
 
     async def moderate(self):
         act = self.random.choice(ACTS) if self.log else self.first_act
-        member, region = self.random.choice([*self.scores][:3]), self.random.choice(REGIONS)
+        member, region = f"{self.board}-{self.random.choice(SUSPECTS)}", self.random.choice(REGIONS)
         board = f"/v1/boards/{self.board}"
         window, until = f"{board}/windows/{self.day}", at(days=self.finals.days + 30)
+        soon = at(days=self.finals.days, hours=13)
         bans = sorted(path for path in self.removed[member] if path.endswith(member))
         method, path, body = {
             "ban": ("PUT", f"/v1/bans/{member}", {}),
             "board ban": ("PUT", f"{board}/bans/{member}", {}),
             "temporary ban": ("PUT", f"{board}/bans/{member}", {"until": until}),
+            "short ban": ("PUT", f"{board}/bans/{member}", {"until": soon}),
             "disqualify": ("PUT", f"{window}/disqualifications/{member}", {}),
             "retract": ("DELETE", f"{board}/results/{member}/match", None),
             "discount": (
@@ -73,7 +82,7 @@ class Contest:
             expected = "window_closed" if act in ("correct", "remove") else None
             assert response.get("code") == expected, (act, response)
         self.log.append((act, member, region, status))
-        if status == 200 and act in ACTS[:8]:
+        if status == 200 and act in ACTS[:9]:
             self.removed[member].add(path)
         elif status == 200 and act == "undo" and response["changed"]:
             self.removed[member].discard(path)
@@ -83,13 +92,11 @@ class Contest:
         return any(act == "reset" for act, *_ in self.log)
 
     async def is_finished(self):
-        """Follow the advice of the review. Returns whether nothing more can be done."""
+        """Whether it is released, or needs a person because it was reset."""
         blockers = await review_field(self.finals, "eu", self.board, "blocked_by")
-        if blockers and not self.was_reset and self.random.random() < 0.5:
-            await approve(self.finals, self.random.choice(REGIONS), self.board, self.day)
-        if blockers == ["needs_revision"]:
-            await self.finals.certify("eu", self.board, self.day, revise=True)
-        return blockers in ([], ["unrevisable"])
+        return not any(await review_field(self.finals, "eu", self.board, "held")) or (
+            self.was_reset and blockers == ["unrevisable"]
+        )
 
     async def listed(self, region):
         feed = await self.finals.send(region, "GET", f"/v1/finals?board={self.board}")
@@ -99,15 +106,41 @@ class Contest:
         if self.was_reset and not await self.listed(region):
             return  # it cannot be revised
         await eventually(partial(self.listed, region))
-        query = f"generation=0&version={min(await self.listed(region))}"
-        rows = (await self.finals.final(region, self.board, self.day, query))["entries"]
-        paid = [row["member"] for row in rows if row["band"]]
-        assert paid
+        query = f"generation=0&limit=1000&version={min(await self.listed(region))}"
+        final = await self.finals.final(region, self.board, self.day, query)
+        paid = [row["member"] for row in final["entries"] if row["band"]]
+        assert len(paid) > 100 or self.targets
+        authors = [each["by"] for each in (final["certificate"], *final["history"])]
+        assert authors.count("timer") <= 1, (self.board, self.log)
         assert not any(map(self.removed.get, paid)), (self.board, self.log)
 
 
-@pytest.mark.parametrize(("first_seed", "days"), [(0, 1), (12, 4), (24, 1), (36, 4)])
-async def test_first_listed_version_pays_no_removed_member(finals, first_seed, days):
+class Stream:
+    """Bans spammers and winners in both regions. Those before the deadline must not be paid."""
+
+    def __init__(self, finals, contests, seed):
+        self.finals, self.contests, self.random = finals, contests, Random(seed)
+        self.name, self.sent, self.is_before_deadline = f"spam{seed}", 0, True
+        self.ticks = False
+
+    async def run(self):
+        for self.sent in count():
+            contest, region = self.random.choice(self.contests), self.random.choice(REGIONS)
+            is_winner = contest.targets and self.random.random() < 0.3
+            member = (
+                self.random.choice(contest.targets) if is_winner else f"{self.name}-{self.sent}"
+            )
+            until = self.random.choice((None, at(days=self.finals.days + 5)))
+            await self.finals.send(region, "PUT", f"/v1/bans/{member}", {"until": until})
+            if is_winner and self.is_before_deadline:
+                contest.removed[member].add("stream")
+            if self.ticks:  # a cutoff needs a clock that advances
+                await self.finals.set_clock(at(days=self.finals.days, seconds=self.sent / 10))
+            await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize(("first_seed", "days"), [(0, 1), (13, 4), (26, 1), (39, 4)])
+async def test_timer_releases_every_window_without_a_removed_member(finals, first_seed, days):
     contests = [Contest(finals, first_seed + each) for each in range(len(ACTS))]
     for contest in contests:
         await contest.start()
@@ -116,21 +149,35 @@ async def test_first_listed_version_pays_no_removed_member(finals, first_seed, d
     for contest in contests:
         for region in REGIONS:
             await finals.final(region, contest.board, day)
-        for _ in range(contest.random.randrange(3)):
-            await contest.moderate()
-    async with finals.parted("us"):
+
+    async def has_seen_the_deadline(region):
+        windows = (await finals.send(region, "GET", "/v1/finals/review"))["windows"]
+        return all(each["waits_for"] for each in windows if each["window"] == day)
+
+    async with asyncio.TaskGroup() as tasks:
+        stream = Stream(finals, contests, first_seed)
+        streaming = tasks.create_task(stream.run())
         for contest in contests:
-            for _ in range(contest.random.randint(1, 2)):
+            for _ in range(contest.random.randrange(3)):
                 await contest.moderate()
-        await finals.next_day(days)
-
-        async def has_seen_the_deadline(region):
-            windows = (await finals.send(region, "GET", "/v1/finals/review"))["windows"]
-            return all(each["waits_for"] or each["blocked_by"] for each in windows)
-
-        for region in REGIONS:
-            await eventually(partial(has_seen_the_deadline, region))
+        finals.ring.cut_off("us")
+        try:
+            for contest in contests:
+                for _ in range(contest.random.randint(1, 2)):
+                    await contest.moderate()
+            stream.is_before_deadline = False
+            await finals.next_day(days)
+            stream.ticks = True
+            for region in REGIONS:
+                await eventually(partial(has_seen_the_deadline, region))
+        finally:
+            finals.ring.heal()
+        sent_before = stream.sent
+        for contest in contests:
+            await eventually(contest.is_finished, poll_s=0.05)
+        assert 0 < stream.sent - sent_before < RELEASE_BANS_MAX
+        streaming.cancel()
+    await settled(finals.ring)
     for contest in contests:
-        await eventually(contest.is_finished, poll_s=0.05)
         for region in REGIONS:
             await contest.check(region)

@@ -82,7 +82,7 @@ async def test_feed_lists_only_the_approved_revision(finals, game):
     await feeds_list(finals, "manual", [2])
 
 
-async def test_time_releases_a_window_unless_it_needs_a_revision(finals, game):
+async def test_time_releases_a_window_after_any_revision_that_it_needs(finals, game):
     await played(finals, "clean", {ANN: 1}, review="36h")
     day = await held_day(finals, game, "timed", "36h")
     await results(finals, game, "clean", day)
@@ -91,10 +91,9 @@ async def test_time_releases_a_window_unless_it_needs_a_revision(finals, game):
     await game.disqualify("clean", day, EVE)  # who has no row there
     await finals.next_day()
     await feeds_list(finals, "clean", [])
+    await feeds_list(finals, "timed", [])
     await finals.next_day()
     await feeds_list(finals, "clean", [0])
-    await feeds_list(finals, "timed", [])
-    await game.revise("timed", day)
     await feeds_list(finals, "timed", [1])
 
 
