@@ -34,10 +34,10 @@ class CertifiedWindows:
         self.conflicts: set[bytes] = set()
         self.in_review: set[bytes] = set()
 
-    def note(self, space: bytes, final: Final, held: Collection[bytes], state: State) -> None:
+    def note(self, space: bytes, final: Final, stored: Collection[bytes], state: State) -> None:
         """Record a window's certificates, given the hashes of its lists that are here."""
         current, is_kept = final.in_force, gets_final(space, state)
-        if is_kept and current is not None and current.hash in held:
+        if is_kept and current is not None and current.hash in stored:
             self._current[space] = StoredList(space, current.hash, current.members)
         if is_kept and final.certified_by(()) and awaits_return(final, state):
             self._excluding[space] = final.version
@@ -55,7 +55,7 @@ class CertifiedWindows:
 
     def current_lists(self, state: State) -> list[StoredList]:
         """The current lists of the windows that have not expired."""
-        self._current = {s: held for s, held in self._current.items() if gets_final(s, state)}
+        self._current = {s: stored for s, stored in self._current.items() if gets_final(s, state)}
         return [*self._current.values()]
 
     def return_marks(self, reports: Sequence[Report], now_ms: int) -> list[tuple[Key, Value]]:

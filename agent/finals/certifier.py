@@ -166,13 +166,13 @@ class Host(Protocol):
     def lists_of(self, space: bytes) -> Mapping[bytes, int]:
         """By hash, the number of rows of a window's stored lists."""
 
-    def request(self, held: StoredList, need: Need) -> None:
+    def request(self, stored: StoredList, need: Need) -> None:
         """Obtain a list in the background, then call `Certifier.fetched`."""
 
-    def has_failed(self, held: StoredList) -> bool:
+    def has_failed(self, stored: StoredList) -> bool:
         """Whether a requested list is still missing after an attempt."""
 
-    def is_overdue(self, held: StoredList) -> bool:
+    def is_overdue(self, stored: StoredList) -> bool:
         """Whether a requested list has been missing for too long."""
 
     def count_obtainable(self) -> int:
@@ -245,10 +245,10 @@ class Certifier:
         self._attend |= changed
         return bool(changed)
 
-    def fetched(self, held: StoredList) -> None:
+    def fetched(self, stored: StoredList) -> None:
         """Have the next turn continue with a window whose list has been obtained."""
         self.counts.fetched += 1
-        self.attend(held.space)
+        self.attend(stored.space)
 
     def attend(self, space: bytes) -> None:
         """Have the next turn continue with a window."""
@@ -298,10 +298,10 @@ class Certifier:
         """The windows that have cells in another shard."""
         return {space for report in self._reports for space in report.windows}
 
-    def late_members(self, held: StoredList) -> int:
+    def late_members(self, stored: StoredList) -> int:
         """How many members of all shards differ from a list, as of their last comparisons."""
-        counts = (count for space, count in self._late_counts() if space == held.space)
-        return sum(count.members for count in counts if count.hash == held.hash)
+        counts = (count for space, count in self._late_counts() if space == stored.space)
+        return sum(count.members for count in counts if count.hash == stored.hash)
 
     def _late_counts(self) -> list[tuple[bytes, LateCount]]:
         """The windows that differ from their lists, once for each shard in which they do."""
@@ -322,7 +322,7 @@ class Certifier:
 
     def windows_to_review(self) -> set[bytes]:
         """The windows that may be held, or may have a disqualified member in their list."""
-        bans, current = self._host.state().bans, (held.space for held in self.current_lists())
+        bans, current = self._host.state().bans, (stored.space for stored in self.current_lists())
         unsettled = {*self._certified.in_review, *self._attend, *self.pending}
         return unsettled.union(space for space in current if bans.disqualified(scope_of(space)))
 
@@ -435,14 +435,14 @@ class Certifier:
         self, space: bytes, final: Final, state: State
     ) -> Callable[[], Awaitable[bool]] | None:
         """A window's next step, which returns whether another may follow at once; None to wait."""
-        window, held = self.pending.setdefault(space, PendingWindow()), self._host.lists_of(space)
-        self._certified.note(space, final, held, state)
+        window, stored = self.pending.setdefault(space, PendingWindow()), self._host.lists_of(space)
+        self._certified.note(space, final, stored, state)
         if (running_s := self._host.running_s(space)) is not None:
             self._cutoff.working(space, final.version, running_s)
             return None
         for certificate in final.lists:
-            if certificate.hash not in held:
-                self._host.request(_held(space, certificate), Need.EARLIER)
+            if certificate.hash not in stored:
+                self._host.request(_stored(space, certificate), Need.EARLIER)
         final = self._with_deadline(final, space, window)
         seeds = self._host.awaited_seeds() if final.override is None else ()
         is_paused = self._host.is_paused(space)
@@ -451,11 +451,11 @@ class Certifier:
             space,
             window,
             final,
-            held,
+            stored,
             state,
             may_publish=self._host.confirmed_ms() is not None and not seeds and not is_paused,
             unreachable=self._host.unreachable(),
-            lost=[each.hash for each in final.lists if self._host.has_failed(_held(space, each))],
+            lost=[each.hash for each in final.lists if self._host.has_failed(_stored(space, each))],
         )
         if not isinstance(action, Finish):
             self._done.discard(space)
@@ -465,7 +465,7 @@ class Certifier:
             case Finish(kept):
                 return partial(self._finish, space, kept)
             case FetchRows(certificate):
-                wanted, is_vote = _held(space, certificate), certificate.hash not in final.hashes
+                wanted, is_vote = _stored(space, certificate), certificate.hash not in final.hashes
                 self._host.request(wanted, Need.URGENT if is_vote else Need.CURRENT)
                 window.obstacle = obstacles.LIST_MISSING if self._host.is_overdue(wanted) else ""
                 return None
@@ -546,7 +546,7 @@ class Certifier:
         return True
 
 
-def _held(space: bytes, certificate: Certificate) -> StoredList:
+def _stored(space: bytes, certificate: Certificate) -> StoredList:
     return StoredList(space, certificate.hash, certificate.members)
 
 

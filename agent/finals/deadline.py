@@ -98,7 +98,7 @@ def elected(votes: Mapping[str, bytes], agents: int, version: int = 0) -> Certif
 def vote_to_join(
     votes: Mapping[str, bytes],
     frozen_hash: bytes | None,
-    held: Collection[bytes],
+    stored: Collection[bytes],
     unreachable: Collection[str],
 ) -> bytes | None:
     """The leading vote among those whose rows are here or can be fetched.
@@ -109,7 +109,7 @@ def vote_to_join(
     available = {vote for name, vote in votes.items() if name not in unreachable}
     for _, vote in _ranked(votes):
         hash_ = vote[-HASH_BYTES:]
-        if frozen_hash in (None, hash_) and (vote in available or hash_ in held):
+        if frozen_hash in (None, hash_) and (vote in available or hash_ in stored):
             return vote
     return None
 

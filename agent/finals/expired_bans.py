@@ -80,19 +80,19 @@ class ExpiredBans:
             )
             period = ban_period(space, self._queue.state.catalog, final)
             for certificate in period.excusing if period and expired else ():
-                held = StoredList(space, certificate.hash, certificate.members)
+                stored = StoredList(space, certificate.hash, certificate.members)
                 try:
-                    expired = await asyncio.to_thread(self._without_row, held, expired, job)
+                    expired = await asyncio.to_thread(self._without_row, stored, expired, job)
                 except ValueError:
-                    if not self._supply.has_failed(held):  # a revision replaces a lost list
-                        raise self._supply.unavailable(held) from None
+                    if not self._supply.has_failed(stored):  # a revision replaces a lost list
+                        raise self._supply.unavailable(stored) from None
         return expired
 
     def _without_row(
-        self, held: StoredList, expired: dict[bytes, Ban], job: Job
+        self, stored: StoredList, expired: dict[bytes, Ban], job: Job
     ) -> dict[bytes, Ban]:
         absent = {}
-        with self._lists.open(held) as reader:
+        with self._lists.open(stored) as reader:
             for member, ban in expired.items():
                 if reader.find(member) is None:
                     absent[member] = ban

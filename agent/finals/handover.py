@@ -39,11 +39,11 @@ class Handover:
                 lacking[peer.name] = len(remaining)
         return lacking
 
-    async def _is_handed_over(self, peer: str, held: StoredList) -> bool:
-        last = chunk_count(held.members) - 1
-        if await self._calls.fetch_from(peer, held.space, held.hash, last) is not None:
+    async def _is_handed_over(self, peer: str, stored: StoredList) -> bool:
+        last = chunk_count(stored.members) - 1
+        if await self._calls.fetch_from(peer, stored.space, stored.hash, last) is not None:
             return True
-        return await asyncio.to_thread(self._lists.chunk, held, last) is None  # corrupt here
+        return await asyncio.to_thread(self._lists.chunk, stored, last) is None  # corrupt here
 
     def _certified(self, snapshot: SqliteSnapshot) -> tuple[list[StoredList], list[StoredList]]:
         current, earlier = list[StoredList](), list[StoredList]()

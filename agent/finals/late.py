@@ -32,7 +32,7 @@ EVERY_S = 1.0  # at most
 class _Compared(NamedTuple):
     """A comparison, and the moderation that it depends on: `hidden_sum` and the erasures."""
 
-    held: StoredList
+    stored: StoredList
     moderation: tuple[int, int]
     late: LateList
 
@@ -72,24 +72,26 @@ class LateChanges:
         """Set the current lists of the windows that have not expired."""
         if (current := {*lists}) != self._lists:
             self._lists = current
-            self._compared = {s: each for s, each in self._compared.items() if each.held in current}
+            self._compared = {
+                s: each for s, each in self._compared.items() if each.stored in current
+            }
             self.loop.wake()
 
-    def of(self, held: StoredList) -> LateList:
+    def of(self, stored: StoredList) -> LateList:
         """The differences from a list, as of the last comparison."""
-        compared = self._compared.get(held.space)
-        return compared.late if compared is not None and compared.held == held else NOTHING_LATE
+        compared = self._compared.get(stored.space)
+        return compared.late if compared is not None and compared.stored == stored else NOTHING_LATE
 
     def counts(self) -> dict[bytes, LateCount]:
         """A summary of each window with differences."""
         agents = self._queue.state.ring.active()
         return {
             space: LateCount(
-                held.hash,
+                stored.hash,
                 late.members,
                 [agent.name for agent in agents if not late.writers.isdisjoint(agent.incs)],
             )
-            for space, (held, _, late) in self._compared.items()
+            for space, (stored, _, late) in self._compared.items()
             if late.members
         }
 
@@ -103,49 +105,58 @@ class LateChanges:
         if state.bans is not self._flushed_bans:
             await self._async_store.flush()
             self._flushed_bans = state.bans
-        for held in await self._async_store.read(partial(possibly_late, lists=sorted(self._lists))):
+        for stored in await self._async_store.read(
+            partial(possibly_late, lists=sorted(self._lists))
+        ):
             try:
-                await self._compare(held)
+                await self._compare(stored)
             except Unavailable:  # shard 0 is unreachable, or is repairing the list
                 retry_s = EVERY_S
         return retry_s
 
-    async def _compare(self, held: StoredList) -> None:
+    async def _compare(self, stored: StoredList) -> None:
         state = self._queue.state
-        board_window, known = state.catalog.window_of(held.space), self._compared.get(held.space)
-        if board_window is None or state.marks.collects(held.space):
+        board_window, known = (
+            state.catalog.window_of(stored.space),
+            self._compared.get(stored.space),
+        )
+        if board_window is None or state.marks.collects(stored.space):
             return
         moderation = state.bans.hidden_sum(board_window.scope), len(state.erased)
-        is_known = known is not None and known[:2] == (held, moderation)
-        if known is not None and is_known and not changed_since(state, held.space, known.late.lsn):
+        is_known = known is not None and known[:2] == (stored, moderation)
+        if (
+            known is not None
+            and is_known
+            and not changed_since(state, stored.space, known.late.lsn)
+        ):
             return
-        scan = partial(_differences, held, board_window, portable(state), self._shards.count)
-        rows = max(held.members, await self._scans.size_of(board_window))
-        calls = {"chunk": partial(self._chunk_of, held)}
-        late = await self._scans.run(held.space, rows, scan, calls)
+        scan = partial(_differences, stored, board_window, portable(state), self._shards.count)
+        rows = max(stored.members, await self._scans.size_of(board_window))
+        calls = {"chunk": partial(self._chunk_of, stored)}
+        late = await self._scans.run(stored.space, rows, scan, calls)
         self.scans += 1
-        if held in self._lists and not self._queue.state.marks.collects(held.space):
-            self._compared[held.space] = _Compared(held, moderation, late)
+        if stored in self._lists and not self._queue.state.marks.collects(stored.space):
+            self._compared[stored.space] = _Compared(stored, moderation, late)
             if not late.members:
-                await self._queue.submit(MarkUnchanged(*held, late.lsn, state.bans))
+                await self._queue.submit(MarkUnchanged(*stored, late.lsn, state.bans))
 
-    async def _chunk_of(self, held: StoredList, number: int) -> bytes:
+    async def _chunk_of(self, stored: StoredList, number: int) -> bytes:
         if self._shards.own:
-            return await SHARD_CHUNK.ask(self._shards, 0, (held, number))
-        return await self._supply.stored_chunk(held, number)
+            return await SHARD_CHUNK.ask(self._shards, 0, (stored, number))
+        return await self._supply.stored_chunk(stored, number)
 
 
 def _differences(
-    held: StoredList,
+    stored: StoredList,
     board_window: BoardWindow,
     state: State,
     shards: int,
     snapshot: SqliteSnapshot,
     work: Work,
 ) -> LateList:
-    header, rows = rows_in(work.call("chunk", each) for each in range(chunk_count(held.members)))
+    header, rows = rows_in(work.call("chunk", each) for each in range(chunk_count(stored.members)))
     own = state.shard or 0
     mine = (row for row in rows if row.member is not None and shard_of(row.member, shards) == own)
-    writers_of = partial(entry_writers, snapshot, held.space)
+    writers_of = partial(entry_writers, snapshot, stored.space)
     groupings = () if header.rewards is None else header.rewards.groups
     return differences(snapshot, board_window, state, mine, work.rest, writers_of, groupings)

@@ -108,9 +108,9 @@ class CertifierLoop:
             self._finds.is_requested = True
             self._loop.wake()
 
-    def fetched(self, held: StoredList) -> None:
+    def fetched(self, stored: StoredList) -> None:
         """Wake the loop for a list that has been obtained."""
-        self.certifier.fetched(held)
+        self.certifier.fetched(stored)
         self._loop.wake()
 
     async def run(self) -> None:

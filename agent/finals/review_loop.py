@@ -112,18 +112,18 @@ class ReviewLoop:
         return review
 
     async def read_list(
-        self, held: StoredList, function: Callable[[ListReader], Result]
+        self, stored: StoredList, function: Callable[[ListReader], Result]
     ) -> Result | None:
         """See `Host`."""
 
         def read() -> Result:
-            with self._lists.open(held) as reader:
+            with self._lists.open(stored) as reader:
                 return function(reader)
 
         try:
             return await asyncio.to_thread(read)
         except ValueError:
-            self._host.request(held, Need.CURRENT)
+            self._host.request(stored, Need.CURRENT)
             return None
 
     async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:

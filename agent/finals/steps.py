@@ -236,7 +236,7 @@ def next_action(
     space: bytes,
     pending: PendingWindow,
     final: Final,
-    held: Mapping[bytes, int],
+    stored: Mapping[bytes, int],
     state: State,
     *,
     may_publish: bool = True,
@@ -248,7 +248,7 @@ def next_action(
     Args:
         pending: on a sharded ring, the caller keeps its `others` current.
         final: the marks that the agents have published for the window.
-        held: by hash, the number of rows of each complete list in this agent.
+        stored: by hash, the number of rows of each complete list in this agent.
         may_publish: false while the agent's clock or its knowledge of the ring is in doubt. It then
             publishes no digest and no vote.
         unreachable: the agents whose lists cannot be fetched now.
@@ -259,7 +259,7 @@ def next_action(
     current = final.in_force
     base = None if current is None or current.hash in lost else current
     if board_window is not None and may_publish and may_say(space, final, state):
-        if base is not None and base.hash not in held:
+        if base is not None and base.hash not in stored:
             return FetchRows(base)
         if key is None:
             # Only one agent makes the key, because each erased name is hashed with every key.
@@ -276,16 +276,19 @@ def next_action(
     is_voting = _is_voting(space, final, state)
     if is_voting and not (may_publish and state.caught_up):
         return Wait()
-    if is_voting and (action := _follow_votes(space, final, held, state, unreachable)) is not None:
+    if (
+        is_voting
+        and (action := _follow_votes(space, final, stored, state, unreachable)) is not None
+    ):
         return action
     if is_voting and final.said(Kind.FROZEN, state.agent):
-        return _vote_for_frozen(space, final, held, state)
-    action = _agreement_step(space, pending, final, held, state, digest, may_publish)
+        return _vote_for_frozen(space, final, stored, state)
+    action = _agreement_step(space, pending, final, stored, state, digest, may_publish)
     if isinstance(action, CopyStandings):
         return action._replace(base=base)
     if is_voting and isinstance(action, Say) and action.step == Step.FREEZE:
         assert digest is not None
-        proposal = _certificate(action.mark.body, final, state, held)
+        proposal = _certificate(action.mark.body, final, state, stored)
         vote = vote_body(digest, proposal._replace(absent=final.absent))
         if len(vote) > BODY_BYTES_MAX:  # too many absent agents to name
             return Wait()
@@ -297,7 +300,7 @@ def _agreement_step(
     space: bytes,
     pending: PendingWindow,
     final: Final,
-    held: Mapping[bytes, int],
+    stored: Mapping[bytes, int],
     state: State,
     digest: bytes | None,
     may_publish: bool,
@@ -305,7 +308,7 @@ def _agreement_step(
     """The action for `next_step`, by which all required agents agree on one copy."""
     board_window, key = state.catalog.window_of(space), state.erased.key
     hashes = {of: copy.hash for of, copy in pending.copied.items()}
-    step = next_step(final, state.agent, state.ring.names(), digest, hashes, held)
+    step = next_step(final, state.agent, state.ring.names(), digest, hashes, stored)
     match step:
         case Step.WAIT:
             return Wait()
@@ -328,7 +331,7 @@ def _agreement_step(
             return _say_certificate(step, space, final.in_force)
         case Step.CERTIFY:
             mine = final.said(Kind.FROZEN, state.agent) or b""
-            return _say_certificate(step, space, _certificate(mine, final, state, held))
+            return _say_certificate(step, space, _certificate(mine, final, state, stored))
         case Step.SAY | Step.FREEZE:
             assert digest is not None
             pending.bans = state.bans
@@ -346,7 +349,7 @@ def _is_voting(space: bytes, final: Final, state: State) -> bool:
 def _follow_votes(
     space: bytes,
     final: Final,
-    held: Mapping[bytes, int],
+    stored: Mapping[bytes, int],
     state: State,
     unreachable: Collection[str],
 ) -> Action | None:
@@ -354,28 +357,28 @@ def _follow_votes(
     agents = state.ring.names()
     votes = final.votes(agents)
     if (winner := elected(votes, len(agents), final.version)) is not None:
-        if winner.hash not in held:
+        if winner.hash not in stored:
             return FetchRows(winner)
         return _say_certificate(Step.CERTIFY, space, winner)
     mine = final.said(Kind.FROZEN, state.agent)
-    if mine and frozen_copy(mine).hash not in held and [*votes.values()].count(mine) < 2:
+    if mine and frozen_copy(mine).hash not in stored and [*votes.values()].count(mine) < 2:
         # A restore has lost the rows, and no other agent has voted for them.
         return Say(Step.THAW, SetFinalMark(space, Kind.FROZEN, final.version, b""))
     if state.agent in votes or not gets_final(space, state):
         return Wait()
-    vote = vote_to_join(votes, frozen_copy(mine).hash if mine else None, held, unreachable)
+    vote = vote_to_join(votes, frozen_copy(mine).hash if mine else None, stored, unreachable)
     if vote is None or (proposal := vote_in(vote, final.version)) is None:
         return None
-    if proposal.hash not in held:
+    if proposal.hash not in stored:
         return FetchRows(proposal)
     return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, final.version, vote))
 
 
-def _vote_for_frozen(space: bytes, final: Final, held: Mapping[bytes, int], state: State) -> Say:
+def _vote_for_frozen(space: bytes, final: Final, stored: Mapping[bytes, int], state: State) -> Say:
     """Vote for a copy that was frozen before the voting began: a peer may have certified it."""
     mine = final.said(Kind.FROZEN, state.agent) or b""
     vote = vote_body(
-        mine[:DIGEST_BYTES], _certificate(mine, replace(final, absent=()), state, held)
+        mine[:DIGEST_BYTES], _certificate(mine, replace(final, absent=()), state, stored)
     )
     return Say(Step.FREEZE, SetFinalMark(space, Kind.FROZEN, final.version, vote))
 
@@ -441,11 +444,11 @@ def mark_of_digest(
 
 
 def _certificate(
-    frozen: bytes, final: Final, state: State, held: Mapping[bytes, int]
+    frozen: bytes, final: Final, state: State, stored: Mapping[bytes, int]
 ) -> Certificate:
     hash_, score_format, agents, review = frozen_copy(frozen)
     required = agents or tuple(final.required(state.ring.names()))
-    return Certificate(final.version, hash_, held[hash_], required, score_format, review=review)
+    return Certificate(final.version, hash_, stored[hash_], required, score_format, review=review)
 
 
 # --- conditions ----------------------------------------------------------------------------

@@ -86,66 +86,70 @@ class Supply:
         """Why a list could not be stored; empty after a turn without an error."""
         return max(loop.error for loop in self.loops)
 
-    def request(self, held: StoredList, need: Need) -> None:
+    def request(self, stored: StoredList, need: Need) -> None:
         """Have a list obtained, or replaced if it is corrupt."""
-        if held not in self._wanted:
-            self.loops[is_large(held.members)].wake()
-        wanted = self._wanted.setdefault(held, _Wanted(need))
+        if stored not in self._wanted:
+            self.loops[is_large(stored.members)].wake()
+        wanted = self._wanted.setdefault(stored, _Wanted(need))
         wanted.need = max(wanted.need, need)
 
-    def unavailable(self, held: StoredList) -> Unavailable:
+    def unavailable(self, stored: StoredList) -> Unavailable:
         """Request a list that a revision needs, and return the error to raise meanwhile."""
-        self.request(held, Need.URGENT)
+        self.request(stored, Need.URGENT)
         return Unavailable("busy", "the final standings are being fetched")
 
-    async def stored_chunk(self, held: StoredList, number: int) -> bytes:
+    async def stored_chunk(self, stored: StoredList, number: int) -> bytes:
         """A chunk of a list in this shard. Raises `busy` while it is missing or corrupt."""
-        if (chunk := await asyncio.to_thread(self._lists.chunk, held, number)) is None:
-            self.request(held, Need.CURRENT)
+        if (chunk := await asyncio.to_thread(self._lists.chunk, stored, number)) is None:
+            self.request(stored, Need.CURRENT)
             raise Unavailable("busy", "the final standings are being fetched")
         return chunk
 
-    async def wait_for(self, held: StoredList, timeout_s: float) -> None:
+    async def wait_for(self, stored: StoredList, timeout_s: float) -> None:
         """Request a list, and wait for the end of the first attempt."""
-        self.request(held, Need.URGENT)
-        await is_set_within(self._wanted[held].attempted, timeout_s)
+        self.request(stored, Need.URGENT)
+        await is_set_within(self._wanted[stored].attempted, timeout_s)
 
     def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Withdraw the requests for a window's other lists."""
-        for held in [each for each in self._wanted if each.space == space]:
-            if held.hash not in hashes:
-                self._wanted.pop(held).attempted.set()
+        for stored in [each for each in self._wanted if each.space == space]:
+            if stored.hash not in hashes:
+                self._wanted.pop(stored).attempted.set()
 
     def count_obtainable(self) -> int:
         """How many requested lists may still arrive."""
         return sum(not wanted.is_lost for wanted in self._wanted.values())
 
-    def has_failed(self, held: StoredList) -> bool:
+    def has_failed(self, stored: StoredList) -> bool:
         """Whether a list is still missing after an attempt."""
-        return held in self._wanted and self._wanted[held].failed_s is not None
+        return stored in self._wanted and self._wanted[stored].failed_s is not None
 
-    def is_overdue(self, held: StoredList) -> bool:
+    def is_overdue(self, stored: StoredList) -> bool:
         """Whether no agent has provided a list for too long."""
-        failed_s = self._wanted[held].failed_s if held in self._wanted else None
+        failed_s = self._wanted[stored].failed_s if stored in self._wanted else None
         return failed_s is not None and time.monotonic() - failed_s >= MISSING_S
 
     async def _turn(self, *, large: bool) -> float | None:
         began_s = time.monotonic()
-        own = {held: each for held, each in self._wanted.items() if is_large(held.members) == large}
-        due = [held for held, wanted in own.items() if wanted.due_s <= began_s]
+        own = {
+            stored: each
+            for stored, each in self._wanted.items()
+            if is_large(stored.members) == large
+        }
+        due = [stored for stored, wanted in own.items() if wanted.due_s <= began_s]
         if not due:
             if large and not self._are_covered:
                 await run_job(lambda job: self._lists.cover_all(job.rest))
                 self._are_covered = True
             return min((each.due_s - began_s for each in own.values()), default=None)
-        held = min(due, key=self._order)
-        wanted, all_respond = self._wanted[held], self._calls.has_heard_all()
+        stored = min(due, key=self._order)
+        wanted, all_respond = self._wanted[stored], self._calls.has_heard_all()
         try:
-            is_stored = await self.obtain(held)
+            is_stored = await self.obtain(stored)
         finally:
             wanted.attempted.set()
         if is_stored:
-            self._wanted.pop(held, None)
+            self._wanted.pop(stored, None)
         else:
             now_s = time.monotonic()
             wanted.failed_s, wanted.is_lost = wanted.failed_s or now_s, all_respond
@@ -154,12 +158,12 @@ class Supply:
             wanted.due_s = now_s + max(retry_s, backoff_s, REST_TIMES * (now_s - began_s))
         return 0.0
 
-    def _order(self, held: StoredList) -> tuple[float, int, int]:
+    def _order(self, stored: StoredList) -> tuple[float, int, int]:
         """First attempts go by need. Retries take turns, so that lost lists block no others."""
-        wanted = self._wanted[held]
-        return wanted.due_s, -wanted.need, held.members
+        wanted = self._wanted[stored]
+        return wanted.due_s, -wanted.need, stored.members
 
-    async def obtain(self, held: StoredList) -> bool:
+    async def obtain(self, stored: StoredList) -> bool:
         """Make one attempt now; returns whether the list was stored.
 
         Raises:
@@ -167,40 +171,40 @@ class Supply:
         """
         for source in (self._converted, self._fetched):
             try:
-                if await run_job(partial(self._store, held, source)):
-                    self._on_stored(held)
+                if await run_job(partial(self._store, stored, source)):
+                    self._on_stored(stored)
                     return True
             except (ChunkMissing, Unavailable):
                 continue
             except ValueError as error:
-                logger.warning("final_refused", **window_fields(held.space), error=str(error))
+                logger.warning("final_refused", **window_fields(stored.space), error=str(error))
         return False
 
-    def _fetched(self, held: StoredList, job: Job) -> Content:
+    def _fetched(self, stored: StoredList, job: Job) -> Content:
         return rows_in(
-            job.wait(partial(self._chunk, held, number))
-            for number in range(chunk_count(held.members))
+            job.wait(partial(self._chunk, stored, number))
+            for number in range(chunk_count(stored.members))
         )
 
-    async def _chunk(self, held: StoredList, number: int) -> bytes:
+    async def _chunk(self, stored: StoredList, number: int) -> bytes:
         """Once a transfer has begun, a brief outage must not discard it."""
         may_arrive = number > 0 and len(self._queue.state.ring.names()) > 1
         for _ in range(CHUNK_RETRIES if may_arrive else 0):
             with suppress(ChunkMissing):
-                return await self._calls.chunk(held.space, held.hash, number)
+                return await self._calls.chunk(stored.space, stored.hash, number)
             await asyncio.sleep(self._retry_s)
-        return await self._calls.chunk(held.space, held.hash, number)
+        return await self._calls.chunk(stored.space, stored.hash, number)
 
     def _store(
-        self, held: StoredList, source: Callable[[StoredList, Job], Content | None], job: Job
+        self, stored: StoredList, source: Callable[[StoredList, Job], Content | None], job: Job
     ) -> bool:
-        if (content := source(held, job)) is not None:
+        if (content := source(stored, job)) is not None:
             self._lists.add(
-                held.space,
+                stored.space,
                 *content,
                 lambda: self._queue.state.erased,
                 job.rest,
-                members=held.members,
-                expected=held.hash,
+                members=stored.members,
+                expected=stored.hash,
             )
         return content is not None

@@ -521,7 +521,7 @@ def next_step(
     agents: Collection[str],
     digest: bytes | None,
     hashes: Mapping[bytes, bytes],
-    held: Collection[bytes],
+    stored: Collection[bytes],
 ) -> Step:
     """An agent's next step in the unanimous protocol.
 
@@ -529,11 +529,11 @@ def next_step(
         agents: the ring's agents, without removed ones.
         digest: the `content_digest` of this agent's standings; None until it is settled and summed.
         hashes: by digest, the hash of the copy that this agent made of it.
-        held: the hashes of this agent's complete lists.
+        stored: the hashes of this agent's complete lists.
     """
     certificate = final.in_force
     if certificate is not None and certificate.version >= final.version:
-        if certificate.hash not in held:
+        if certificate.hash not in stored:
             return Step.FETCH
         return Step.DONE if (certificate.version, agent) in final.certificates else Step.ADOPT
     required = final.required(agents)
@@ -541,19 +541,19 @@ def next_step(
         return Step.WAIT
     mine = final.said(Kind.FROZEN, agent)
     if mine:
-        return _frozen(final, mine, required, held)
+        return _frozen(final, mine, required, stored)
     if digest is None:
         return Step.WAIT
     if final.said(Kind.DIGEST, agent) != digest:
         return Step.SAY
     if any(final.said(Kind.DIGEST, name) != digest for name in required):
         return Step.WAIT
-    return Step.FREEZE if hashes.get(digest) in held else Step.COPY
+    return Step.FREEZE if hashes.get(digest) in stored else Step.COPY
 
 
-def _frozen(final: Final, mine: bytes, required: list[str], held: Collection[bytes]) -> Step:
+def _frozen(final: Final, mine: bytes, required: list[str], stored: Collection[bytes]) -> Step:
     digest, hash_ = mine[:DIGEST_BYTES], mine[-HASH_BYTES:]
-    if hash_ not in held:
+    if hash_ not in stored:
         return Step.THAW  # a restore has lost the copy
     for name in required:
         other = final.said(Kind.DIGEST, name)

@@ -127,9 +127,9 @@ class Converter:
     async def keep_frozen_copies(self, supply: Supply) -> None:
         """Convert the copies without a certificate, before the certifier would find them lost."""
         if not self._are_frozen_kept:
-            for held in await self._async_store.read(_uncertified_copies):
-                if held.hash not in self._async_store.store.lists.of(held.space):
-                    await supply.obtain(held)
+            for stored in await self._async_store.read(_uncertified_copies):
+                if stored.hash not in self._async_store.store.lists.of(stored.space):
+                    await supply.obtain(stored)
             self._are_frozen_kept = True
 
     async def _turn(self) -> float | None:
@@ -191,27 +191,27 @@ class Converter:
         ]
         return [[*map(OldShard, windows)] for windows in zip(*by_shard, strict=True)]
 
-    def list_of(self, held: StoredList, job: Job) -> Content | None:
+    def list_of(self, stored: StoredList, job: Job) -> Content | None:
         """A list merged from the shards' old rows; None if it is not one of those."""
         if not self._is_sharded:
             return None
-        (shards,) = job.wait(partial(self._old_shards, [held.space]))
-        board_window = self._queue.state.catalog.window_of(held.space)
+        (shards,) = job.wait(partial(self._old_shards, [stored.space]))
+        board_window = self._queue.state.catalog.window_of(stored.space)
 
         def read(shard: int, hash_: bytes, number: int) -> OldRows:
-            request = held.space, hash_, number
+            request = stored.space, hash_, number
             try:
                 if shard:
                     return job.wait(partial(SHARD_OLD_ROWS.ask, self._shards, shard, request))
                 return job.wait(partial(self.old_rows, request))
             except NotFound as error:
-                self._lost.add(held)
+                self._lost.add(stored)
                 raise ChunkMissing(str(error)) from error
 
         for version in old_versions(shards):
-            if hash_of_shards(version.hashes) == held.hash:
+            if hash_of_shards(version.hashes) == stored.hash:
                 return merged_rows(version, board_window and order_of(board_window.encoding), read)
-        self._lost.add(held)
+        self._lost.add(stored)
         return None
 
     async def uses(self, spaces: list[bytes]) -> list[Use]:
@@ -223,9 +223,9 @@ class Converter:
         )
         uses = []
         for space, final, is_unknown in zip(spaces, finals, is_converting, strict=True):
-            held = lists.of(space)
+            stored = lists.of(space)
             missing = [
-                StoredList(space, *each[1:3]) for each in final.lists if each.hash not in held
+                StoredList(space, *each[1:3]) for each in final.lists if each.hash not in stored
             ]
             may_follow = is_mixed and not final.certified_by(())
             if not self._is_sharded:
@@ -234,7 +234,7 @@ class Converter:
                 uses.append(Use.ORDER)
             else:
                 # A revision replaces a list whose rows are lost, and lets the rest be deleted.
-                is_current_lost = bool(missing) and final.lists[0].hash not in held
+                is_current_lost = bool(missing) and final.lists[0].hash not in stored
                 is_needed = is_mixed or is_current_lost
                 uses.append(Use.ROWS if is_needed else Use.NOTHING)
         return uses
@@ -299,10 +299,10 @@ class Converter:
 
 def _uncertified_copies(snapshot: SqliteSnapshot) -> list[StoredList]:
     return [
-        held
+        stored
         for space in old_spaces(snapshot.connection)
-        for held in old_copies(snapshot.connection, space)
-        if held.hash not in final_in(snapshot, space).hashes
+        for stored in old_copies(snapshot.connection, space)
+        if stored.hash not in final_in(snapshot, space).hashes
     ]
 
 
