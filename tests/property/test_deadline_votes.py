@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 
 from agent.boards.due_marks import due_marks
-from agent.boards.finals.protocol import final_of, said_key, versioned_key
+from agent.boards.finals.protocol import final_of, override_body, said_key, versioned_key
 from agent.crdt.slot import Kind
 from agent.finals import steps
 from agent.finals.deadline import elected, with_deadline
@@ -71,6 +71,8 @@ class Voter:
                 hash_ = sha256(bytes([self.total])).digest()
                 self.held[hash_] = 1
                 self.pending.copied = {digest: steps.Copied(hash_, 0)}
+            case steps.KeepOut(basis=basis):
+                self.pending.bans_checked = basis
             case steps.FetchRows(certificate):
                 sources = [other for other in others if other.name not in self.unreachable]
                 if any(certificate.hash in other.held for other in sources):
@@ -78,10 +80,10 @@ class Voter:
             case steps.Say(step, mark):
                 self.pending.said(step, stored=True)
                 if mark.kind == Kind.CERTIFICATE:
-                    slot = versioned_key(mark.kind, self.space, 0, self.name)[2]
+                    slot = versioned_key(mark.kind, self.space, mark.version, self.name)[2]
                 else:
                     slot = said_key(mark.kind, self.space, self.name)[2]
-                self.cells[slot] = (0, self.cells.get(slot, (0, 0))[1] + 1, mark.body)
+                self.cells[slot] = (mark.version, self.cells.get(slot, (0, 0))[1] + 1, mark.body)
 
     def receive(self, other, slots):
         for slot in slots:
@@ -104,9 +106,21 @@ def settle(side, unreachable="", now_ms=DUE_MS):
     return {voter.final.in_force for voter in side}
 
 
-def play(names, seed):
+def start_timed_revision(ring):
+    """Certify version 0, and let every agent's timer start version 1."""
+    for voter in ring:
+        voter.total = 9
+    settle(ring)
+    for voter in ring:
+        body = override_body((), "", "timer", voter.final.known, by_majority=True)
+        voter.cells[versioned_key(Kind.OVERRIDE, voter.space, 1, voter.name)[2]] = (1, 0, body)
+
+
+def play(names, seed, version=0):
     """One random schedule, and then a healed ring; returns the agents."""
     rng, ring = Random(seed), voters(names)
+    if version:
+        start_timed_revision(ring)
     for _ in range(PHASES):
         side = rng.sample(ring, rng.choice((len(names), *[len(names) // 2 + 1] * 3)))
         total = rng.randrange(2)
@@ -115,7 +129,7 @@ def play(names, seed):
         for _ in range(rng.randint(3, 7) * len(side)):
             voter = rng.choice(side)
             for other in side:
-                slots = [slot for slot in other.cells if rng.random() < DELIVERED[slot[0]]]
+                slots = [slot for slot in other.cells if rng.random() < DELIVERED.get(slot[0], 0.5)]
                 voter.receive(other, slots)
             voter.step(ring)
     for voter in ring:
@@ -125,11 +139,14 @@ def play(names, seed):
 
 
 @pytest.mark.parametrize("names", ["abc", "abcde"])
-def test_every_schedule_ends_with_one_certificate(names):
+@pytest.mark.parametrize("version", [0, 1], ids=["first", "timed revision"])
+def test_every_schedule_ends_with_one_certificate(names, version):
     seen = Counter()
     for seed in range(SEEDS):
-        final = play(names, seed)[0].final
-        (certificate,) = {each for _, each in final.certificates.values()}
+        final = play(names, seed, version)[0].final
+        (certificate,) = {
+            each for _, each in final.certificates.values() if each.version == version
+        }
         assert final.certified_by(names), seed
         assert sorted((*certificate.agents, *certificate.absent)) == list(names)
         assert len(certificate.agents) > len(names) / 2
@@ -139,9 +156,10 @@ def test_every_schedule_ends_with_one_certificate(names):
     assert seen["split"], seen
 
 
-def test_schedules_find_a_conflict_if_one_vote_suffices(monkeypatch):
-    monkeypatch.setattr(steps, "elected", lambda votes, _agents: elected(votes, 1))
-    assert any(play("abc", seed)[0].final.conflict for seed in range(SEEDS))
+@pytest.mark.parametrize("version", [0, 1])
+def test_schedules_find_a_conflict_if_one_vote_suffices(monkeypatch, version):
+    monkeypatch.setattr(steps, "elected", lambda votes, _, version: elected(votes, 1, version))
+    assert any(play("abc", seed, version)[0].final.conflict for seed in range(SEEDS))
 
 
 @pytest.mark.parametrize(

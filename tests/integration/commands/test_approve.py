@@ -22,7 +22,9 @@ async def test_only_a_flagged_winner_without_a_hash_needs_a_reply():
         assert (await in_terminal(ring, "n", *command))[0] == 0
 
         hash_ = await close_week(ann=50, eve=90_000)
+        await Cli(ring["eu"]).says("disqualify", "xp", "previous:week", "ann")  # blocks nothing
         code, shown = await in_terminal(ring, "n", *command)
+        assert "Continue?" in shown
         assert (code, len(await payable(finals, "eu", "xp"))) == (1, 1)
         assert "1 Evelyn (eve) 90000 winner NEW" in shown
         assert (await in_terminal(ring, "n", *command, "--hash", hash_))[0] == 0
