@@ -5,6 +5,7 @@ A stream of bans runs until every window is released.
 """
 
 import asyncio
+import time
 from functools import partial
 from itertools import count
 from random import Random
@@ -108,11 +109,13 @@ class Contest:
         await eventually(partial(self.listed, region))
         query = f"generation=0&limit=1000&version={min(await self.listed(region))}"
         final = await self.finals.final(region, self.board, self.day, query)
-        paid = [row["member"] for row in final["entries"] if row["band"]]
+        paid = {row["member"]: row["score"] for row in final["entries"] if row["band"]}
         assert len(paid) > 100 or self.targets
         authors = [each["by"] for each in (final["certificate"], *final["history"])]
         assert authors.count("timer") <= 1, (self.board, self.log)
-        assert not any(map(self.removed.get, paid)), (self.board, self.log)
+        # A discount leaves a score of 0, which has a band if the stream has banned enough others.
+        wrong = [member for member, score in paid.items() if score and self.removed.get(member)]
+        assert not wrong, (self.board, self.log)
 
 
 class Stream:
@@ -121,7 +124,7 @@ class Stream:
     def __init__(self, finals, contests, seed):
         self.finals, self.contests, self.random = finals, contests, Random(seed)
         self.name, self.sent, self.is_before_deadline = f"spam{seed}", 0, True
-        self.ticks = False
+        self.deadline_s = None
 
     async def run(self):
         for self.sent in count():
@@ -134,8 +137,9 @@ class Stream:
             await self.finals.send(region, "PUT", f"/v1/bans/{member}", {"until": until})
             if is_winner and self.is_before_deadline:
                 contest.removed[member].add("stream")
-            if self.ticks:  # a cutoff needs a clock that advances
-                await self.finals.set_clock(at(days=self.finals.days, seconds=self.sent / 10))
+            if self.deadline_s:  # a cutoff needs a clock that advances
+                passed_s = time.monotonic() - self.deadline_s
+                await self.finals.set_clock(at(days=self.finals.days, seconds=passed_s))
             await asyncio.sleep(0.05)
 
 
@@ -167,7 +171,7 @@ async def test_timer_releases_every_window_without_a_removed_member(finals, firs
                     await contest.moderate()
             stream.is_before_deadline = False
             await finals.next_day(days)
-            stream.ticks = True
+            stream.deadline_s = time.monotonic()
             for region in REGIONS:
                 await eventually(partial(has_seen_the_deadline, region))
         finally:
