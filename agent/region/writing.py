@@ -40,10 +40,10 @@ async def write(
     else:
         calls = [count_in(region, shard, part, options) for shard, part in parts.items()]
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
-    if len(parts) == 1:
+    if len(parts) == 1 and not refused:
         if not isinstance(outcomes[0], Counted):
             raise outcomes.pop()  # type: ignore[misc]  # no variable may keep it in a cycle
-        if len(by_board) == 1 and not refused and not outcomes[0].refused:
+        if len(by_board) == 1 and not outcomes[0].refused:
             return outcomes[0]
     return _combined(dict(zip(parts, outcomes, strict=True)), parts, size, refused)
 
@@ -91,7 +91,7 @@ def _combined(
     counted = [each for _, each in sorted(outcomes.items()) if isinstance(each, Counted)]
     for outcome in outcomes.values() if len(counted) < len(outcomes) else ():
         if not counted or not isinstance(outcome, Counted | Refused | Indefinite):
-            raise _failure(outcomes, parts)
+            raise _failure(outcomes, parts, refused)
     answers: list[EntryAnswer | None] = [None] * (size + len(refused))
     errors = [*refused]
     for shard, outcome in outcomes.items():
@@ -107,7 +107,9 @@ def _combined(
 
 
 def _failure(
-    outcomes: Mapping[int, Outcome], parts: Mapping[int, Sequence[BoardEntries]]
+    outcomes: Mapping[int, Outcome],
+    parts: Mapping[int, Sequence[BoardEntries]],
+    refused: Sequence[EntryError],
 ) -> BaseException:
     """The error of a whole request, which is definite only if that of every shard is."""
     errors = [each for each in outcomes.values() if isinstance(each, BaseException)]
@@ -120,6 +122,8 @@ def _failure(
             for shard, each in outcomes.items()
             if isinstance(each, Refused | Indefinite)
         ]
+        if isinstance(first, NotReplicated):  # any entry that it does not list was stored
+            known.append([*refused])
         first.errors = tuple(sorted(chain(*known), key=lambda each: each.index))
     return first
 

@@ -119,14 +119,15 @@ def answer_from(kind: type[Answer], status: object, /, **others: Any) -> Answer:
 class EntryProblem(msgspec.Struct, omit_defaults=True):
     """The error for one entry of a batch. `index` is its 0-based position in the request.
 
-    `definite` is true if the entry was not stored, and false if it may have been.
+    `definite` is true if the entry was not stored, and false if it may have been. Agents before
+    0.7.0 omit it.
     """
 
     index: int
     code: str
     detail: str
-    definite: bool
     hint: str = ""
+    definite: bool | UnsetType = UNSET
 
 
 class PreviousRank(msgspec.Struct):
@@ -142,7 +143,7 @@ class PreviousRank(msgspec.Struct):
 def entry_problems(errors: Iterable[EntryError]) -> list[EntryProblem]:
     """Refused entries of a batch, as they are shown."""
     return [
-        EntryProblem(error.index, error.code, truncated(error.detail), error.definite, error.hint)
+        EntryProblem(error.index, error.code, truncated(error.detail), error.hint, error.definite)
         for error in errors
     ]
 

@@ -12,7 +12,7 @@ import pytest
 
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
-from agent.errors import Indefinite, NotReplicated, Unavailable
+from agent.errors import EntryError, Indefinite, NotReplicated, Unavailable
 from agent.region import importing, writing
 from agent.region.counting import WriteOptions
 from agent.replica.operation import Imported
@@ -96,6 +96,20 @@ async def test_not_replicated_lists_the_entries_of_a_shard_that_did_not_respond(
     with pytest.raises(NotReplicated) as raised:
         await writing.write(region_with(), None, [batch], options, ())
     assert [(e.index, e.code, e.definite) for e in raised.value.errors] == [(1, "busy", False)]
+
+
+@pytest.mark.parametrize("names", [(LOCAL,), (LOCAL, REMOTE)])
+async def test_not_replicated_lists_the_entries_that_were_rejected_first(monkeypatch, names):
+    async def count_in(*_):
+        raise NotReplicated("stored", hint="")
+
+    monkeypatch.setattr(writing, "count_in", count_in)
+    batch = BoardEntries("b", [Entry(name, 1) for name in names], range(1, len(names) + 1))
+    options = WriteOptions("application/json", True, True, "", None)
+    rejected = EntryError(0, "unknown_board", "no such board")
+    with pytest.raises(NotReplicated) as raised:
+        await writing.write(region_with(), None, [batch], options, [rejected])
+    assert raised.value.errors == (rejected,)
 
 
 async def test_import_is_indefinite_if_any_of_its_failed_shards_is(monkeypatch):
