@@ -509,6 +509,8 @@ def _window_text(defined: dict[str, Any], now: dict[str, Any]) -> str:
     ]
     if defined.get("certify") is False:
         settings.append("certification disabled")
+    if defined.get("review") is False:
+        settings.append("exempt from review")
     lines = [", ".join(settings)]
     lines.append(f"open: {now['window']}" if now["window"] else "no open window")
     if now["next_reset"]:

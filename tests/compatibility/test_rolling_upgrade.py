@@ -70,6 +70,29 @@ def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
 
 
+def test_agent_of_0_6_certifies_and_releases_the_revision_of_a_timer(tmp_path):
+    with released_ring(tmp_path, "1380ced5", shards=1) as ring:
+        eu, us = ring
+        day, bands = {"name": "day", "certify_after": "1h"}, [{"name": "winner", "top": 1}]
+        board = {"rule": "sum", "windows": [day], "bands": bands, "review": "12h"}
+        eu.api.send("PUT", "/v1/boards/cup", board)
+        history.play(eu, "cup", NAMES)
+        wait_for(lambda: len(us.scores("cup")), len(NAMES))
+        upgrade(eu, TUESDAY)
+        us.set_clock(noon(TUESDAY))
+        winner, *others = (row["member"] for row in certified_rows(ring, "cup", MONDAY, 0))
+        with pytest.raises(CommandError) as raised:
+            eu.api.send("PUT", "/v1/boards/cup", board | {"windows": [day | {"review": False}]})
+        assert raised.value.document["code"] == "feature_unsupported"
+        us.api.send("PUT", f"/v1/bans/{winner}", {"reason": "bot"})
+        for agent in ring:
+            agent.set_clock(noon(WEDNESDAY))
+        assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+        for agent in ring:
+            feed = partial(agent.api.get, "/v1/finals", board="cup")
+            wait_for(lambda feed=feed: [each["version"] for each in feed()["finals"]], [1])
+
+
 def test_agent_of_0_5_follows_counter_resets_and_blocks_new_options(tmp_path):
     with released_ring(tmp_path, "b6e4c489", shards=1) as (eu, us):
         eu.api.send("POST", "/v1/counters", {"home": 2, "reset": 10, "deleted": 4})

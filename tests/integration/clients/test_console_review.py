@@ -104,7 +104,7 @@ async def test_winners_of_an_overdue_week_are_named_and_flagged(tmp_path, page):
         await close_week(region, HONEST)
         await cli.says(*HOLD)
         await region.send("a", "PUT", "/v1/profiles/eve", {"name": "Evelyn"})
-        await close_week(region, HONEST | {"eve": 90_000})
+        week = await close_week(region, HONEST | {"eve": 90_000})
         await region.next_day(21)
 
         await page.goto(f"{url}/#/")
@@ -119,9 +119,15 @@ async def test_winners_of_an_overdue_week_are_named_and_flagged(tmp_path, page):
         await review.get_by_role("button", name="Approve version 0").click()
         await review.get_by_role("button", name="Cancel").click()
 
+        await cli.says("disqualify", "xp", week, "p0")  # who has no prize
+        await page.reload()
+        await expect(review).to_contain_text("Revision needed")
+        await expect(review.get_by_role("button", name="Approve version 0")).to_be_visible()
+
         await region.send("a", "PUT", "/v1/bans/eve", {})
         await page.reload()
         await expect(review).to_contain_text("Revision needed")
+        await expect(review.get_by_role("button", name="Approve version 0")).to_be_hidden()
         await expect(winner).to_contain_text("banned")
         await review.get_by_role("button", name="Preview the revision").click()
         await expect(page.get_by_text("Leaves: Evelyn eve (winner)")).to_be_visible()

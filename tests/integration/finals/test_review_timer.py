@@ -193,7 +193,8 @@ async def test_window_opts_out_of_review_and_expires(finals, game):
     await settled(finals.ring)
     first = await finals.next_day()
     await results(finals, game, "both", first)
-    outcome = await cli.call(*define, "--window", "day,keep=1d,review=false")
+    outcome = await cli.call("board", "update", "both", "--window", "day,review=false")
+    assert "keep 1d, exempt from review" in await cli.says("board", "show", "both")
     assert f"does not release {first}" in outcome.stderr
     await cli.says("approve", "both", first)
     await finals.play("eu", "both", {bob: 1})
