@@ -111,13 +111,14 @@ def review_line(window: dict[str, Any]) -> str:
         return f"{held} and can no longer be revised; to pay it as it is: '{command}'"
     if blocker == "revising":
         return f"{held} and is being revised"
+    awaited = safe(", ".join(window.get("waits_for", ())))
     if window.get("needs_revision") or blocker == "conflict":
         timer = f", which starts at {window['release_at']}" if window.get("release_at") else ""
-        if not window.get("waits_for"):
-            return f"{held} and needs a revision{timer}: {revise}"
+        timer = f", but its timer waits to hear from {awaited}" if awaited else timer
+        return f"{held} and needs a revision{timer}: {revise}"
     state = f"for review until {window['release_at']}" if window.get("release_at") else "for review"
-    if window.get("waits_for"):
-        state = f"and waits to hear from {safe(', '.join(window['waits_for']))}; to stop waiting"
+    if awaited:
+        state = f"and waits to hear from {awaited}; to stop waiting"
     elif blocker == "unchecked":
         state += ", and its latest changes are not checked yet"
     return f"{held} {state}: 'tallyring approve {where}'"

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cluster.commands.review import reviews_of
+from cluster.commands.review import review_line, reviews_of
 from cluster.commands.terminal import CommandError
 
 
@@ -15,3 +15,9 @@ def test_a_failure_is_reported_unless_the_agent_predates_review(capsys, code, wa
 
     assert reviews_of(SimpleNamespace(get=get)) == []
     assert (code in capsys.readouterr().err) == warns
+
+
+def test_window_that_needs_a_revision_and_waits_is_not_offered_for_approval():
+    window = {"board": "xp", "window": "day:2026-12-01", "held": True, "needs_revision": True}
+    line = review_line(window | {"blocked_by": "needs_revision", "waits_for": ["us"]})
+    assert ("from us" in line, "--revise" in line, "approve" in line) == (True, True, False)
