@@ -55,6 +55,16 @@ async def ban_for_a_day(finals, member):
     await settled(finals.ring)
 
 
+async def alarm_says(finals, cause):
+    """Until the timer has finished an attempt, the cause is that the window is being checked."""
+
+    async def status():
+        text = (await Cli(finals.ring["eu"]).call("status")).stdout
+        return f"over an hour late: {cause}" in text or text
+
+    await eventually(status, equals=True, poll_s=0.2)
+
+
 async def serve_a_ban(finals, member):
     await ban_for_a_day(finals, member)
     await finals.next_day()
@@ -115,7 +125,7 @@ async def test_expired_ban_blocks_a_window_that_cannot_be_revised(finals, game):
     await finals.next_day()
     await eventually(partial(finals.metric, "eu", ALARM), equals=1)
     cli = Cli(finals.ring["eu"])
-    assert f"lost {day} cannot be revised" in (await cli.call("status")).stdout
+    await alarm_says(finals, f"lost {day} cannot be revised")
     await cli.says("approve", "lost", day, "--generation", "0", "--as-is")
     await eventually(partial(finals.metric, "eu", ALARM), equals=0)
 
@@ -258,8 +268,7 @@ async def test_majority_revises_and_releases_after_certify_after(shards):
             assert (await has_paid("eu", "early", second, 1, ann))["without"] == ["ap"]
             await has_paid("eu", "clean", second, 0, eve)
             await eventually(partial(ring.metric, "eu", ALARM), equals=1)
-            status = (await Cli(ring.ring["eu"]).call("status")).stdout
-            assert f"late: waits {first} waits to hear from ap\n" in status
+            await alarm_says(ring, f"waits {first} waits to hear from ap\n")
             assert await payable(ring, "eu", "late") == []
 
             await ring.next_day(2)
