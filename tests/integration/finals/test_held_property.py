@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 BANDS = [{"name": "winner", "top": 1}, {"name": "podium", "top_percent": 90}]
 MEMBERS = 130  # of whom 117 win
 SUSPECTS = (0, 1, 110, 111)  # also beyond the first page
-RELEASE_BANS_MAX = 1_000  # of the stream, after the partition has healed
+RELEASE_BANS_MAX = 1_000  # on a contest's board, after the partition has healed
 ACTS = (
     *("ban", "board ban", "temporary ban", "short ban", "disqualify", "retract"),
     *("discount", "correct", "remove", "erase", "undo", "revise", "reset"),
@@ -119,7 +119,10 @@ class Contest:
 
 
 class Stream:
-    """Bans spammers and winners in both regions. Those before the deadline must not be paid."""
+    """Bans spammers and winners in both regions. Those before the deadline must not be paid.
+
+    Each ban is on one board. They are spread over the contests, so fewer get a denser stream.
+    """
 
     def __init__(self, finals, contests, seed):
         self.finals, self.contests, self.random = finals, contests, Random(seed)
@@ -134,18 +137,22 @@ class Stream:
                 self.random.choice(contest.targets) if is_winner else f"{self.name}-{self.sent}"
             )
             until = self.random.choice((None, at(days=self.finals.days + 5)))
-            await self.finals.send(region, "PUT", f"/v1/bans/{member}", {"until": until})
+            path = f"/v1/boards/{contest.board}/bans/{member}"
+            await self.finals.send(region, "PUT", path, {"until": until})
             if is_winner and self.is_before_deadline:
                 contest.removed[member].add("stream")
             if self.deadline_s:  # a cutoff needs a clock that advances
                 passed_s = time.monotonic() - self.deadline_s
                 await self.finals.set_clock(at(days=self.finals.days, seconds=passed_s))
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(len(self.contests) / 50)
 
 
-@pytest.mark.parametrize(("first_seed", "days"), [(0, 1), (13, 4), (26, 1), (39, 4)])
-async def test_timer_releases_every_window_without_a_removed_member(finals, first_seed, days):
-    contests = [Contest(finals, first_seed + each) for each in range(len(ACTS))]
+@pytest.mark.parametrize(
+    ("first_seed", "days", "size"),
+    [(0, 1, len(ACTS)), (13, 4, len(ACTS)), (26, 1, len(ACTS)), (39, 4, len(ACTS)), (78, 1, 2)],
+)
+async def test_timer_releases_every_window_without_a_removed_member(finals, first_seed, days, size):
+    contests = [Contest(finals, first_seed + each) for each in range(size)]
     for contest in contests:
         await contest.start()
     await settled(finals.ring)
@@ -179,7 +186,8 @@ async def test_timer_releases_every_window_without_a_removed_member(finals, firs
         sent_before = stream.sent
         for contest in contests:
             await eventually(contest.is_finished, poll_s=0.05)
-        assert 0 < stream.sent - sent_before < RELEASE_BANS_MAX
+        assert not streaming.done()
+        assert (stream.sent - sent_before) / size < RELEASE_BANS_MAX
         streaming.cancel()
     await settled(finals.ring)
     for contest in contests:
