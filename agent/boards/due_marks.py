@@ -42,11 +42,13 @@ class Holds(NamedTuple):
         empty if none does. Nothing from it on is collected.
     limits: for some series, the newest window that may be collected; empty for none.
     keeps_removed: whether a series stays although it was removed from its board.
+    known_ms: the time as of which `keeps_removed` is known, if that is not now.
     """
 
     uncertified: Callable[[bytes, str], str] = lambda _series, _upto: ""
     limits: Mapping[bytes, str] = {}
     keeps_removed: Callable[[bytes], bool] = lambda _series: False
+    known_ms: int | None = None
 
 
 NO_HOLDS = Holds()
@@ -80,7 +82,8 @@ def due_marks(
         now_ms: the board's time here.
     """
     names = sorted(agents)
-    removed = _for_removed(spaces, catalog, marks, agent, names, now_ms)
+    known_ms = now_ms if holds.known_ms is None else min(now_ms, holds.known_ms)
+    removed = _for_removed(spaces, catalog, marks, agent, names, known_ms)
     due = [mark for mark in removed if not holds.keeps_removed(mark.series)]
     for line in _lines(spaces, catalog, now_ms):
         closing = line.closing

@@ -220,7 +220,7 @@ class Certifier:
 
     Attributes:
         pending: the closed windows that are being certified, or checked again.
-        granted: in another shard, what shard 0 has let expire; None until its first survey.
+        granted: in another shard, what shard 0 has let expire.
     """
 
     def __init__(self, host: Host, cutoff: Cutoff) -> None:
@@ -232,7 +232,7 @@ class Certifier:
         self._done: set[bytes] = set()  # certified here, as of each window's last step
         self.pending: dict[bytes, PendingWindow] = {}
         self.counts = CertifyingCounts()
-        self.granted: dict[bytes, str] | None = None
+        self.granted = SharedExpiry({}, known_ms=0)
         self._has_seen_all = False  # every window with a certificate
 
     def committed(self, commit: Commit) -> bool:
@@ -329,12 +329,16 @@ class Certifier:
     def expiry(self) -> SharedExpiry | None:
         """Which windows may expire as far as the other shards are concerned; None without any."""
         if self._host.shard:
-            return SharedExpiry(self.granted or {}, is_known=self.granted is not None)
+            return self.granted
         if not self._host.is_sharded:
             return None
         if not self._host.is_converted():
             return SharedExpiry({})
         return shared_expiry(self._host.state(), self._reports, self.pending)
+
+    def surveyed(self, survey: Survey) -> None:
+        """In another shard, record what shard 0 lets expire."""
+        self.granted = SharedExpiry(survey.collected, known_ms=self._host.confirmed_ms() or 0)
 
     async def survey(self) -> None:
         """Update the other shards' reports, and mark the agents that were omitted or returned."""
@@ -351,7 +355,8 @@ class Certifier:
 
     async def survey_shards(self) -> None:
         """Update the other shards' reports. Raises `busy` if one does not respond."""
-        kept = dict.fromkeys(series_of_all(await self.all_held_windows()), "")
+        # A pending window may have been certified, and held, since its last step.
+        kept = dict.fromkeys(series_of_all([*await self.all_held_windows(), *self.pending]), "")
         survey = Survey(
             kept | collected_of(self._host.state()), [*self.pending], self.current_lists()
         )

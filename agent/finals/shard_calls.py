@@ -19,7 +19,7 @@ class Survey(NamedTuple):
     """What shard 0 tells the others at every interval.
 
     collected: by series, the newest window that has expired in shard 0. A series that was removed
-        from its board is listed while it has a held window.
+        from its board is listed while it may have a held window.
     pending: the windows that it is certifying.
     lists: the current ones, of windows that have not expired.
     """

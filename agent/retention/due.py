@@ -36,13 +36,14 @@ class SharedExpiry(NamedTuple):
     limits: by series, the newest window that may expire. Nothing of a missing series may.
     windows: those without cells here whose final standings also count. Only in shard 0.
     expired: by series, the newest window that can no longer be certified. Only in shard 0.
-    is_known: false until shard 0 has sent `limits`.
+    known_ms: when shard 0 sent `limits`; 0 until it has, and None in shard 0. They omit a series
+        that was defined later, so only what was due for deletion by then may be deleted.
     """
 
     limits: Mapping[bytes, str]
     windows: Collection[bytes] = ()
     expired: Mapping[bytes, str] = {}
-    is_known: bool = True
+    known_ms: int | None = None
 
 
 class DueWork(NamedTuple):
@@ -95,6 +96,7 @@ def find_due(
                 partial(_waiting, snapshot, spaces, state, heard_ms, shared or SharedExpiry({})),
                 {} if shared is None else {each: shared.limits.get(each, "") for each in series},
                 partial(_may_be_held, snapshot, shared),
+                None if shared is None else shared.known_ms,
             ),
         )
         # An unknown agent may have entries, and an older one would expire its shard on its own.
@@ -142,7 +144,7 @@ def series_of_all(spaces: Iterable[bytes]) -> set[bytes]:
 def _may_be_held(snapshot: Snapshot, shared: SharedExpiry | None, series: bytes) -> bool:
     """Whether a removed series may have a held window, whose cells show the moderators' acts."""
     if snapshot.state.shard and shared is not None:
-        return not shared.is_known or series in shared.limits
+        return series in shared.limits
     return series in series_of_all(held_in(snapshot))
 
 

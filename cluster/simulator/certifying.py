@@ -307,7 +307,7 @@ class Certifying:
 
     async def survey(self, survey: Survey) -> list[Report]:
         for shard, _ in filter(None, self.around.shards):
-            shard.certifier.granted = survey.collected
+            shard.certifier.surveyed(survey)
         return [
             report_in(each._disk.snapshot(), each.state(), {}) for each, _ in self._other_shards()
         ]

@@ -171,7 +171,8 @@ def without_unknown_shards(ring, name, others=ShardedRing.other_shards):
 
 def unlimited_in_other_shards(self, expiry=Certifier.expiry):
     shared = expiry(self)
-    return shared._replace(limits=dict.fromkeys(shared.limits, "~")) if self.granted else shared
+    limits = dict.fromkeys(self.granted.limits, "~")
+    return shared._replace(limits=limits) if limits else shared
 
 
 def without_other_windows(*arguments):

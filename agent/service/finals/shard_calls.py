@@ -19,7 +19,7 @@ from agent.store.lists.list_file import StoredList
 @calls.SHARD_SURVEY
 async def _survey(services: Services, survey: calls.Survey) -> calls.Report:
     services.leagues.surveyed(survey)
-    services.certifier.granted = survey.collected
+    services.certifier.surveyed(survey)
     services.late_changes.expect(survey.lists)
     return await services.own_part.report(survey, services.late_changes.counts())
 

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from itertools import product
 
 import pytest
+from msgspec.structs import replace
 
+from agent.boards.due_marks import REMOVED_KEEP_MS
+from agent.boards.windows.spec import WindowSpec
+from agent.finals.certifier import Certifier
 from agent.finals.making import ListMaker
 from agent.finals.own_part import OwnPart
+from agent.replica.board_changes import Define
 from agent.replica.moderation import Erase
+from agent.service.erasures import count_cells
 from agent.shards import shard_of
-from tests.integration.fixtures.finals_rig import CLOSED, certified, final, rows, shown
+from tests.integration.fixtures.finals_rig import CLOSED, CUP, certified, final, rows, scores, shown
 from tests.integration.fixtures.sharded_ring_rig import play, sharded_rings
 from tests.waiting import eventually
 
@@ -106,3 +113,32 @@ async def test_shard_that_restarts_between_two_pages_loses_no_member(rings, monk
     has_restarted.set()
     await certified(rings[0])
     assert shown(await rows(rings[0].agents["a"])) == STANDINGS
+
+
+async def test_outdated_survey_lets_no_shard_delete_a_removed_window(tmp_path, monkeypatch):
+    """Shard 1's last survey precedes both boards, so it names no held window."""
+    reviews = {"held": "manual", "free": None}
+    async with sharded_rings(tmp_path, ("a",), 2) as rings:
+        first, other = (ring.agents["a"] for ring in rings)
+
+        async def define(*windows):
+            for board, review in reviews.items():
+                await first.do(Define(board, replace(CUP, windows=windows, review=review)))
+            await rings[0].advance(5)
+
+        async def boards_with_scores():
+            await rings[0].advance(10)
+            return sorted(await count_cells(other.services, member_of(1).encode()))
+
+        await first.services.certifier.survey_shards()
+        with monkeypatch.context() as stalled:
+            stalled.setattr(Certifier, "survey_shards", lambda _: asyncio.sleep(0))
+            await define(WindowSpec("day"))
+            for board, shard in product(reviews, (0, 1)):
+                await rings[shard].agents["a"].do(scores(board, **{member_of(shard): 1}))
+            rings[0].clock.ms = CLOSED
+            await certified(rings[0], "held")
+            await define(WindowSpec("week"))
+            rings[0].clock.ms += 2 * REMOVED_KEEP_MS
+            assert await boards_with_scores() == ["free", "held"]
+        await eventually(boards_with_scores, equals=["held"])
