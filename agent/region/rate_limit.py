@@ -2,7 +2,8 @@
 
 Each member has a bucket of `per_member` entries, which refills within `per_s` seconds. The
 agent stores only the time at which the bucket is full: the generic cell rate algorithm
-(ITU-T I.371). Buckets are in memory, and each agent has its own.
+(ITU-T I.371). Buckets are in memory, and each agent has its own. Times are whole nanoseconds,
+so the comparison needs no allowance for rounding.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from agent.entry import Entry
 from agent.errors import EntryError, RateLimited
 from agent.limits import BATCH_ERRORS_SHOWN_MAX, MEMBER_BYTES_MAX
 
+NS_PER_S = 10**9
 MEMBERS_MAX = 100_000
 """The number of buckets kept, which use about 20 MB. The least recently used is evicted, so its
 member starts again with a full bucket."""
@@ -30,25 +32,25 @@ class Rates:
 
     def __init__(self, clock: Callable[[], float], members_max: int = MEMBERS_MAX) -> None:
         self._clock = clock
-        self._full_at: LRUCache[tuple[str, str], float] = LRUCache(members_max)
+        self._full_at: LRUCache[tuple[str, str], int] = LRUCache(members_max)
 
     def __len__(self) -> int:
         return len(self._full_at)
 
     def take(self, catalog: Catalog, by_board: Iterable[BoardEntries]) -> None:
         """Charge all entries to their members' buckets, or charge none and raise RateLimited."""
-        now_s = self._clock()
-        after: dict[tuple[str, str], float] = {}
+        now_ns = round(self._clock() * NS_PER_S)
+        after: dict[tuple[str, str], int] = {}
         for board_entries, rate in _with_rates(catalog, by_board):
-            interval_s = rate.per_s / rate.per_member
+            interval_ns = _interval_ns(rate)
             for key, count in _count_by_member(board_entries).items():
-                full_s = max(self._full_at.get(key, now_s), now_s) + count * interval_s
-                excess_s = full_s - now_s - rate.per_s
-                if excess_s > interval_s / 2:  # a smaller excess is floating-point error
+                full_ns = max(self._full_at.get(key, now_ns), now_ns) + count * interval_ns
+                excess_s = (full_ns - now_ns - rate.per_member * interval_ns) / NS_PER_S
+                if excess_s > 0:
                     raise _rate_limit_error(board_entries, key[1], count, rate, excess_s)
-                after[key] = full_s
-        for key, full_s in after.items():
-            self._full_at[key] = full_s
+                after[key] = full_ns
+        for key, full_ns in after.items():
+            self._full_at[key] = full_ns
 
     def take_some(
         self, catalog: Catalog, by_board: Iterable[BoardEntries]
@@ -78,14 +80,18 @@ class Rates:
         indexes: Container[int] | None = None,
     ) -> None:
         """Refund entries that were rejected for another reason: those at `indexes`, or all."""
-        now_s = self._clock()
+        now_ns = round(self._clock() * NS_PER_S)
         for board_entries, rate in _with_rates(catalog, by_board):
             for key, count in _count_by_member(board_entries, indexes).items():
-                full_s = self._full_at.get(key, now_s) - count * rate.per_s / rate.per_member
-                if full_s > now_s:
-                    self._full_at[key] = full_s
+                full_ns = self._full_at.get(key, now_ns) - count * _interval_ns(rate)
+                if full_ns > now_ns:
+                    self._full_at[key] = full_ns
                 else:
                     self._full_at.pop(key, None)
+
+
+def _interval_ns(rate: Rate) -> int:
+    return rate.per_s * NS_PER_S // rate.per_member
 
 
 def _with_rates(

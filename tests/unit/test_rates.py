@@ -67,6 +67,22 @@ def test_a_bucket_empties_and_fills_up_again() -> None:
         limited.take("m")
 
 
+@pytest.mark.parametrize(("per_member", "per_s"), [(1, 30), (1, 86_400), (3, 10), (7, 3_600)])
+def test_next_entry_waits_for_the_whole_interval(per_member, per_s):
+    catalog, limited = catalog_with(slow=Rate(per_member, per_s)), Limited()
+    interval_s, began_s = per_s / per_member, limited.now_s
+    for _ in range(per_member):
+        limited.rates.take(catalog, [group_of(["m"])])
+    for number in range(1, 100):
+        for early_s in (0.45 * interval_s, 0.001):
+            limited.now_s = began_s + number * interval_s - early_s
+            with pytest.raises(RateLimited) as caught:
+                limited.rates.take(catalog, [group_of(["m"])])
+            assert early_s <= caught.value.retry_after_s < early_s + 1
+        limited.now_s = began_s + number * interval_s
+        limited.rates.take(catalog, [group_of(["m"])])
+
+
 def test_a_batch_takes_all_or_nothing_and_names_the_entries() -> None:
     limited = Limited()
     limited.take("m", "m", "m")
