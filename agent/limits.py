@@ -59,6 +59,7 @@ BANS_MAX = 2_000_000  # active ones; kept in memory
 ERASURES_MAX = 10_000_000  # a hash of each is kept in memory
 IMPORT_ROWS_MAX = 2_000  # of one request: one transaction, as a chunk of a peer
 REWIND_MEMBERS_MAX = 250  # of one request: one transaction, which live writes wait behind
+REMOVAL_ACTORS_MAX = 10_000  # whose likes one scan removes
 NEIGHBORS_MAX = 100  # on each side of a member
 EXPORTS_MAX = 8  # at once: more would only take the readers' threads from each other
 LISTENERS_MAX = 8_192  # to live boards; about 25 KB each

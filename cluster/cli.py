@@ -50,6 +50,7 @@ COMMANDS = {
         "results": ("results.results", "List a member's stored results."),
         "archive": ("archive.archive", "Search the archive of all accepted results."),
         "retract": ("results.retract", "Permanently retract one result."),
+        "remove-likes": ("remove_likes.remove_likes", "Remove some actors' likes from a board."),
         "erase": ("erase.erase", "Permanently erase a member in all regions."),
         "purge": ("erase.purge", "Remove erased names from an agent's files now."),
     },
@@ -86,6 +87,7 @@ SUGGESTIONS = {
     "rewind": "board rewind",
     "export": "board export BOARD --output FILE",
     "revise": "certify BOARD WINDOW --revise",
+    "unlike": "remove-likes BOARD ACTOR... --dry-run",
     "help": "--help",
     "version": "--version",
 }

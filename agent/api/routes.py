@@ -106,6 +106,7 @@ from agent.service import (
     imports,
     jumps,
     leagues,
+    like_removal,
     outliers,
     profiles,
     ranks,
@@ -513,6 +514,15 @@ _ACTORS = (
         actors.list_actors,
         query=(WINDOW, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
         codes=(*CELL_CODES, "too_stale"),
+    ),
+    Route(
+        "POST",
+        "/v1/boards/{board}/remove-likes",
+        like_removal.remove_likes,
+        body="removal",
+        body_bytes_max=BATCH_BYTES_MAX,
+        query=(DRY_RUN,),
+        codes=("unknown_board", *CLOSED_CODES),
     ),
 )
 

@@ -197,12 +197,21 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
     )
 
 
-def check_distinct(board: Board) -> None:
+def like_boards(context: Context) -> list[str]:
+    """The names of the `distinct` boards that the caller may access."""
+    names = (board.name for board in context.services.state.catalog if board.scoring.keeps_actors)
+    return [*filter(context.caller.allows, names)]
+
+
+def check_distinct(
+    board: Board,
+    hint: str = "write to this board with POST .../entries, and read it without an actor",
+) -> None:
     """Reject a board that stores no actors."""
     assert board.definition is not None
     rule = board.definition.scoring
     if not rule.keeps_actors:
         raise Malformed(
             f"board: {board.name!r} uses rule {rule.name!r}; only 'distinct' boards store actors",
-            hint="write to this board with POST .../entries, and read it without an actor",
+            hint=hint,
         )

@@ -13,6 +13,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.bans import (
     EVERYWHERE,
+    ITEM_SCOPE,
     Ban,
     ban_key,
     ban_of,
@@ -30,6 +31,7 @@ from agent.errors import Malformed, OutOfRange, TooLarge
 from agent.limits import HISTORY_BANS_MAX, PAGE_DEFAULT, TIME_MS_MAX
 from agent.replica.moderation import LiftBan, SetBan
 from agent.replica.state import State
+from agent.service.actors import like_boards
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, ReadAfter, Request, action
 from agent.service.erasures import BANS, cell_counts, of_player
@@ -73,6 +75,7 @@ class BanAnswer(msgspec.Struct):
     describe the latest change and are null if there is none. `history` lists retained changes,
     newest first. PUT and DELETE responses include `changed` and `position`. PUT responses also
     include `scored`: whether the member has data on this board (on any board for a global ban).
+    Their `like_boards` lists the `distinct` boards, if any, where the member's likes still count.
     """
 
     board: str | None
@@ -87,6 +90,7 @@ class BanAnswer(msgspec.Struct):
     changed: bool | UnsetType = UNSET
     position: str | UnsetType = UNSET
     scored: bool | UnsetType = UNSET
+    like_boards: list[str] | UnsetType = UNSET
 
 
 class ListedBan(_Set):
@@ -212,7 +216,11 @@ async def _set(context: Context, request: PutGlobalBan, scope: str) -> BanAnswer
     scored = scope in cells if scope else bool(of_player(cells).keys() - {BANS})
     operation = SetBan(member, scope, until_ms, reason, context.caller.name[:BY_CHARACTERS_MAX])
     receipt = await context.services.queue.submit(operation)
-    return await _changed(context.services, request.member, scope, receipt, scored)
+    answer = await _changed(context.services, request.member, scope, receipt, scored)
+    if not (scored and scope.startswith(ITEM_SCOPE)):  # an item is not an actor
+        boards = [name for name in like_boards(context) if answer.board in (None, name)]
+        answer.like_boards = boards or UNSET
+    return answer
 
 
 async def _lift(context: Context, request: DeleteGlobalBan, scope: str) -> BanAnswer:

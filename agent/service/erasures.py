@@ -27,6 +27,7 @@ from agent.errors import NotFound, Refused
 from agent.region.shard_client import ShardCall
 from agent.replica.moderation import Erase
 from agent.replica.state import State
+from agent.service.actors import like_boards
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.erased_winners import disqualify_rescored_rows
@@ -58,6 +59,7 @@ class ErasureAnswer(msgspec.Struct):
     DELETE responses include `changed`, which is false if the member was already erased.
     A dry run adds `cells`, the member's local cell count per board, capped at 10,001.
     An actual erasure adds `scored`: whether this agent had data for the member.
+    Both add `like_boards`: the `distinct` boards, if any, where the member's likes still count.
     """
 
     member: str
@@ -71,6 +73,7 @@ class ErasureAnswer(msgspec.Struct):
     cells: dict[str, int] | UnsetType = UNSET
     scored: bool | UnsetType = UNSET
     purge_due_at: str | None = None
+    like_boards: list[str] | UnsetType = UNSET
 
 
 SHARD_CELLS: ShardCall[bytes, dict[str, int]] = ShardCall("cells", bytes, dict[str, int])
@@ -93,6 +96,7 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
     if request.dry_run:
         answer = await _of_all_shards(services, await receipt_of(services, name))
         answer.changed, answer.dry_run, answer.cells = answer.erased_at is None, True, cells
+        answer.like_boards = like_boards(context) or UNSET
         return answer
     await disqualify_rescored_rows(services, member)
     receipt = await services.queue.submit(Erase(member, token_bytes(KEY_BYTES)))
@@ -102,6 +106,7 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
         False,
         bool(cells.keys() - {BANS}),
     )
+    answer.like_boards = like_boards(context) or UNSET
     return answer
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.remove_likes import mention_likes
 from cluster.commands.terminal import CommandError, Table, plural, safe
 
 LOOK_S = 0.2
@@ -31,6 +32,7 @@ def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> N
     """Permanently erase MEMBER in every region and block its name from reuse.
 
     Deletes its scores, idempotency keys, data, profile, bans and name. This cannot be undone.
+    Its likes keep counting, so run 'tallyring remove-likes' first for a bot.
     With --wait, exits with 0 only after every agent has confirmed.
     """
     if dry_run and receipt:
@@ -39,8 +41,10 @@ def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> N
     if dry_run:
         answer = api.send("DELETE", path, None, {"dry_run": "true"})
         api.show(answer, lambda: _would(answer))
+        mention_likes(api, answer)
         return
     answer = api.get(path) if receipt else api.send("DELETE", path)
+    mention_likes(api, answer)
     until_s = time.monotonic() + wait
     while wait and not answer["complete"] and time.monotonic() < until_s:
         time.sleep(LOOK_S)

@@ -164,6 +164,8 @@ async def use_actors_and_results(call):
     post = {"board": "likes", "member": FAR}
     await call("put_actor", **post, actor="ann")
     assert (await call("list_actors", **post)).actors == ["ann"]
+    removal = {"board": post["board"], "removal": {"actors": ["ann"]}}
+    assert (await call("remove_likes", **removal, dry_run=True)).likes == {"all": 1}
     await call("delete_actor", **post, actor="ann")
     assert not (await call("show_actor", **post, actor="ann")).present
 

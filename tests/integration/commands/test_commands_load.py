@@ -78,6 +78,8 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["board", "remove-score", "wins", "ann"],
             ["board", "reset", "wins"],
             ["board", "retire", "laps", "--dry-run"],
+            ["board", "define", "votes", "--rule=distinct"],
+            ["remove-likes", "votes", "eve"],
             ["ban", "eve"],
             ["bans"],
             ["disqualify", "laps", DAY, "eve"],
