@@ -137,30 +137,41 @@ class ImportScores(_Import):
         stored = adjustment_in(batch.value(key))
         is_corrected = stored is not None and stored.is_correction
         live = _live_standing(batch, board, (space, member), stored)
+        previous = live.score if live else stored.target if stored else None
+        assert board.definition is not None
+        show = board.definition.score_format.show
         if self.replace and (is_corrected or live is not None):
             if live is not None and live.score == score and data in (b"", live.data):
                 summary.unchanged += 1
                 return
             if not self.dry_run:
                 self._correct(batch, board, (space, member), entry.score, data)
+            if previous is not None and previous != score:
+                summary.replaced[index] = show(previous)
             summary.imported += 1
             return
         if is_corrected:
             summary.superseded += 1
+            summary.corrected.append(index)
             return
-        if rule.register is None and live is not None and live[:2] == (score, reached_ms):
-            summary.repeats_live.append(index)
+        if rule.register is None and live is not None:
+            summary.added_to[index] = show(live.score)
+            if live[:2] == (score, reached_ms):
+                summary.repeats_live.append(index)
         at_ms = batch.now_ms if stored is None else max(batch.now_ms, stored.at_ms + 1)
         offset = 0 if rule.register else score
         new = Adjustment(Action.IMPORTED, at_ms, score, offset, reached_ms, data=data)
         if not self.dry_run:  # even an unchanged row must replace imports not yet received
             write_adjustment(join, key, new)
+        winner = score
         if isinstance(rule, Register) and live is not None:
             standing = rule.adjusted(new, lambda slot: batch.value((space, member, slot)))
-            if standing is not None and standing.score != score:
-                summary.superseded += 1
-                return
-        if stored is not None and stored._replace(at_ms=at_ms) == new:
+            winner = score if standing is None else standing.score
+        if stored and stored.score != score and (rule.register is None or winner != previous):
+            summary.replaced[index] = show(stored.score)
+        if winner != score:
+            summary.superseded += 1
+        elif stored is not None and stored._replace(at_ms=at_ms) == new:
             summary.unchanged += 1
         else:
             summary.imported += 1

@@ -16,6 +16,7 @@ import msgspec
 from agent.boards.rules.base import Note, ReadSet, Standing
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARDS_SPACE
+from agent.entry import Score
 from agent.errors import EntryError, Refused
 from agent.replica.state import State
 from agent.replica.write_batch import WriteBatch
@@ -75,6 +76,9 @@ class Imported:
     refused: list[EntryError] = field(default_factory=list)
     repeats_live: list[int] = field(default_factory=list)
     groups_kept: list[int] = field(default_factory=list)
+    corrected: list[int] = field(default_factory=list)
+    replaced: dict[int, Score] = field(default_factory=dict)  # the previous score by row index
+    added_to: dict[int, Score] = field(default_factory=dict)  # likewise
 
     def add(self, other: Imported) -> None:
         """Include the outcome of further rows."""
@@ -84,6 +88,9 @@ class Imported:
         self.refused += other.refused
         self.repeats_live += other.repeats_live
         self.groups_kept += other.groups_kept
+        self.corrected += other.corrected
+        self.replaced |= other.replaced
+        self.added_to |= other.added_to
         for window, rows in other.closed.items():
             self.closed[window] = self.closed.get(window, 0) + rows
 

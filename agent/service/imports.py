@@ -56,6 +56,13 @@ class ResultImport(msgspec.Struct, forbid_unknown_fields=True):
     entries: Annotated[list[ImportedResult], _Rows]
 
 
+class PreviousScore(msgspec.Struct, gc=False):
+    """The index of an imported row, and the score that preceded it."""
+
+    index: int
+    score: Score
+
+
 class ImportSummary(msgspec.Struct):
     """The outcome of an import or its dry run.
 
@@ -69,6 +76,10 @@ class ImportSummary(msgspec.Struct):
 
     `groups_kept` lists the indexes of rows whose member stays in another group or tier than the row
     names, because it is already seated or another entry takes precedence.
+
+    `replaced` lists the rows that overwrite a different score: that of an earlier import or, with
+    `replace`, any score. `added_to` lists the rows that add to a member's entries in a `sum`
+    window, with its previous total. `corrected` lists the rows that a correction supersedes.
     """
 
     board: str
@@ -81,6 +92,9 @@ class ImportSummary(msgspec.Struct):
     refused: list[EntryProblem]
     repeats_live: list[int]
     groups_kept: list[int]
+    replaced: list[PreviousScore]
+    added_to: list[PreviousScore]
+    corrected: list[int]
     position: str
     as_of: AsOf
     max_lag_ms: int | None
@@ -169,6 +183,9 @@ async def _import(
         refused=entry_problems(summary.refused),
         repeats_live=sorted(summary.repeats_live),
         groups_kept=sorted(summary.groups_kept),
+        replaced=[PreviousScore(*each) for each in sorted(summary.replaced.items())],
+        added_to=[PreviousScore(*each) for each in sorted(summary.added_to.items())],
+        corrected=sorted(summary.corrected),
         position=position,
         **fresh._asdict(),
     )

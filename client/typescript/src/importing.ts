@@ -7,7 +7,10 @@ type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];
 export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
 /** Row counts of an import. The indexes in `refused` and `groups_kept` count from the start of the input. */
-export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "position" | "as_of" | "max_lag_ms">;
+export type Imported = Pick<
+  Summary,
+  "window" | "imported" | "unchanged" | "superseded" | "closed" | "refused" | "groups_kept"
+>;
 
 const BATCH_ROWS = 1_000;
 
