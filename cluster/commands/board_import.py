@@ -1,4 +1,4 @@
-"""`tallyring board import` loads scores or results from a file or a Redis sorted set."""
+"""`tallyring board import` loads scores or results from files or Redis."""
 
 from __future__ import annotations
 
@@ -13,12 +13,22 @@ from cluster.commands.terminal import dry_run_option
 
 @click.command(
     "import",
-    short_help="Import scores from a file or Redis.",
+    short_help="Import scores from files or Redis.",
     epilog="Example: tallyring board import xp redis://127.0.0.1:6379 --redis-key xp",
 )
 @click.argument("board")
-@click.argument("source")
-@click.option("--redis-key", help="Sorted set to read when SOURCE is a Redis URL.")
+@click.argument("source", nargs=-1, required=True)
+@click.option(
+    "--redis-key",
+    multiple=True,
+    help="Sorted set or hash to read; one for all Redis URLs, or one per URL.",
+)
+@click.option(
+    "--redis-pattern", multiple=True, help="String keys to read instead, such as 'views:*'."
+)
+@click.option("--skip-invalid", is_flag=True, help="Skip invalid names and values in Redis.")
+@click.option("--strip-prefix", default="", help="Text to remove from the start of every name.")
+@click.option("--prefix", default="", help="Text to put before every name.")
 @click.option("--window", help="Name or ID of the window that receives the scores. Default: all.")
 @click.option("--results", is_flag=True, help="Rows are dated results, not current scores.")
 @click.option(
@@ -76,8 +86,9 @@ from cluster.commands.terminal import dry_run_option
 def import_board(api: Api, **options: Any) -> None:
     """Import scores into BOARD from SOURCE: a CSV or JSON file, - for stdin, or a Redis URL.
 
-    The whole source is validated before anything is written. Repeating an import, in any region,
-    counts once; run an interrupted import again to finish it.
+    Several sources are combined by the board's rule, whereas a separate import replaces the scores
+    of earlier ones. Everything is validated first. Repeating an import, in any region, counts once;
+    run an interrupted import again to finish it.
     """
     from cluster.commands.board_import_run import run_import
 

@@ -2,34 +2,33 @@
 
 from __future__ import annotations
 
+import shlex
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, tzinfo
+from itertools import cycle
+from os.path import realpath
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from agent.boards.definition import COUNTERS, Definition
 from agent.boards.groupings import find_grouping
 from agent.errors import Malformed
 from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say
+from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say, typed
 from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.places import PLACE, PLACE_FIELD, Places
-from cluster.commands.transfer.redis_counters import RedisCounters, Selection
-from cluster.commands.transfer.sources import (
-    RESULT_TIMES,
-    FileSource,
-    RedisSource,
-    Source,
-    is_redis_url,
-)
+from cluster.commands.transfer.redis_access import database_id, is_redis_url, masked
+from cluster.commands.transfer.redis_source import RedisSource, Selection
+from cluster.commands.transfer.sources import RESULT_TIMES, FileSource, Source
 from cluster.commands.transfer.spool import Spool, temporary_database
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.fields import Field
@@ -37,6 +36,7 @@ from cluster.tables.records import NULLS, InputError, rereadable
 from cluster.tables.table import Conventions, Table
 
 CLOSED_SHOWN_MAX = 10
+CORRECTED = "set or deleted in Tallyring; --replace overrides that, and every row's live entries"
 COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "count")}
 
 
@@ -71,54 +71,127 @@ def run_import(  # noqa: PLR0913 -- one per option
     api: Api,
     *,
     board: str,
-    source: str,
-    redis_key: str | None,
+    source: Sequence[str],
+    redis_key: Sequence[str],
+    redis_pattern: Sequence[str],
+    skip_invalid: bool,
+    strip_prefix: str,
+    prefix: str,
     window: str | None,
     dry_run: bool,
     replace: bool,
     rounding: bool,
-    selection: Selection | None = None,
     **file_options: Any,
 ) -> None:
-    """Run the command. With a `selection`, `redis_key` names counters instead of a sorted set."""
+    """Run `board import` or `counters import`."""
     options = _FileOptions(**file_options)
-    _check_usage(source, redis_key, window, options)
+    selection = Selection(bool(redis_pattern), skip_invalid, names_url=len(source) > 1)
+    locations = _with_keys(source, redis_key, redis_pattern)
+    in_redis = [key is not None for _, key in locations]
+    _check_usage(in_redis, window, options)
+    if skip_invalid and not any(in_redis):
+        raise click.UsageError("--skip-invalid requires a Redis URL")
     if replace and options.results:
         raise click.UsageError("--replace cannot be combined with --results")
     definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
-    validator = Validator(definition, results=options.results, rounding=rounding)
-    if redis_key is not None and validator.format.columns:
-        raise CommandError(
-            f"board {board!r} has columns, but a sorted set has one score per member"
-        )
+    validator = Validator(
+        definition,
+        results=options.results,
+        rounding=rounding,
+        counters=board == COUNTERS,
+        prefixes=(strip_prefix, prefix),
+    )
+    if any(in_redis) and validator.format.columns:
+        raise CommandError(f"board {board!r} has columns, but Redis has one score per member")
     if options.sum_rows and (definition.rule != "sum" or options.results):
         raise click.UsageError("--sum-rows requires a board with the rule sum, and no --results")
     target = None if options.results else window or "all"
     content_keys = options.results and not options.id_column
+
+    def readers() -> Generator[Source, None, None]:
+        for location, key in locations:
+            with ExitStack() as stack:
+                if key is None:
+                    yield _file_source(stack, Path(location), options, validator, board)
+                else:
+                    yield RedisSource(location, key, validator, selection)
+
     try:
-        with ExitStack() as stack:
-            reader: Source
-            if redis_key is None:
-                reader = _file_source(stack, Path(source), options, validator, board)
-            elif selection is not None:
-                reader = RedisCounters(source, redis_key, validator, selection)
-            else:
-                reader = RedisSource(source, redis_key, validator)
-            spool = stack.enter_context(closing(Spool(content_keys=content_keys)))
-            progress = stack.enter_context(progress_bar())
-            job = Import(
-                api, board, target, definition, reader, progress, replace, options.sum_rows
-            )
-            summary = job.run(spool, dry_run=dry_run)
+        if len(locations) > 1:
+            _check_distinct(locations, selection)
+        with (
+            closing(readers()) as sources,
+            closing(Spool(content_keys=content_keys)) as spool,
+            progress_bar() as progress,
+        ):
+            job = Import(api, board, target, definition, progress, replace, options.sum_rows)
+            summary = job.run(sources, spool, dry_run=dry_run)
     except InputError as error:
-        raise CommandError(str(error)) from None
+        raise CommandError(safe(str(error))) from None
     except sqlite3.Error as error:
         hint = "set TMPDIR to a directory with free space"
         raise CommandError(f"cannot spool the source: {error}", hint) from None
     summary.rounded = validator.rounded
+    if summary.replaced:
+        verb = "would replace" if dry_run else "replaced"
+        summary.warnings.append(
+            f"{verb} {plural(summary.replaced, 'earlier value')},"
+            f" such as {job.replaced_example}. If a source of those values is missing here and"
+            f" should also count, import all in one command: {_combined_command(summary.window)}"
+        )
     for warning in summary.warnings:
         say(f"warning: {safe(warning)}", err=True)
     api.show(asdict(summary), lambda: _report(summary))
+
+
+def _with_keys(
+    sources: Sequence[str], keys: Sequence[str], patterns: Sequence[str]
+) -> list[tuple[str, str | None]]:
+    """Pair each Redis URL with its key or pattern, and each file with None."""
+    urls = [each for each in sources if "://" in each and is_redis_url(each, "")]
+    names = keys or patterns
+    if urls and bool(keys) == bool(patterns):
+        raise click.UsageError("a Redis URL requires either --redis-key or --redis-pattern")
+    if names and not urls:
+        raise click.UsageError("--redis-key and --redis-pattern require a Redis URL")
+    if len(set(names)) > 1 and len(names) != len(urls):
+        raise click.UsageError(
+            f"pass one --redis-{'key' if keys else 'pattern'} for all Redis URLs, or one per URL;"
+            " repeat a URL to read several keys from it"
+        )
+    following = cycle(names)
+    return [(each, next(following) if each in urls else None) for each in sources]
+
+
+def _check_distinct(locations: list[tuple[str, str | None]], selection: Selection) -> None:
+    """Two patterns in one database count as one source, because they may overlap."""
+    names: dict[object, str] = {}
+    for location, key in locations:
+        identity: object = realpath(location)
+        if key is not None:
+            identity = database_id(location), selection.is_pattern or key
+        if identity in names:
+            pair = f"{names[identity]} and {masked(location)}"
+            raise InputError(f"{pair} are the same source; name it once")
+        names[identity] = masked(location)
+
+
+def _combined_command(window: str | None) -> str:
+    """The running command with a placeholder for another source, and without credentials."""
+    context = click.get_current_context()
+    given = context.params | {"window": window}
+    words = ["board", "import", given["board"]]
+    if context.parent and context.parent.command.name == "import":
+        context, words = context.parent, ["counters", "import"]
+    words += ["EARLIER_SOURCE", *map(masked, given["source"])]
+    for option in context.command.params:
+        name = option.name or ""
+        is_typed = context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+        if is_typed and name not in ("board", "source", "token", "as_json"):
+            value = "CA_FILE" if name == "tls" else given[name]
+            for each in value if isinstance(value, tuple) else [value]:
+                words += option.opts[:1] if each is True else [option.opts[0], masked(each)]
+    return shlex.join([typed("tallyring"), *words])
 
 
 def _file_source(
@@ -156,12 +229,9 @@ def _file_source(
     )
 
 
-def _check_usage(
-    source: str, redis_key: str | None, window: str | None, options: _FileOptions
-) -> None:
-    is_redis = is_redis_url(source, redis_key)
+def _check_usage(in_redis: list[bool], window: str | None, options: _FileOptions) -> None:
     for name, value in asdict(options).items():
-        if is_redis and value:
+        if value and (any(in_redis) if name == "results" else all(in_redis)):
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
     if options.results and window:
         raise click.UsageError("--window cannot be combined with --results: dates select windows")
@@ -235,10 +305,13 @@ def _report(summary: Summary) -> str:
     target = f"{summary.board} {summary.window or 'results'}"
     verb = "would import" if summary.dry_run else "imported"
     lines = [f"{target}: {verb} {summary.imported:,} of {plural(summary.rows, 'row')}"]
+    superseded = summary.superseded - summary.corrected
     counts = {
         "already imported": summary.unchanged,
         "repeated in the source": summary.duplicates,
-        "superseded by a correction, or by a better or newer score": summary.superseded,
+        "combined with another source's row": summary.combined,
+        "superseded by a correction, or by a better or newer score": superseded,
+        CORRECTED: summary.corrected,
         "with a group or tier that was not applied": summary.groups_kept,
         "rounded": summary.rounded,
         "skipped: no score": summary.skipped,

@@ -16,6 +16,7 @@ _IMPORT_OPTIONS = {  # those of `board import` that apply to counters
     *("source", "replace", "sum_rows", "rounding", "member_column", "score_column", "total_row"),
     *("decimal_mark", "date_order", "spaces", "quotes", "apostrophes", "uneven_rows", "json_key"),
     *("header", "keys", "dry_run", "url", "token", "tls", "as_json"),
+    *("redis_key", "redis_pattern", "skip_invalid", "strip_prefix", "prefix"),
 }
 
 
@@ -106,31 +107,14 @@ def delete(api: Api, name: str, **query: str | None) -> None:
 
 
 @counters.command("import", epilog="Example: tallyring counters import counts.csv")
-@click.option("--redis-pattern", help="With a Redis URL: string keys to read, such as 'views:*'.")
-@click.option("--redis-key", help="With a Redis URL: hash whose fields are the counters.")
-@click.option("--prefix", default="", help="With a Redis URL: text to put before every name.")
-@click.option("--skip-invalid", is_flag=True, help="With a Redis URL: skip what is not a counter.")
-def import_counters(
-    redis_pattern: str | None, prefix: str, skip_invalid: bool, **options: Any
-) -> None:
-    """Import counters from a file or Redis.
+def import_counters(**options: Any) -> None:
+    """Import counters from files or Redis.
 
     SOURCE is a CSV or JSON file, - for stdin, or a Redis URL. A file has the columns name and
     value, or is an object such as {"home": 110}. Values are added to the live increments, and
-    count once if you repeat the import.
+    count once if you repeat the import. Several sources are added up, whereas a separate import
+    replaces the values of earlier ones.
     """
-    from cluster.commands.transfer.redis_counters import Selection
-
-    keys = [key for key in (redis_pattern, options["redis_key"]) if key is not None]
-    if "://" in options["source"]:
-        if len(keys) != 1:
-            raise click.UsageError("a Redis URL requires either --redis-pattern or --redis-key")
-        selection = Selection(redis_pattern is not None, prefix, skip_invalid)
-        options |= {"redis_key": keys[0], "selection": selection}
-    elif keys or prefix or skip_invalid:
-        raise click.UsageError(
-            "--redis-pattern, --redis-key, --prefix and --skip-invalid require a Redis URL"
-        )
     click.get_current_context().invoke(import_board, board="counters", **options)
 
 

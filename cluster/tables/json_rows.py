@@ -27,6 +27,8 @@ _RESPONSE_FIELD = re.compile(
     r"|total[_-]?(count|pages|results)",
     re.IGNORECASE,
 )
+_NO_NUMBER = re.compile(r"#?n/?a|nan|none|nil|undefined|unknown|-?inf(inity)?|[-?]+", re.IGNORECASE)
+_ROW_NUMBERS_MAX = 20  # an object with more numbers than this is unlikely to be one row
 _NOT_ARRAYS = "--header applies only to CSV and to rows that are JSON arrays"
 _Rows = Iterator[tuple[int, dict[str, Any]]]
 
@@ -60,6 +62,7 @@ class JsonRows:
 
     Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
     `keys` and `header` are as in `Layout`. `warnings` has one message of each kind.
+    `regions` has the keys of `as_of` if the file is a saved response of Tallyring.
     """
 
     def __init__(
@@ -70,6 +73,7 @@ class JsonRows:
         header: list[str] | None,
     ) -> None:
         self.warnings: dict[str, str] = {}
+        self.regions: set[str] = set()
         self._fields, self._keys, self._header = [*fields.values()], keys, header
         self._arrays = ArrayHeader(self._fields, header)
         self._required = [field for field in fields.values() if field.required]
@@ -92,6 +96,8 @@ class JsonRows:
         if self._opening != "{":
             return
         first = reader.outline()
+        if "max_lag_ms" in first and isinstance(first.get("as_of"), dict):
+            self.regions = {*first["as_of"]}
         self._is_single = not reader.peek()
         self._tables = [*self._tables_in(first, keys_are_members=True)]
         if self._chosen is None and (self._header or not self._fits(first)):
@@ -121,8 +127,18 @@ class JsonRows:
                 )
             return
         self._is_keyed = may_be_keyed and _is_keyed(first)
+        if may_be_keyed and not self._is_keyed and any(each.is_number for each in self._required):
+            self._infer_despite_text(first)
         if sizes := {name: len(each) for name, each in first.items() if isinstance(each, dict)}:
             self._other_reading = _as_members(max(sizes, key=sizes.__getitem__))
+
+    def _infer_despite_text(self, first: dict[str, Any]) -> None:
+        """Text among numbers is either an invalid score, or the member of a single row."""
+        others = {key: each for key, each in first.items() if not isinstance(each, str)}
+        texts = [v for v in first.values() if isinstance(v, str) and not NUMBER.fullmatch(v)]
+        if texts and all(isinstance(each, int | float | None) for each in others.values()):
+            self._is_keyed = len(others) > _ROW_NUMBERS_MAX or all(map(_NO_NUMBER.fullmatch, texts))
+            self._other_reading = f"{_as_members(ROOT)}, but {texts[0]!r:.60} is not a number"
 
     def require_fields(self, reader: JsonReader) -> None:
         """Raise LayoutError if there are rows, but none has one of the required fields."""

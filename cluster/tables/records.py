@@ -105,7 +105,8 @@ class Records:
 
     Reading sets `delimiter` (None for JSON), `headers` (each field's name in the file),
     `selected` (the fields that it has), `unread` (the first line of every other column),
-    `is_export` (the header is that of Tallyring's exports), `warnings` and `bytes_read`.
+    `is_export` (the header is that of Tallyring's exports), `regions` (see `JsonRows`),
+    `warnings` and `bytes_read`.
     """
 
     def __init__(self, path: Path, fields: Mapping[str, Field], layout: Layout, name: str) -> None:
@@ -117,6 +118,7 @@ class Records:
         self.selected: set[str] = set()
         self.unread: dict[str, int] = {}
         self.is_export = False
+        self.regions: set[str] = set()
         self.warnings: dict[str, str] = {}
         self.bytes_read = 0
         self._layout = layout
@@ -195,6 +197,7 @@ class Records:
         for step in rows.locate, rows.require_fields:
             with self._json_reader() as reader:
                 step(reader)
+        self.regions = rows.regions
         names: list[str] = []
         indexes: dict[str, int] = {}
         with self._json_reader() as reader:

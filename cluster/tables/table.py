@@ -7,6 +7,7 @@ of the column do. If they don't, the value is rejected.
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -58,6 +59,8 @@ class Table:
     def error(self, record: Record, field: str, cause: str) -> InputError:
         """Build the error for one cell."""
         header = self.records.headers.get(field, field)
+        if not self.records.delimiter and field != "member" and "member" in record.values:
+            cause += f" (in the row of {record.values['member']!r:.60})"  # JSON may be one line
         return InputError(f"{self.records.name}:{record.line}: {header}: {cause}")
 
     def text(self, record: Record, field: str) -> str:
@@ -91,6 +94,8 @@ class Table:
     def number(self, record: Record, field: str, decimals: int = 0) -> int | float:
         """Read a number from a column that is expected to have up to `decimals` places."""
         value = self._value(record, field)
+        if isinstance(value, float) and not math.isfinite(value):
+            raise self.error(record, field, f"{json.dumps(value)} is not a number")
         if isinstance(value, int | float) and not isinstance(value, bool):
             return value
         text, mark = str(value), self._conventions.decimal_mark

@@ -5,21 +5,20 @@ from __future__ import annotations
 import json
 from collections import deque
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from agent.boards.definition import Definition
-from agent.crdt.total import NEVER_MS
-from agent.errors import Refused
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
+from cluster.commands.transfer.combining import Combiner
 from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress
 from cluster.commands.transfer.sending import IN_FLIGHT, pipelined, wait_for_ranks
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row, Spool
-from cluster.commands.transfer.validation import Validator
 from cluster.tables.records import InputError
 
 BATCH_ROWS = 1_000
@@ -41,6 +40,8 @@ class Summary:
     `closed` counts the results that missed each closed window; `too_late` those that missed all.
     `rounded` counts the values that `--round` changed, `groups_kept` the rows whose member stays in
     another group than they name, and `skipped` those without a score.
+    `combined` counts the rows merged into another source's, `replaced` those that overwrite
+    a different score, and `corrected` those of `superseded` whose score was set or removed.
     """
 
     board: str
@@ -48,6 +49,7 @@ class Summary:
     dry_run: bool
     rows: int = 0
     duplicates: int = 0
+    combined: int = 0
     imported: int = 0
     unchanged: int = 0
     superseded: int = 0
@@ -57,18 +59,22 @@ class Summary:
     closed: dict[str, int] = field(default_factory=dict)
     rounded: int = 0
     groups_kept: int = 0
+    replaced: int = 0
+    corrected: int = 0
     warnings: list[str] = field(default_factory=list)
 
 
 @dataclass
 class Import:
-    """An import of current scores into `window`, or of dated results if `window` is None."""
+    """An import of current scores into `window`, or of dated results if `window` is None.
+
+    After `run`, `replaced_example` describes the first score that it overwrote.
+    """
 
     api: Api
     board: str
     window: str | None
     definition: Definition
-    source: Source
     progress: Progress
     replace: bool = False
     sum_rows: bool = False
@@ -77,76 +83,130 @@ class Import:
         """Start without errors."""
         self._path = f"/v1/boards/{segment(self.board)}"
         self._format = self.definition.entry_format
-        self._totals = Validator(self.definition, results=False, rounding=True)
+        self._combiner = Combiner(self.definition)
+        self._sources: list[Source] = []
         self._errors: list[str] = []
-        self._error_count = self._outscored = 0
-        self._repeats_live: Row | None = None
+        self._warnings: list[str] = []
+        self._name_by_digest: dict[int, str] = {}
+        self._error_count = self._outscored = self._combined = self._rows = 0
+        self.replaced_example = ""
 
-    def run(self, spool: Spool, *, dry_run: bool) -> Summary:
-        """Import the source through an empty spool, or raise CommandError."""
-        self._fill(spool)
+    def run(self, sources: Iterable[Source], spool: Spool, *, dry_run: bool) -> Summary:
+        """Import the sources through an empty spool, or raise CommandError.
+
+        Each source's repeated members are resolved before its scores are combined with the others.
+        Results are read as if from one file.
+        """
+        for source in sources:
+            if self.window is None or not self._sources:
+                self._fill(source, spool)
+                continue
+            with closing(Spool(content_keys=False)) as part:
+                self._fill(source, part)
+                for row in part:
+                    if earlier := spool.add(row, may_repeat=False):
+                        self._combined += 1
+                        self._combine(spool, earlier, row)
         self._raise_errors(NOTHING_WRITTEN)
-        total, newest = len(spool), spool.newest()
+        total = len(spool)
         in_file_order = self.window is None and self.definition.rule == "latest"
         rows = spool.last_of_each_time if in_file_order else spool.__iter__
-        if self.window is not None:
-            # This checks the agent's clock. The ID pins the window past midnight.
-            self.window = self._send([newest], 1, dry_run=True).window
-        if not dry_run and (self.window is None or self._may_repeat_live(newest) or spool.has_data):
+        if not dry_run and (self.window is None or spool.has_data):
             self._send(rows(), total, dry_run=True)
         summary = self._send(rows(), total, dry_run=dry_run)
-        summary.warnings[:0] = self.source.warnings
+        summary.warnings[:0] = dict.fromkeys(self._warnings)
         summary.warnings += spool.warnings()
         if summary.too_late and summary.too_late + summary.erased == summary.rows:
             summary.warnings.append(NOTHING_COUNTS)
         summary.superseded += total - summary.rows  # by a later row with the same time
         summary.superseded += self._outscored
-        summary.duplicates = spool.added - total - self._outscored
-        may_sum = self.definition.rule == "sum" and self.window is not None and newest.line > 0
-        if summary.duplicates and may_sum and not self.sum_rows:
-            summary.warnings.append(f"rows with the same member and score count once; {SUM_ROWS}")
-        summary.skipped = self.source.skipped
-        summary.rows = spool.added + summary.skipped
+        summary.combined = self._combined
+        summary.duplicates = self._rows - total - self._outscored - self._combined
+        summary.skipped = sum(source.skipped for source in self._sources)
+        summary.rows = self._rows + summary.skipped
         return summary
 
-    def _may_repeat_live(self, newest: Row) -> bool:
-        return self.definition.rule == "sum" and newest.at_ms is not None and not self.replace
-
-    def _fill(self, spool: Spool) -> None:
+    def _fill(self, source: Source, spool: Spool) -> None:
+        index, rows_before, digest = len(self._sources), self._rows, 0
+        self._sources.append(source)
         try:
-            for number, row in enumerate(self.source.rows()):
-                if isinstance(row, InputError):
-                    self._reject(str(row))
-                elif (earlier := spool.add(row, may_repeat=not self.sum_rows)) is not None:
+            for number, read in enumerate(source.rows()):
+                if isinstance(read, InputError):
+                    self._reject(str(read))
+                    continue
+                row = read._replace(source=index) if index else read
+                self._rows += 1
+                digest += hash(f"{row.member} {row.score} {row.at_ms} {row.key}")
+                # A Redis scan may repeat a member, even with --sum-rows.
+                if earlier := spool.add(row, may_repeat=not (self.sum_rows and row.line)):
                     self._resolve(spool, earlier, row)
                 if number % BATCH_ROWS == 0:
-                    self.progress("Reading", *self.source.progress())
+                    self.progress("Reading", *source.progress())
         except InputError as error:
             self._reject(str(error))
-        if not spool.added and not self._errors:
+        if self._rows == rows_before and not self._errors:
             cause = "no row has a score; select the scores with --score-column"
-            cause = cause if self.source.skipped else "contains no rows"
-            self._reject(f"{self.source.name}: {cause}")
+            self._reject(f"{source.name}: {cause if source.skipped else 'contains no rows'}")
+        self._warnings += source.warnings
+        if twin := self._name_by_digest.get(digest):
+            self._warnings.append(
+                f"{source.name} has the same rows as {twin}; omit it if it is a copy"
+            )
+        self._name_by_digest[digest] = source.name
+        if self.window is not None and not self._errors:
+            self._check_scores(source, spool)
+
+    def _check_scores(self, source: Source, spool: Spool) -> None:
+        """Check one source by itself, because a sum with others would hide that it is an export."""
+        newest, total = spool.newest(), len(spool)
+        # This checks the agent's clock. The ID pins the window past midnight.
+        self.window = self._send([newest], 1, dry_run=True).window
+        if self.definition.rule != "sum":
+            return
+        if spool.added > total and newest.line and not self.sum_rows:
+            self._warnings.append(f"rows with the same member and score count once; {SUM_ROWS}")
+        if (newest.at_ms is not None or source.regions) and not self.replace:
+            self._send(spool, total, dry_run=True, may_be_export=True)
+
+    def _check_export(self, batch: list[Row], response: dict[str, Any]) -> None:
+        """An export is recognized by its times, and an undated saved response by its regions."""
+        source, indexes = self._sources[-1], response.get("repeats_live", [])
+        remedy = "pass --replace to set the scores to those of the source"
+        if source.regions & response["as_of"].keys() and (totals := response.get("added_to")):
+            for total in totals:
+                row = batch[total["index"]]
+                if row.at_ms is None and self._format.show(row.score) == total["score"]:
+                    indexes.append(total["index"])
+            cause = "if it was saved from this window, its scores count twice"
+            self._warnings.append(f"{source.name} adds to live scores; {cause}: {remedy}")
+        if indexes:
+            row = batch[indexes[0]]
+            raise CommandError(
+                f"{self._place(row)}: {row.member!r:.60} already has this"
+                f" {'score' if row.at_ms is None else 'score and time'} in window {self.window!r},"
+                " so the source is an export of it and its scores would count twice",
+                remedy + "; if it is from another ring, remove its `as_of`" * (row.at_ms is None),
+            )
 
     def _resolve(self, spool: Spool, earlier: Row, row: Row) -> None:
         """Add up a member's rows, or keep the better on a `best` board; reject other conflicts."""
-        rule, is_dated = self.definition.rule, self.source.is_dated(row)
+        rule, is_dated = self.definition.rule, self._sources[row.source].is_dated(row)
         is_in_window = self.window == "all" or not is_dated
-        conflict = f"member {row.member!r:.60} has different values in line {earlier.line}"
+        other = f"line {earlier.line}" if earlier.source == row.source else self._place(earlier)
+        conflict = f"member {row.member!r:.60} has different values in {other}"
         if not row.line:
-            cause = "the score changed while the set was read; stop its writers first"
+            cause = "the score changed while it was read; stop its writers first"
         elif row.key:
             cause = f"{conflict} for the same ID {row.key!r:.60}"
         elif self.definition.results is not None:
             cause = f"{conflict}; this board keeps results, so it needs dated rows and --results"
         elif rule == "best" and is_in_window and row.groups == earlier.groups:
             self._outscored += 1
-            if self._order(row) < self._order(earlier):
-                spool.replace(row)
+            self._combine(spool, earlier, row)
             return
         elif rule == "sum" and row.groups == earlier.groups:
             if self.sum_rows:
-                self._add_up(spool, earlier, row)
+                self._combine(spool, earlier, row)
                 return
             cause = f"{conflict}; keep one row per member, or {SUM_ROWS}"
         elif is_dated and rule in ("best", "latest"):
@@ -156,34 +216,24 @@ class Import:
             cause = f"{conflict}; keep one row per member, with its current score"
         self._reject(f"{self._place(row)}: {cause}")
 
-    def _add_up(self, spool: Spool, earlier: Row, row: Row) -> None:
-        """Columns are added separately, because one that overflowed would carry into the next."""
-        pair: list[Any] = [self._format.show(each.score) for each in (earlier, row)]
-        total = (
-            {name: pair[0][name] + pair[1][name] for name in pair[0]}
-            if self._format.columns
-            else sum(pair)
-        )
+    def _combine(self, spool: Spool, earlier: Row, row: Row) -> None:
         try:
-            score = self._totals.stored_score(row.member, total)
-        except Refused as error:
-            self._reject(f"{self._place(row)}: the sum for {row.member!r:.60}: {error.detail}")
-            return
-        times_ms = (each.at_ms for each in (earlier, row) if each.at_ms is not None)
-        spool.replace(row._replace(score=score, at_ms=max(times_ms, default=None)))
+            spool.replace(self._combiner.combine(earlier, row))
+        except InputError as error:
+            other = f"{self._place(earlier)} and " * (earlier.source != row.source)
+            self._reject(f"{other}{self._place(row)}: {error}")
 
-    def _order(self, row: Row) -> tuple[int, int]:
-        """The best score comes first, then the earliest time."""
-        at_ms = NEVER_MS if row.at_ms is None else row.at_ms
-        return row.score if self.definition.low else -row.score, at_ms
-
-    def _send(self, rows: Iterable[Row], total: int, *, dry_run: bool) -> Summary:
+    def _send(
+        self, rows: Iterable[Row], total: int, *, dry_run: bool, may_be_export: bool = False
+    ) -> Summary:
         summary = Summary(self.board, self.window, dry_run)
         outcome = NOTHING_WRITTEN if dry_run else PARTLY_WRITTEN
         positions: deque[str] = deque(maxlen=IN_FLIGHT)
         send = partial(self._import, dry_run=dry_run)
         try:
             for batch, response in pipelined(_batches(rows), send):
+                if may_be_export:
+                    self._check_export(batch, response)
                 self._count(summary, batch, response)
                 positions.append(response["position"])
                 self.progress("Validating" if dry_run else "Importing", summary.rows, total)
@@ -191,13 +241,6 @@ class Import:
             option = "choose one with --window" * (error.document.get("code") == "unknown_window")
             hint = "; ".join(filter(None, (error.hint, option, outcome)))
             raise CommandError(error.message, hint, error.document | {"hint": hint}) from None
-        if dry_run and self._repeats_live:
-            raise CommandError(
-                f"{self._place(self._repeats_live)}: {self._repeats_live.member!r:.60} already has"
-                f" this score and time in window {summary.window!r}, so the source is an export of"
-                f" it and its scores would count twice; {NOTHING_WRITTEN}",
-                "pass --replace to set the scores to those of the source",
-            )
         self._raise_errors(NOTHING_WRITTEN if dry_run else "the other rows were imported")
         if not dry_run:
             wait_for_ranks(self.api, self.board, self.window, positions)
@@ -258,8 +301,15 @@ class Import:
         summary.imported += response["imported"]
         summary.unchanged += response["unchanged"]
         summary.superseded += response["superseded"]
-        if indexes := response.get("repeats_live"):  # older agents omit it
-            self._repeats_live = self._repeats_live or batch[indexes[0]]
+        summary.corrected += len(response.get("corrected", ()))
+        if "replaced" not in response and self.window is not None:
+            self._warnings.append("the agent is too old to report the values that are replaced")
+        if replaced := response.get("replaced"):
+            if not summary.replaced:
+                row = batch[replaced[0]["index"]]
+                change = f"{replaced[0]['score']} -> {self._format.show(row.score)}"
+                self.replaced_example = f"{row.member!r:.60} ({change})"
+            summary.replaced += len(replaced)
         if indexes := response.get("groups_kept"):  # older agents omit it
             if not summary.groups_kept:
                 summary.warnings.append(f"{self._place(batch[indexes[0]])}: {self._why_kept()}")
@@ -288,7 +338,7 @@ class Import:
 
     def _place(self, row: Row) -> str:
         suffix = row.line or f" member {row.member!r:.60}"
-        return f"{self.source.name}:{suffix}"
+        return f"{self._sources[row.source].name}:{suffix}"
 
     def _reject(self, message: str) -> None:
         self._error_count += 1

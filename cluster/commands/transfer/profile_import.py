@@ -20,8 +20,13 @@ from agent.errors import Refused
 from agent.limits import DATA_BYTES_MAX, DATA_RAW_BYTES_MAX, DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe
+from cluster.commands.transfer.redis_access import (
+    SCAN_COUNT,
+    is_redis_url,
+    redis_client,
+    require_type,
+)
 from cluster.commands.transfer.retries import with_retries
-from cluster.commands.transfer.sources import SCAN_COUNT, is_redis_url, redis_client, require_type
 from cluster.commands.transfer.spellings import similar_members
 from cluster.commands.transfer.spool import temporary_database
 from cluster.tables.fields import Field
@@ -186,7 +191,7 @@ def _hash_rows(url: str, options: SourceOptions) -> _Rows:
     key = options.redis_key or ""
     source = f"Redis key {key!r}"
     with redis_client(url, source) as client:
-        require_type(client, key, b"hash", "hash")
+        require_type(client, key, (b"hash",), "hash")
         for member, value in client.hscan_iter(key, count=SCAN_COUNT):
             where = f"{source}: field {member.decode(errors='replace')!r:.60}"
             try:

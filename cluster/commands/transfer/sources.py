@@ -1,15 +1,12 @@
-"""Reads rows from a file or a Redis sorted set, and validates them against a board."""
+"""The interface of an import's sources, and the source that reads a file."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from itertools import chain, pairwise
 from typing import Protocol
-
-import click
-import redis
 
 from agent.boards.groupings import value_bytes
 from agent.entry import key_bytes
@@ -24,8 +21,6 @@ from cluster.commands.transfer.validation import Validator
 from cluster.tables.records import InputError, Record
 from cluster.tables.table import Table
 
-SCAN_COUNT = 2_000
-REDIS_TIMEOUT_S = 30.0
 RESULT_TIMES = ("timestamp", "date")  # headers that are read only with --results
 
 
@@ -33,12 +28,13 @@ class Source(Protocol):
     """Rows to import. `name` identifies the source in messages and contains no password.
 
     `warnings` says what was left out, and `skipped` counts the rows without a score, once all rows
-    are read.
+    are read. If the rows are a saved response of Tallyring, `regions` then names its ring's.
     """
 
     name: str
     warnings: list[str]
     skipped: int
+    regions: set[str]
 
     def is_dated(self, row: Row) -> bool:
         """Whether --results would find a time for a row that was just read."""
@@ -69,6 +65,7 @@ class FileSource:
         self.name = table.records.name
         self.warnings: list[str] = []
         self.skipped = 0
+        self.regions: set[str] = set()
         self._table = table
         self._validator = validator
         self._total_row = total_row
@@ -104,8 +101,10 @@ class FileSource:
             except InputError as error:
                 yield error
             except Refused as error:
-                field, _, cause = _describe(error).partition(": ")
+                field, _, cause = describe(error).partition(": ")
                 yield self._table.error(record, field.removeprefix("score."), cause)
+        if not any(self._validator.prefixes):
+            self.regions = self._table.records.regions
         self.warnings += [*self._table.warnings.values(), *self._places.warnings()]
         if self._total_row != "keep" and (total := self._sums.included_total()):
             self.warnings.append(
@@ -146,11 +145,12 @@ class FileSource:
 
     def _row(self, record: Record) -> Row:
         table, validator = self._table, self._validator
-        member = table.text(record, "member")
+        label = table.text(record, "member")
+        member = validator.renamed(label)
         numbers = {name: table.number(record, name, n) for name, n in validator.decimals.items()}
         score = numbers if validator.format.columns else numbers["score"]
         stored = validator.stored_score(member, score)
-        self._sums.add([*numbers.values()], member, record.line)
+        self._sums.add([*numbers.values()], label, record.line)
         at_ms = calendar_ms = read_ms = None
         if validator.results or "at" in record.values:
             at_ms, calendar_ms, read_ms = self._times(record)
@@ -205,85 +205,6 @@ class FileSource:
         return None
 
 
-class RedisSource:
-    """A sorted set, read with TYPE, ZCARD and ZSCAN."""
-
-    def __init__(self, url: str, key: str, validator: Validator) -> None:
-        self.name = f"Redis key {key!r}"
-        self.warnings: list[str] = []
-        self.skipped = 0
-        self._url = url
-        self._key = key
-        self._validator = validator
-        self._scanned = self._members = 0
-
-    def is_dated(self, row: Row) -> bool:
-        """A sorted set has no times."""
-        return row.at_ms is not None
-
-    def progress(self) -> tuple[int, int]:
-        """Return the members read and the size of the set."""
-        return self._scanned, self._members
-
-    def rows(self) -> Iterator[Row | InputError]:
-        """Yield each member or its error. ZSCAN may return a member more than once."""
-        with redis_client(self._url, self.name) as client:
-            yield from self._scan(client)
-
-    def _scan(self, client: redis.Redis) -> Iterator[Row | InputError]:
-        require_type(client, self._key, b"zset", "sorted set")
-        self._members = client.zcard(self._key)
-        for name, score in client.zscan_iter(self._key, count=SCAN_COUNT):
-            self._scanned += 1
-            try:
-                member = name.decode()
-                yield Row(0, member, self._validator.stored_score(member, score))
-            except UnicodeDecodeError:
-                yield InputError(f"{self.name}: member {name!r:.60} is not UTF-8")
-            except Refused as error:
-                yield InputError(f"{self.name}: member {name.decode()!r:.60}: {_describe(error)}")
-        if client.zcard(self._key) != self._members:
-            raise InputError(f"{self.name} changed while it was read; stop its writers first")
-
-
-def is_redis_url(source: str, redis_key: str | None) -> bool:
-    """Whether SOURCE is a Redis URL and not a file; a usage error unless --redis-key agrees."""
-    is_redis = source.startswith(("redis://", "rediss://", "unix://"))
-    if "://" in source and not is_redis:
-        raise click.UsageError("SOURCE must be a file, or a redis://, rediss:// or unix:// URL")
-    if is_redis != (redis_key is not None):
-        raise click.UsageError("a Redis URL and --redis-key must be used together")
-    return is_redis
-
-
-@contextmanager
-def redis_client(url: str, name: str) -> Iterator[redis.Redis]:
-    """Connect to the source called `name`. Every failure is an InputError without the password."""
-    try:
-        # RESP2 also works with servers older than Redis 6.
-        with redis.Redis.from_url(url, socket_timeout=REDIS_TIMEOUT_S, protocol=2) as client:
-            yield client
-    except redis.exceptions.MovedError as error:
-        raise InputError(
-            f"{name} is on cluster node {error.host}:{error.port}; use that node's URL"
-        ) from None
-    except redis.RedisError as error:
-        raise InputError(f"cannot read {name}: {error}") from None
-    except (ValueError, TypeError):  # their messages can quote part of the password
-        raise InputError(
-            "invalid Redis URL; expected redis://[USER:PASSWORD@]HOST[:PORT][/DB],"
-            " with special characters percent-encoded"
-        ) from None
-
-
-def require_type(client: redis.Redis, key: str, kind: bytes, noun: str) -> None:
-    """Raise InputError unless the key exists and TYPE returns `kind`."""
-    actual = client.type(key)
-    if actual == b"none":
-        raise InputError(f"Redis key {key!r} does not exist; check the database number in the URL")
-    if actual != kind:
-        raise InputError(f"Redis key {key!r} is not a {noun}")
-
-
-def _describe(error: Refused) -> str:
+def describe(error: Refused) -> str:
+    """The error with its hint."""
     return f"{error.detail}; {error.hint}" if error.hint else error.detail

@@ -18,7 +18,7 @@ MINUTE_MS = 60_000
 class Row(NamedTuple):
     """A score or result. `score` is the stored integer, `data` and `groups` are JSON.
 
-    `line` is 0 for Redis.
+    `line` is 0 for Redis, and `source` is the index of the row's source.
     `read_ms` is `at_ms` before a date was moved into its windows, and `named_data` is `data` if
     `--data-column` selected it. They identify a result, and are what version 0.2.0 stored.
     `calendar_ms` is the time that version 0.3.0 stored.
@@ -34,6 +34,7 @@ class Row(NamedTuple):
     named_data: str | None = None
     groups: str | None = None
     calendar_ms: int | None = None
+    source: int = 0
 
 
 def temporary_database() -> sqlite3.Connection:
@@ -56,7 +57,7 @@ class Spool:
         self._database = temporary_database()
         self._database.execute(
             "CREATE TABLE rows (line, member, score, at_ms, key, data, read_ms, named_data,"
-            " groups, calendar_ms, copies, position, part, PRIMARY KEY (member, key, part))"
+            " groups, calendar_ms, source, copies, position, part, PRIMARY KEY (member, key, part))"
             " WITHOUT ROWID"
         )
         self.added = 0
@@ -72,7 +73,7 @@ class Spool:
         self.added += 1
         self.has_data |= row.data is not None
         stored = self._database.execute(
-            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
+            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
             " ON CONFLICT (member, key, part) DO UPDATE"
             " SET copies = copies + 1, position = iif(part = '', position, excluded.position)"
             " WHERE (score, at_ms, data) IS (excluded.score, excluded.at_ms, excluded.data)"
@@ -88,8 +89,9 @@ class Spool:
     def replace(self, row: Row) -> None:
         """Store a row that `add` did not, in place of the earlier one."""
         self._database.execute(
-            "UPDATE rows SET line = ?, score = ?, at_ms = ?, data = ? WHERE member = ? AND key = ?",
-            (row.line, row.score, row.at_ms, row.data, row.member, row.key),
+            "UPDATE rows SET line = ?, score = ?, at_ms = ?, data = ?, groups = ?, source = ?"
+            " WHERE member = ? AND key = ?",
+            (row.line, row.score, row.at_ms, row.data, row.groups, row.source, row.member, row.key),
         )
 
     def __len__(self) -> int:
@@ -98,7 +100,7 @@ class Spool:
         return int(self._database.execute("SELECT count(*) FROM rows").fetchone()[0])
 
     def __iter__(self) -> Iterator[Row]:
-        rows = self._database.execute("SELECT * FROM rows ORDER BY member, key, line")
+        rows = self._database.execute("SELECT * FROM rows ORDER BY member, key, source, line")
         for _, group in groupby(rows, itemgetter(1, 4)):
             numbers = count(1)
             for *values, copies, _, _ in group:
@@ -118,7 +120,7 @@ class Spool:
         and before the member's next time.
         """
         groups = self._database.execute(
-            "SELECT line, member, score, at_ms, key, data, NULL, NULL, groups, NULL,"
+            "SELECT line, member, score, at_ms, key, data, NULL, NULL, groups, NULL, source,"
             " sum(iif(?, copies, 1)),"
             " lead(at_ms) OVER (PARTITION BY member ORDER BY at_ms),"
             " max(position)"  # selects the row that the plain columns come from

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from decimal import ROUND_HALF_UP, Decimal
 
 from agent.boards.definition import Definition
@@ -16,9 +17,19 @@ DRIFT_UNITS_MIN, DRIFT_UNITS_MAX = 1e-6, 5e-4
 
 
 class Validator:
-    """Converts scores for one board. `rounded` counts the values that `rounding` changed."""
+    """Converts rows for one board. `rounded` counts the values that `rounding` changed."""
 
-    def __init__(self, definition: Definition, *, results: bool, rounding: bool) -> None:
+    def __init__(
+        self,
+        definition: Definition,
+        *,
+        results: bool,
+        rounding: bool,
+        counters: bool = False,
+        prefixes: tuple[str, str] = ("", ""),
+    ) -> None:
+        self._counters = counters
+        self.prefixes = prefixes
         self._increments = results and definition.rule in ("sum", "mean")
         least, greatest = definition.score_range()
         self._range = max(least, 0) if definition.grow_only else least, greatest
@@ -31,6 +42,13 @@ class Validator:
         }
         self.rounded = 0
 
+    def renamed(self, name: str) -> str:
+        """Replace the first of `prefixes` with the second. Raises Refused if a name lacks it."""
+        old, new = self.prefixes
+        if not name.startswith(old):  # otherwise two names could become one
+            raise Malformed(f"{name!r:.60} lacks the --strip-prefix {old!r}", field="member")
+        return new + name[len(old) :]
+
     def stored_score(self, member: str, score: Score) -> int:
         """Return the score as the board stores it, or raise Refused."""
         check_in_path(name_bytes(member), "member")
@@ -41,7 +59,9 @@ class Validator:
         try:
             stored = self.format.parse(score, "score", increment=self._increments)
         except Malformed as error:
-            error.hint = "pass --round, or define the board with more --decimals"
+            error.hint = "pass --round"
+            if not self._counters:
+                error.hint += ", or define the board with more --decimals"
             raise
         if not self._increments and not self._range[0] <= stored <= self._range[1]:
             least, greatest = map(self.format.show, self._range)
@@ -50,6 +70,8 @@ class Validator:
         return stored
 
     def _fitted(self, column: str, number: int | float) -> int | float:
+        if isinstance(number, float) and not math.isfinite(number):
+            raise Malformed(f"{number} is not a number", field=column)
         if isinstance(number, int) or not abs(number) <= SCORE_MAX or number.is_integer():
             return number
         unit = Decimal(1).scaleb(-self.decimals[column])

@@ -86,17 +86,25 @@ async def scores(regions, board, window="all"):
     return {row["member"]: row["score"] for row in await entries(regions, board, window)}
 
 
+async def regional_sets(url):
+    urls = {"EU_REDIS": f"{url[:-1]}1", "US_REDIS": f"{url[:-1]}2"}
+    for each, score in zip(urls.values(), (700, 30), strict=True):
+        async with Redis.from_url(each) as redis:
+            await redis.zadd("leaderboard:coins", {"traveler": score})
+    return urls
+
+
 async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
     url, redis = old_redis
     define, switch, load, compare, *others = sections(
         page("docs/guides/migrating-from-redis.md"), 2
     ).values()
     variables = {"OLD_REDIS": url, "TALLYRING_URL": regions.ring["a"].url, "START": at(days=-1)}
-    variables |= {"TODAY": at()[:10], "WEEK": "week:2026-W49"}
+    variables |= {"TODAY": at()[:10], "WEEK": "week:2026-W49"} | await regional_sets(url)
     old, live = Counter({f"{n:04}": n for n in range(2_100)}, ann=100), Counter(ann=5)
     await redis.zadd("leaderboard:coins", old)
     await redis.zadd("leaderboard:coins:week", old_week := Counter(ann=20, bob=7))
-    switched, stopped = set(), asyncio.Event()
+    switched, stopped, turns = set(), asyncio.Event(), count()
 
     async def follow(section):
         for block in fences(section):
@@ -122,7 +130,6 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
                 old[member] += 3
             await asyncio.sleep(0.02)
 
-    turns = count()
     async with asyncio.TaskGroup() as group:
         for region in "ab":
             group.create_task(play(region))
@@ -151,6 +158,7 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
         await follow(compare.partition("Then compare")[2])
 
     await follow("".join(others) + sections(page("docs/guides/boards.md"), 2)["Extend a season"])
+    assert (await scores(regions, "coins"))["traveler"] == 730
     assert await scores(regions, "drivers", "year") == {"007": 13.5}
     assert await scores(regions, "cup-long", "season:s1") == {"ann": 42}
 

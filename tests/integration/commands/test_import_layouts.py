@@ -386,8 +386,9 @@ async def test_repeated_member_of_a_sum_board_names_the_option(game, cli, file, 
     board = await new_board(game)
     file.write_text(f"member,score,{column}\n/a,1,2026-01-02\n/a,{second},2026-01-01\n")
     assert "--sum-rows" in (await cli.call("board", "import", board, file)).stderr
-    for _ in range(2):
-        assert (await cli.answers("board", "import", board, file, "--sum-rows"))["warnings"] == []
+    for replaced in (len(await scores(game, board)), 0):
+        summary = await cli.answers("board", "import", board, file, "--sum-rows")
+        assert len(summary["warnings"]) == summary["replaced"] == replaced
         assert await scores(game, board) == {"/a": 1 + second}
 
 

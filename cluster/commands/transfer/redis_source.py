@@ -1,4 +1,4 @@
-"""Reads counters from Redis: the strings that match a pattern, or the fields of one key."""
+"""Reads rows from Redis: a sorted set, a hash, or the strings that match a pattern."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 import redis
 
 from agent.errors import Refused
-from cluster.commands.transfer.sources import SCAN_COUNT, RedisSource, require_type
+from cluster.commands.transfer.redis_access import SCAN_COUNT, masked, redis_client, require_type
+from cluster.commands.transfer.sources import describe
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.records import InputError
@@ -22,23 +23,43 @@ _NUMBER = re.compile(rb"-?\d{1,40}(\.\d+)?")
 
 
 class Selection(NamedTuple):
-    """The Redis options of `counters import`. `prefix` is prepended to every name."""
+    """How to read Redis. `names_url` adds the URL to messages, to tell several sources apart."""
 
     is_pattern: bool
-    prefix: str
     skip_invalid: bool
+    names_url: bool
 
 
-class RedisCounters(RedisSource):
-    """The counters of a hash, or of the string keys that match the pattern `key`."""
+class RedisSource:
+    """The sorted set or hash `key`, or the strings that match it as a pattern."""
 
     def __init__(self, url: str, key: str, validator: Validator, selection: Selection) -> None:
-        super().__init__(url, key, validator)
-        self.name = f"Redis pattern {key!r}" if selection.is_pattern else self.name
+        self._server = f"{masked(url)}: " if selection.names_url else ""
+        self.name = f"{self._server}Redis {'pattern' if selection.is_pattern else 'key'} {key!r}"
+        self.warnings: list[str] = []
+        self.skipped = 0
+        self.regions: set[str] = set()
+        self._url = url
+        self._key = key
+        self._validator = validator
         self._selection = selection
+        self._scanned = self._members = 0
+
+    def is_dated(self, row: Row) -> bool:
+        """Redis has no times."""
+        return row.at_ms is not None
+
+    def progress(self) -> tuple[int, int]:
+        """Return the members read and the size of the key."""
+        return self._scanned, self._members
+
+    def rows(self) -> Iterator[Row | InputError]:
+        """Yield each member or its error. A scan may return a member more than once."""
+        with redis_client(self._url, self.name) as client:
+            yield from self._scan(client)
 
     def _scan(self, client: redis.Redis) -> Iterator[Row | InputError]:
-        is_pattern, prefix, skip_invalid = self._selection
+        is_pattern, skip_invalid, _ = self._selection
         skipped, examples = Counter[str](), dict[str, str]()
         for name, value in self._strings(client) if is_pattern else self._fields(client):
             self._scanned += 1
@@ -47,13 +68,13 @@ class RedisCounters(RedisSource):
                 kind = "Tallyring's own keys"
             else:
                 try:
-                    yield self._row(prefix + name.decode(), value)
+                    yield self._row(self._validator.renamed(name.decode()), value)
                     continue
                 except UnicodeDecodeError:
                     cause = "the name is not UTF-8"
                 except (InputError, Refused) as error:
-                    cause = error.detail if isinstance(error, Refused) else str(error)
-                kind, label = "invalid counters", f"{label}: {cause}"
+                    cause = describe(error) if isinstance(error, Refused) else str(error)
+                kind, label = "invalid values", f"{label}: {cause}"
                 if not skip_invalid:
                     yield InputError(f"{self.name}: {label}; --skip-invalid imports the others")
                     continue
@@ -63,26 +84,32 @@ class RedisCounters(RedisSource):
         self.warnings += (f"skipped {k} ({n:,}), such as {examples[k]}" for k, n in skipped.items())
         if self.skipped == self._scanned:
             causes = self.warnings or ["check it, and the database number in the URL"]
-            raise InputError("; ".join([f"{self.name} selects no counters", *causes]))
+            raise InputError("; ".join([f"{self.name} selects no values", *causes]))
 
-    def _row(self, name: str, value: bytes | redis.ResponseError) -> Row:
-        if not isinstance(value, bytes):
+    def _row(self, name: str, value: bytes | float | redis.ResponseError) -> Row:
+        if isinstance(value, redis.ResponseError):
             if "WRONGTYPE" not in str(value):
                 raise value
-            raise InputError("the key is not a string (import a hash with --redis-key)")
-        if not (match := _NUMBER.fullmatch(value)):
-            raise InputError("the value is not an integer")  # not quoted: it may be a secret
-        number = float(value) if match[1] else int(value)
-        return Row(0, name, self._validator.stored_score(name, number))
+            raise InputError(
+                "the key is not a string (import a hash or sorted set with --redis-key)"
+            )
+        if isinstance(value, bytes):
+            if not (match := _NUMBER.fullmatch(value)):
+                raise InputError("the value is not a number")  # not quoted: it may be a secret
+            value = float(value) if match[1] else int(value)
+        return Row(0, name, self._validator.stored_score(name, value))
 
     def _fields(self, client: redis.Redis) -> Iterator[tuple[bytes, Any]]:
         try:
-            require_type(client, self._key, b"hash", "hash")
+            kind = require_type(client, self._key, (b"zset", b"hash"), "sorted set or hash")
         except InputError as error:
-            raise InputError(f"{error}; select strings with --redis-pattern") from None
-        self._members = client.hlen(self._key)
-        yield from client.hscan_iter(self._key, count=SCAN_COUNT)
-        if client.hlen(self._key) != self._members:
+            remedy = "select strings with --redis-pattern"
+            raise InputError(f"{self._server}{error}; {remedy}") from None
+        size = client.hlen if kind == b"hash" else client.zcard
+        scan = client.hscan_iter if kind == b"hash" else client.zscan_iter
+        self._members = size(self._key)
+        yield from scan(self._key, count=SCAN_COUNT)
+        if size(self._key) != self._members:
             raise InputError(f"{self.name} changed while it was read; stop its writers first")
 
     def _strings(self, client: redis.Redis) -> Iterator[tuple[bytes, Any]]:

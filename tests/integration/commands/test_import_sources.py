@@ -1,0 +1,249 @@
+"""Imports from several sources, and what an import reports about existing values."""
+
+import json
+import shlex
+from collections import Counter
+from contextlib import AsyncExitStack
+from itertools import count
+
+import pytest
+import pytest_asyncio
+from redis.asyncio import Redis
+
+from cluster.commands.api import Api
+from cluster.local_ring.rank_servers import start_server
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.regions_rig import SETTINGS
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+NUMBERS = count()
+EARLY, LATE = "2040-01-03T10:00:00Z", "2040-01-03T11:00:00Z"
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=[1, 2])
+async def agent(request):
+    settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": request.param}}
+    async with LocalRing(("eu",), settings=settings) as ring:
+        Api(ring["eu"].url, None, False).send("POST", "/v1/clock", {"now": "2040-01-03T12:00:00Z"})
+        yield ring["eu"]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def servers(tmp_path_factory):
+    """Two Redis clients by URL. The second URL has a password, and no right to INFO."""
+    async with AsyncExitStack() as stack:
+        clients = {}
+        for login in ("", "old:hunter2@"):
+            server = await start_server(stack, tmp_path_factory.mktemp("old") / "valkey")
+            client = await stack.enter_async_context(Redis(host="127.0.0.1", port=server.port))
+            await client.execute_command("ACL SETUSER", "old", "on", ">hunter2", "~*", "+@read")
+            clients[f"redis://{login}127.0.0.1:{server.port}/0"] = client
+        yield clients
+
+
+@pytest.fixture
+def cli(agent):
+    return Cli(agent)
+
+
+@pytest.fixture
+def name():
+    return f"n{next(NUMBERS):03}"
+
+
+@pytest.fixture
+def saved(tmp_path):
+    def save(text):
+        (file := tmp_path / f"region {next(NUMBERS)}").write_text(text)
+        return file
+
+    return save
+
+
+def scores(agent, board, prefix=""):
+    """The stored scores whose names have the prefix, without it."""
+    api, rows, page = Api(agent.url, None, False), [], {}
+    while page.get("next", True):
+        query = {"prefix": prefix or None, "cursor": page.get("next"), "limit": 1000}
+        page = api.get(f"/v1/boards/{board}/scores", **query)
+        rows += page["scores"]
+    return {row["member"].removeprefix(prefix): row["score"] for row in rows}
+
+
+async def test_separate_imports_replace_and_suggest_the_sum(agent, cli, servers, name):
+    eu, us = servers
+    counts = {eu: Counter({f"{n}": 700 for n in range(2_100)}, same=4)}
+    counts[us] = Counter({f"{n}": 30 for n in range(1_000, 2_200)}, same=4)
+    for url, client in servers.items():
+        await client.mset({name + key: value for key, value in counts[url].items()})
+    command = ("counters", "import", "--redis-pattern", f"{name}*")
+    assert (await cli.answers(*command, eu))["replaced"] == 0
+    for options, value in ((["--dry-run"], 700), ([], 30)):
+        summary = await cli.answers(*command, us, *options)
+        (warning,) = summary["warnings"]
+        assert (summary["replaced"], scores(agent, "counters", name)["1000"]) == (1_100, value)
+        assert f"'{name}1000' (700 -> 30)" in warning
+        assert "hunter2" not in warning
+    suggested = warning.rpartition("tallyring ")[2].replace("EARLIER_SOURCE", eu)
+    await cli.says("counter", f"{name}same", "--by", 1)
+    for replaced in (1_101, 0):
+        summary = await cli.answers(*shlex.split(suggested.replace("***", "old:hunter2")))
+        assert (summary["replaced"], summary["combined"]) == (replaced, 1_101)
+        assert summary["rows"] == summary["imported"] + summary["unchanged"] + 1_101 == 3_302
+        assert scores(agent, "counters", name) == counts[eu] + counts[us] + Counter(same=1)
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected"), [("sum", 780.3), ("best", 700.1), ("best --order=low", 30.2)]
+)
+async def test_sources_combine_by_rule(agent, cli, servers, saved, name, rule, expected):
+    await cli.says(*f"board define {name} --window=week --decimals=1 --rule {rule}".split())
+    eu, us = servers.values()
+    await eu.zadd(f"{name}:eu", {"ann": 700.1, "bob": 1})
+    await us.hset(f"{name}:us", mapping={"ann": 30.2, "cy": 2})
+    file = saved("member,xp\nann,50\nann,50\n")
+    options = f"--redis-key={name}:eu --redis-key={name}:us --window=week --score-column=xp"
+    for sources in ([*servers, file], [file, *servers]):
+        await cli.says("board", "import", name, *sources, *options.split())
+        assert scores(agent, name) == {"ann": expected, "bob": 1, "cy": 2}
+
+
+async def test_lowered_records_are_reported(agent, cli, saved, name):
+    await cli.says("board", "define", name, "--rule=best")
+    for member, score in {"bob": 100, "cy": 900}.items():
+        entry = {"member": member, "score": score}
+        Api(agent.url, None, False).send("POST", f"/v1/boards/{name}/entries", {"entries": [entry]})
+    for score in (700, 30):
+        file = saved(json.dumps(dict.fromkeys(("ann", "bob", "cy"), score)))
+        summary = await cli.answers("board", "import", name, file)
+    assert (summary["replaced"], scores(agent, name)) == (2, {"ann": 30, "bob": 100, "cy": 900})
+    assert f"board import {name} EARLIER_SOURCE '{file}'" in summary["warnings"][0]
+
+
+async def test_latest_needs_times_to_choose(agent, cli, saved, name):
+    await cli.says("board", "define", name, "--rule=latest")
+    rows = (f"30,{LATE}", f"700,{EARLY}", "5,", "6,")
+    files = [saved(f"member,score,at\nann,{row}\n") for row in rows]
+    error = await cli.fails("board", "import", name, *files[2:])
+    assert all(file.name in error for file in files[2:])
+    assert scores(agent, name) == {}
+    for sources in (files[:2], files[1::-1]):
+        await cli.says("board", "import", name, *sources)
+        assert scores(agent, name) == {"ann": 30}
+
+
+async def test_conflicts_between_sources_write_nothing(agent, cli, saved, name):
+    api, command = Api(agent.url, None, False), ("board", "import", name)
+    definition = {"rule": "sum", "score": {"min": 0, "max": 99}, "groups": [{"name": "land"}]}
+    api.send("PUT", f"/v1/boards/{name}", definition)
+    header = "member,score,groups.land\n"
+    first = saved(f"{header}ann,60,de\nbob,1,de\n")
+    for row, cause in {"ann,60,de": "120", "ann,1,fr": "group", "ann,x,de": "'x'"}.items():
+        assert cause in await cli.fails(*command, first, saved(header + row))
+    assert scores(agent, name) == {}
+    await cli.says(*command, saved('{"ann": 1}'), first, saved('{"ann": 2}'))
+    await cli.says("board", "export", name, "--output", output := first.with_suffix(".jsonl"))
+    ann = json.loads(output.read_text().splitlines()[0])
+    assert (ann["score"], ann["groups"]) == (63, {"land": "de"})
+
+
+@pytest.mark.parametrize(("options", "total"), [([], 17), (["--id-column=id"], 12)])
+async def test_results_are_read_as_one_file(agent, cli, saved, name, options, total):
+    await cli.says("board", "define", name, "--rule=sum", "--keep-results", "--window=week")
+    text = f"id,member,score,at\nr1,ann,5,{EARLY}\n"
+    files = [saved(text), saved(f"{text}r2,ann,7,{LATE}\n")]
+    for sources, expected in ((files[:1], 5), (files, total), (files[::-1], total)):
+        await cli.says("board", "import", name, *sources, "--results", *options)
+        assert scores(agent, name) == {"ann": expected}
+
+
+async def test_repeated_source_is_rejected(agent, cli, servers, saved, name):
+    (eu, us), file = servers, saved('{"home": 7}')
+    for client in servers.values():
+        await client.hset(name, "home", 7)
+    (link := file.with_name("link")).symlink_to(file)
+    command, key = ("counters", "import", "--prefix", name), f"--redis-key={name}"
+    alias = eu.replace("127.0.0.1", "localhost").removesuffix("/0")
+    for sources in ([file, link], ["-", "-"], [eu, alias, key], [us, us, key]):
+        error = await cli.fails(*command, *sources)
+        assert "same source" in error
+        assert "hunter2" not in error
+    assert (await cli.call(*command, eu, key, "--redis-key=other")).exit_code == 2
+    assert scores(agent, "counters", name) == {}
+    assert "same rows" in await cli.says(*command, eu, us, key)
+    assert scores(agent, "counters", name) == {"home": 14}
+
+
+@pytest.mark.parametrize("read", ["counters list --prefix", "counters get", "counter", "export"])
+async def test_own_output_does_not_count_twice(agent, cli, saved, name, read):
+    await cli.says("counter", name, "--by", 500)
+    if read == "export":
+        await cli.says(
+            "board", "export", "counters", "--output", file := saved("").with_suffix(".csv")
+        )
+    else:
+        file = saved(await cli.says(*read.split(), name, "--json"))
+    plain = saved(json.dumps({name: 500}))
+    for arguments in ([file], [file, "--dry-run"], [plain, file]):
+        assert "--replace" in await cli.fails("counters", "import", *arguments)
+    assert scores(agent, "counters", name) == {"": 500}
+    assert not (await cli.answers("counters", "import", plain))["warnings"]
+    assert scores(agent, "counters", name) == {"": 1_000}
+    if read != "export":
+        assert "count twice" in await cli.says("counters", "import", file, "--dry-run")
+    await cli.says("counters", "import", file, "--replace")
+    assert scores(agent, "counters", name) == {"": 500}
+
+
+async def test_long_list_does_not_count_twice(agent, cli, saved, name):
+    await cli.says("counter", name, "--by", 500)
+    listing = await cli.answers("counters", "list", "--prefix", name)
+    listing["counters"] += ({"name": f"a{n:0120}", "value": 1} for n in range(8_000))  # over 1 MiB
+    assert "--replace" in await cli.fails("counters", "import", saved(json.dumps(listing)))
+    assert scores(agent, "counters", "a") == {}
+
+
+async def test_list_from_another_ring_is_added(agent, cli, saved, name):
+    await cli.says("counter", name, "--by", 1)
+    listing = await cli.says("counters", "list", "--prefix", name, "--json")
+    await cli.says("counters", "import", saved(listing.replace('"eu"', '"other"')))
+    assert scores(agent, "counters", name) == {"": 2}
+
+
+async def test_deleted_counter_names_replace(agent, cli, saved, name):
+    command = ("counters", "import", saved(json.dumps({name: 7})))
+    await cli.says(*command)
+    await cli.says("counters", "delete", name)
+    assert "--replace" in await cli.says(*command)
+    assert scores(agent, "counters", name) == {}
+    await cli.says(*command, "--replace")
+    assert scores(agent, "counters", name) == {"": 7}
+
+
+@pytest.mark.parametrize("is_board", [False, True])
+async def test_every_source_feeds_every_target(agent, cli, servers, saved, name, is_board):
+    (url, client), _ = servers.items()
+    await client.set(f"{name}:a", 1)
+    await client.hset(f"{name}-hash", mapping={"b": 2, "bad": "n/a"})
+    await client.zadd(f"{name}-set", {"c": 3})
+    await cli.says("board", "define", name, "--rule=sum")
+    command = ("board", "import", name) if is_board else ("counters", "import")
+    for source in (
+        [url, f"--redis-pattern={name}:*", f"--strip-prefix={name}:"],
+        [url, f"--redis-key={name}-hash", "--skip-invalid"],
+        [url, f"--redis-key={name}-set"],
+        [saved("member,score\nd,4\n")],
+    ):
+        await cli.says(*command, *source, "--prefix", name)
+    assert scores(agent, name if is_board else "counters", name) == {"a": 1, "b": 2, "c": 3, "d": 4}
+
+
+@pytest.mark.parametrize("value", ['"n/a"', "NaN", "-Infinity", "1.5"])
+async def test_invalid_count_is_named(cli, saved, value):
+    for text in ('{"a": 1, "b": %s}', '[{"name": "b", "value": %s}]', "name,value\nb,%s\na,1\n"):
+        error = await cli.fails("counters", "import", saved(text % value))
+        assert value.strip('"') in error
+        assert "member" not in error
+        assert "decimals" not in error
+    assert "'many'" in await cli.fails("counters", "import", saved('{"a": 1, "b": "many"}'))
