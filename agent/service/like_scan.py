@@ -14,7 +14,6 @@ from agent.crdt.cell import Key
 from agent.crdt.slot import name_of
 from agent.limits import AHEAD_MS_MAX
 from agent.replica.state import State
-from agent.store.lookup import checked
 from agent.store.snapshot import SqliteSnapshot
 
 STEP_CELLS = 500
@@ -56,23 +55,19 @@ class LikeScan:
         if space is None:
             return None
         member, slot = after[1:] if space == after[0] else (b"", b"")
-        cells = snapshot.cells_after(space, member, slot, STEP_CELLS)
-        for row, fingerprint in cells:
-            if row.slot in self._slots and flag.is_on(checked(row, fingerprint).value):
-                self._add(snapshot, *row.key)
-        if len(cells) < STEP_CELLS:
-            return space + b"\0", b"", b""
-        first, last = cells[0][0], cells[-1][0]
-        return self._look_up(snapshot, *last.key) if first.member == last.member else last.key
-
-    def _look_up(self, snapshot: SqliteSnapshot, space: bytes, member: bytes, after: bytes) -> Key:
-        """Skip ahead in a popular member's likes, by reading only those of the next actors."""
-        start = bisect_right(self._sorted_slots, after)
-        keys = [(space, member, slot) for slot in self._sorted_slots[start : start + STEP_CELLS]]
+        start = bisect_right(self._sorted_slots, slot)
+        total = snapshot.totals_of([(space, member)]).get((space, member))
+        following: Key | None
+        if total and total.score > len(self._slots) - start:  # lookups beat reading all its likes
+            keys = [(space, member, it) for it in self._sorted_slots[start : start + STEP_CELLS]]
+            following = keys[-1] if len(keys) == STEP_CELLS else (space, member + b"\0", b"")
+        else:
+            cells, following = snapshot.page_after((space, member, slot), STEP_CELLS)
+            keys = [(space, cell[0], cell[1]) for cell in cells if cell[1] in self._slots]
         for key, value in snapshot.values_of(keys).items():
             if flag.is_on(value):
                 self._add(snapshot, *key)
-        return keys[-1] if len(keys) == STEP_CELLS else (space, member + b"\0", b"")
+        return following or (space + b"\0", b"", b"")
 
     def _add(self, snapshot: SqliteSnapshot, space: bytes, member: bytes, slot: bytes) -> None:
         target = None

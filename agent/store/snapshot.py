@@ -257,7 +257,7 @@ class SqliteSnapshot(Tables):
         view = self._view
         is_one_member = before is not None and before <= (first[0] + b"\0", b"")
         for member in first[:1] if is_one_member else view.members(space, first[0]):
-            if before is not None and member > before[0]:
+            if before is not None and (member, b"") >= before:
                 return
             for slot in sorted(view.slots(space, member)):
                 place = (member, slot)
@@ -267,6 +267,28 @@ class SqliteSnapshot(Tables):
                 if version is not None:
                     row = version.row(space)
                     yield place, None if row is None else (*row[1:], UNFLUSHED, version.lsn)
+
+    def page_after(self, after: Key, limit: int) -> tuple[list[Cell], Key | None]:
+        """Up to `limit` unverified cells of a space, and where to continue; None at its end.
+
+        Sorting a member's unflushed slots blocks other threads. So the page ends before a further
+        member that has more than `limit` of them, whose cells the caller can look up instead.
+        """
+        space, first = after[0], (after[1], after[2] + b"\0")
+        stored = [*islice(super()._cells(space, first, None, limit), limit)]
+        last = stored[-1][:2] if len(stored) == limit else None
+        layers = self._view.changes_in(space)
+        for member in islice(self._view.members(space, after[1] + b"\0"), limit):
+            if last and member > last[0]:
+                break
+            entries = (changes.members.get(member) for changes in layers)
+            if sum(len(each) for each in entries if isinstance(each, dict)) > limit:
+                stored, last = [cell for cell in stored if cell[0] < member], (member, b"")
+                break
+        changed = self._changed(space, first, last and (last[0], last[1] and last[1] + b"\0"))
+        cells = [*islice(_merged(iter(stored), next(changed, None), changed), limit)]
+        last = cells[-1][:2] if len(cells) == limit else last
+        return cells, last and (space, *last)
 
     def members_after(
         self, space: bytes, member: bytes, cells_max: int

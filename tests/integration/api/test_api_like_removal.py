@@ -9,6 +9,8 @@ from agent.entry import rfc3339
 from agent.limits import REMOVAL_ACTORS_MAX
 from agent.service import like_removal, like_scan
 from agent.store.manual_clock import ManualClock
+from agent.store.memtable import View
+from tests.integration.fixtures.api_rig import page as projected_page
 from tests.integration.fixtures.api_rig import running_api
 
 START_MS = 1_764_547_500_000  # 2025-12-01T00:05:00Z, in the previous day's grace period
@@ -36,7 +38,7 @@ async def remove(api, query="", actors=BOTS):
     likes, cursor = Counter(), None
     for _ in range(100):
         page = await post(api, f"{BOARD}/remove-likes{query}", actors=actors, cursor=cursor)
-        assert max(page["likes"].values()) < like_removal.PAGE_LIKES + 2 * like_scan.STEP_CELLS
+        assert max(page["likes"].values()) < like_removal.PAGE_LIKES + like_scan.STEP_CELLS
         likes.update(page["likes"])
         if (cursor := page["next"]) is None:
             return dict(likes)
@@ -96,6 +98,19 @@ async def test_scan_skips_the_other_likes_of_a_popular_item(api, monkeypatch):
     for query, count in (("?dry_run=true", 58), ("", 58), ("", 0)):
         assert await remove(api, query, actors[:20] + actors[::60]) == {"all": count}
     assert +await scores(api, "all") == dict.fromkeys(ITEMS[:2], 571)
+
+
+async def test_scan_does_not_sort_the_unflushed_likes_of_a_popular_item(api, monkeypatch):
+    await api.define("votes", rule="distinct")
+    await post(api, f"{BOARD}/entries", entries=[{"member": it, "actor": "ann"} for it in ITEMS])
+    await api.services.async_store.flush()
+    entries = [{"member": "viral", "actor": actor} for actor in ["bot", *"abcdefgh"]]
+    await post(api, f"{BOARD}/entries", entries=entries)
+    await projected_page(api, "votes")  # the projector reads slots too
+    slots, members = View.slots, []
+    monkeypatch.setattr(View, "slots", lambda *call: members.append(call[2]) or slots(*call))
+    assert await remove(api, "?dry_run=true") == {"all": 1}
+    assert b"viral" not in members
 
 
 async def test_page_is_scanned_again_if_a_window_closes_before_its_commit(api, monkeypatch):
