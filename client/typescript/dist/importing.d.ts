@@ -1,10 +1,10 @@
-// Made by `make typescript` from 2ae723143037203d
+// Made by `make typescript` from bb1838d6e7f10c9c
 import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];
 export type Rows<Row> = Iterable<Row> | AsyncIterable<Row>;
 /** Row counts of an import. The indexes in `refused` and `groups_kept` count from the start of the input. */
-export type Imported = Omit<Summary, "board" | "dry_run" | "repeats_live" | "position" | "as_of" | "max_lag_ms">;
+export type Imported = Pick<Summary, "window" | "imported" | "unchanged" | "superseded" | "closed" | "refused" | "groups_kept">;
 /** Send all rows and add up the responses. */
 export declare function importRows(post: (entries: object[], window?: string) => Promise<Summary>, rows: Rows<object>, window: string | null): Promise<Imported>;
 /** The rejected rows of one batch, by input position. Throws if one of them failed temporarily. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2ae723143037203d
+// Made by `make typescript` from bb1838d6e7f10c9c
 /** Streams rows to an import route in batches. */
 import { passes, refusal } from "./errors.js";
 import { withIds } from "./ids.js";
