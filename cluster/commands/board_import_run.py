@@ -155,10 +155,14 @@ def _with_keys(
     if names and not urls:
         raise click.UsageError("--redis-key and --redis-pattern require a Redis URL")
     if len(set(names)) > 1 and len(names) != len(urls):
-        raise click.UsageError(
+        advice = (
             f"pass one --redis-{'key' if keys else 'pattern'} for all Redis URLs, or one per URL;"
             " repeat a URL to read several keys from it"
         )
+        if len(sources) > 1:
+            raise click.UsageError(advice)
+        names = names[-1:]  # scripts may override an earlier option, as with any other
+        say(f"warning: only {names[0]!r} is read; {advice}", err=True)
     following = cycle(names)
     return [(each, next(following) if each in urls else None) for each in sources]
 

@@ -169,10 +169,18 @@ async def test_repeated_source_is_rejected(agent, cli, servers, saved, name):
         error = await cli.fails(*command, *sources)
         assert "same source" in error
         assert "hunter2" not in error
-    assert (await cli.call(*command, eu, key, "--redis-key=other")).exit_code == 2
+    assert (await cli.call(*command, eu, file, key, "--redis-key=other")).exit_code == 2
     assert scores(agent, "counters", name) == {}
     assert "same rows" in await cli.says(*command, eu, us, key)
     assert scores(agent, "counters", name) == {"home": 14}
+
+
+async def test_last_key_applies_to_a_single_source(agent, cli, servers, name):
+    (url, client), _ = servers.items()
+    await client.hset(name, name, 7)
+    outcome = await cli.call("counters", "import", url, "--redis-key=other", f"--redis-key={name}")
+    assert (outcome.exit_code, name in outcome.stderr) == (0, True)
+    assert scores(agent, "counters", name) == {"": 7}
 
 
 @pytest.mark.parametrize("read", ["counters list --prefix", "counters get", "counter", "export"])
