@@ -20,6 +20,7 @@ from agent.backups.task_process import run_task
 from agent.backups.upload import Report, Task
 from agent.boards.erasures import Erasures
 from agent.config import Config
+from agent.entry import rfc3339
 from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint
 from agent.shards import ring_name
@@ -73,6 +74,7 @@ class BackupSchedule:
         self._merge = BackupMerge(config, queue, async_store.store.lists, now_ms)
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
+        self._misdated_ms = 0  # of a backup that `latest` selects instead of the newest
         self._stored_erasures = Erasures()
         self._checked_s = -math.inf
         backup, survives = config.backup, (StoreError, OSError)
@@ -96,7 +98,12 @@ class BackupSchedule:
     def error(self) -> str:
         """Why the last attempt failed; empty if it did not."""
         shipping = "" if self._shipper is None else self._shipper.error
-        return "; ".join(filter(None, (shipping, self._loop.error or self._erasure_loop.error)))
+        misdated = self._misdated_ms and (
+            f"'latest' selects a backup dated {rfc3339(self._misdated_ms)} instead of newer ones;"
+            " fix this agent's clock, or move that backup away and restart the agent"
+        )
+        errors = shipping, self._loop.error or self._erasure_loop.error, misdated or ""
+        return "; ".join(filter(None, errors))
 
     @property
     def skipped(self) -> list[str]:
@@ -167,7 +174,8 @@ class BackupSchedule:
         spread_ms = min(every_ms // 4, STAGGER_MS_MAX)
         due_ms = scheduled_ms + spread_ms * config.served[0] // config.ring.shards
         check_s = self._retry_s if self.taken_ms is None else CHECK_S
-        if shipper.needs_copy or (scheduled_ms != self._done_ms and self._now_ms() >= due_ms):
+        is_due = scheduled_ms != self._done_ms and self._now_ms() >= due_ms
+        if shipper.needs_copy or is_due or 0 < self._misdated_ms < self._now_ms():
             task = self._task(scheduled_ms, await self._as_of(scheduled_ms))
             self._checked_s = -math.inf
             with shipper.new_chain(task.part.taken_ms) as chain:
@@ -185,11 +193,15 @@ class BackupSchedule:
 
     async def _run_upload(self, task: Task, chain: OpenChain | None = None) -> None:
         def note(report: Report) -> None:
-            if chain is not None and report.is_own_copy:
-                chain.copy_ms, self._done_ms = report.taken_ms, task.part.scheduled_ms
-            else:
+            if not report.is_own_copy:
                 self.taken_ms = report.taken_ms
+                return
+            self._misdated_ms = report.misdated_ms
+            if chain is not None:
+                chain.copy_ms, self._done_ms = report.taken_ms, task.part.scheduled_ms
 
+        if task.copies != "never":
+            self._misdated_ms = 0
         try:
             await run_task(UPLOADER, task, Report, note)
         finally:

@@ -27,6 +27,7 @@ from agent.backups.region_wait import wait_for_regions
 from agent.backups.task_process import TaskProcess
 from agent.config import Config
 from agent.errors import StoreError, words_of
+from agent.limits import CLOCK_OFF_MS
 from agent.replica.state import State
 from agent.shards import ring_name
 from agent.store.backup_format import AsOf
@@ -158,6 +159,9 @@ class Shipper:
     async def _cut_if_due(self) -> float:
         every_ms, now_ms = self._config.backup.upload_every_ms, self._now_ms()
         scheduled_ms = now_ms - now_ms % every_ms
+        times_ms = self._scheduled_ms, *(each.chain.started_ms for each in self._chains)
+        if now_ms < max(times_ms) - CLOCK_OFF_MS:  # the clock was set back: see misdated.py
+            self._abandon(self._chains)
         if scheduled_ms != self._scheduled_ms:
             self._scheduled_ms = scheduled_ms
             wait_s = min(self._config.gossip.replicated_s, REGIONS_WAIT_SHARE * every_ms / 1_000)

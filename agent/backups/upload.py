@@ -6,7 +6,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from importlib.metadata import version
 from itertools import count
@@ -28,6 +28,8 @@ from agent.backups.catalog import (
 from agent.backups.destination import Destination, sha256_of
 from agent.backups.erasure_list import ErasureTask, upload_erasures
 from agent.backups.lineage import is_related
+from agent.backups.misdated import delete_misdated
+from agent.backups.object_store import Stored
 from agent.backups.task_process import bucket_at, serve_task
 from agent.backups.thinning import thin
 from agent.errors import StoreError
@@ -63,10 +65,14 @@ class Task(msgspec.Struct, frozen=True, tag=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The time of the region's newest complete backup, or of the copy that this task stored."""
+    """The time of the region's newest complete backup, or of the copy that this task stored.
+
+    misdated_ms: the time of an earlier backup that is dated after that copy, or 0.
+    """
 
     taken_ms: int
     is_own_copy: bool = False
+    misdated_ms: int = 0
 
 
 class Upload:
@@ -90,7 +96,7 @@ class Upload:
         self._part = self._part._replace(scheduled_ms=self._time_after_restore(keys))
         me = self._part.agent, self._part.shard, self._part.shards
         own = [each for each in finished_parts(keys) if (each.agent, each.shard, each.shards) == me]
-        is_done = any(each.scheduled_ms == self._part.scheduled_ms for each in own)
+        is_done = max((each.scheduled_ms for each in own), default=0) == self._part.scheduled_ms
         try:
             if self._task.copies == "always" or (self._task.copies == "once" and not is_done):
                 self._upload(keys, own[-1] if own else None)
@@ -144,7 +150,7 @@ class Upload:
             time.sleep(min(pause_s, left_s))
             pause_s = min(2 * pause_s, POLL_MAX_S)
 
-    def _upload(self, keys: Collection[str], previous: Part | None) -> None:
+    def _upload(self, keys: Mapping[str, Stored], previous: Part | None) -> None:
         shutil.rmtree(self._scratch, ignore_errors=True)
         self._destination.require_room(ROOM_FACTOR * self._database.stat().st_size)
         self._scratch.mkdir()
@@ -171,8 +177,9 @@ class Upload:
         lineage = msgspec.structs.replace(self._task.lineage, writes=writes)
         manifest = Manifest(FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"))
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
-        if self._task.copies == "always":
-            self._report(Report(part.taken_ms, is_own_copy=True))
+        misdated_ms = delete_misdated(self._bucket, keys, part, writes)
+        if self._task.copies == "always" or misdated_ms:
+            self._report(Report(part.taken_ms, is_own_copy=True, misdated_ms=misdated_ms))
 
     def _upload_lists(self, keys: Collection[str], previous: Part | None) -> list[ListFile]:
         hashed = []
