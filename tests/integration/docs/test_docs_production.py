@@ -1,7 +1,8 @@
 """docs/operations/production.md runs on loopback, with a folder in place of the bucket.
 
 The commands that need root are not run. The test starts the commands of the units that they enable.
-The recipes for renewing certificates and moving to another Redis then run on the same regions.
+The guide to a leaderboard screen then runs with the page's tokens, and the recipes for renewing
+certificates and moving to another Redis run on the same regions.
 """
 
 import asyncio
@@ -15,10 +16,12 @@ from functools import partial
 
 import aiohttp
 import pytest
+from tallyring import Client, Refused
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
+from tests.integration.docs.test_docs_screen import DEFINE, SCREEN, WRITE
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.proxy_rig import DEBIAN_LIMITS, NGINX_BUILDS, reverse_proxy
 from tests.unit.documents import ROOT, fences, page
@@ -27,12 +30,10 @@ from tests.waiting import eventually
 REGIONS = ("eu", "us")
 ANN = "/v1/boards/points/entries/ann"
 
-
 async def stop(process):
     if process.returncode is None:
         process.terminate()
     assert await process.wait() == 0
-
 
 def service_commands(script):
     """The name and command of each unit that a script installs and enables."""
@@ -42,10 +43,8 @@ def service_commands(script):
         assert re.search(r"useradd .* (\w+)", script)[1] in re.findall("User=(.*)", page(unit))
         yield name, re.search("ExecStart=/opt/tallyring/bin/(.*)", page(unit))[1]
 
-
 async def served_certificate(port):
     return await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", port))
-
 
 def counts_as_agent(metrics):
     """Whether the dashboard's first panel selects a scrape, apart from its `instance`."""
@@ -56,7 +55,6 @@ def counts_as_agent(metrics):
     assert samples
     labels = (dict(re.findall(r'(\w+)="(.*?)"', sample)) for sample in samples)
     return any(all(each.get(key, "") == value for key, value in required) for each in labels)
-
 
 class Layout:
     """The two regions, with loopback ports and folders in place of the manual's names and paths."""
@@ -98,6 +96,32 @@ class Layout:
                 value = value[name]
             return value
 
+async def create_credentials(layout, script):
+    """Run the script, and return the tokens that it prints, by name."""
+    output = layout.folder / "tokens.txt"
+    await layout.terminal.run(f"exec 2> {output}\n{layout.local(script)}")
+    names = re.findall(r"(?m)^tallyring token (\w+)", script)
+    tokens = re.findall(r"(?im)^.*token.*: (\S+)$", output.read_text())
+    return dict(zip(names, tokens, strict=True))
+
+def build_screen(layout, tokens):
+    """Run the screen guide as a game server, which leaves only `create` to the deployment."""
+    url, lines = f"https://127.0.0.1:{layout.ports['eu', None]}", []
+    connect = partial(Client, url, ca_file=layout.ring / "ca.pem", timeout_s=60, after_s=30)
+    define = re.sub(r"(?m)^game = Client.*", "", DEFINE)
+    names = {"print": lambda *words: lines.append(words)}
+
+    def run(token_name, script):
+        with connect(token=tokens[token_name]) as names["game"]:
+            exec(script, names)
+
+    for token_name, script in (("game", define), ("deploy", WRITE)):
+        with pytest.raises(Refused) as rejection:
+            run(token_name, script)
+        assert rejection.value.code == "forbidden"
+    run("deploy", define)
+    run("game", WRITE + SCREEN)
+    assert lines[1] == ("  1. Ann Lee: 30 (winner)",)
 
 async def renew_certificates(layout, nginx):
     renew, install, show = scripts("docs/operations/tls.md", "Renew certificates")
@@ -114,7 +138,6 @@ async def renew_certificates(layout, nginx):
     await eventually(partial(served_certificate, port), equals=new, poll_s=0.2)
     assert "eu.example.com:443" in show
     await layout.terminal.run(show.replace("eu.example.com:443", f"127.0.0.1:{port}"))
-
 
 async def move_to_another_redis(layout, redis):
     (recipe,) = scripts("docs/operations/redis.md", "Move to another Redis")
@@ -144,7 +167,6 @@ async def move_to_another_redis(layout, redis):
     await eventually(stale_shards, equals={0}, poll_s=0.2)
     assert await redis.ask("ZCARD", "lb:{s0}:points:all") == 1
 
-
 async def start_proxy(stack, layout, program, routing, region):
     folder = layout.folder / region
     (folder / "nginx.conf").write_text(DEBIAN_LIMITS)
@@ -163,7 +185,6 @@ async def start_proxy(stack, layout, program, routing, region):
     proxy = reverse_proxy(program, None, site=site, limits=limits, reloads=True, **ports)
     return stack.enter_context(proxy)
 
-
 @pytest.mark.parametrize("proxy", [*NGINX_BUILDS, None])
 async def test_go_to_production(proxy, tmp_path):
     blocks = (fence.body for fence in fences(page("docs/operations/production.md")))
@@ -172,7 +193,7 @@ async def test_go_to_production(proxy, tmp_path):
     ring, ports, field = layout.ring, layout.ports, layout.field
     (tmp_path / "bucket").mkdir()
 
-    await layout.terminal.run(layout.local(credentials))
+    tokens = await create_credentials(layout, credentials)
     async with AsyncExitStack() as stack:
         for region in REGIONS:
             redis = await start_server(stack, tmp_path / f"redis-{region}", "--save", "")
@@ -205,6 +226,7 @@ async def test_go_to_production(proxy, tmp_path):
         await eventually(partial(field, ports["us", None], ANN, "score"), equals=30, poll_s=0.2)
         assert counts_as_agent(await layout.get(ports["eu", "7401"], "/metrics"))
         assert not counts_as_agent(await layout.get(ports["eu", "7501"], "/metrics"))
+        await asyncio.to_thread(build_screen, layout, tokens)
 
         if proxy:
             await renew_certificates(layout, proxies["eu"])
