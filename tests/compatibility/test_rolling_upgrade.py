@@ -16,6 +16,7 @@ from tests.compatibility.agent_process import ROOT, Agent, export_release, wait_
 from tests.compatibility.finals_history import MONDAY, NAMES, TUESDAY, WEDNESDAY, final, noon
 from tests.compatibility.prizes_history import ANN, BOB, CHEAT, PARDONED
 
+
 @contextmanager
 def released_ring(folder, release, shards):
     tree = export_release(release, folder)
@@ -31,14 +32,17 @@ def released_ring(folder, release, shards):
             wait_for(lambda agent=agent: len(agent.api.get("/v1/ring")["members"]), 2)
         yield eu, us
 
+
 def upgrade(agent, day):
     agent.stop()
     agent.tree = ROOT
     agent.start()
     agent.set_clock(noon(day))
 
+
 def wait_until_postponed(agent):
     wait_for(lambda: "wait for an upgrade: us" in agent.api.get("/v1/ring")["finals"]["trouble"])
+
 
 def certified_rows(ring, board, day, version):
     """The rows of a version, on which every agent must agree."""
@@ -48,6 +52,7 @@ def certified_rows(ring, board, day, version):
     assert first["certificate"]["hash"] == second["certificate"]["hash"]
     assert not any(each["conflict"] for each in (first, second))
     return first["entries"]
+
 
 @pytest.mark.parametrize("release", ["b6e4c489", "1380ced5"])
 def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp_path):
@@ -63,6 +68,7 @@ def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp
         revise = final("cup", MONDAY).replace("/final", "/certify")
         eu.api.send("POST", revise, {"revise": True, "reason": "bot"})
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+
 
 def test_agent_of_0_6_certifies_and_releases_the_revision_of_a_timer(tmp_path):
     with released_ring(tmp_path, "1380ced5", shards=1) as ring:
@@ -86,6 +92,7 @@ def test_agent_of_0_6_certifies_and_releases_the_revision_of_a_timer(tmp_path):
             feed = partial(agent.api.get, "/v1/finals", board="cup")
             wait_for(lambda feed=feed: [each["version"] for each in feed()["finals"]], [1])
 
+
 def test_agent_of_0_5_follows_counter_resets_and_blocks_new_options(tmp_path):
     with released_ring(tmp_path, "b6e4c489", shards=1) as (eu, us):
         eu.api.send("POST", "/v1/counters", {"home": 2, "reset": 10, "deleted": 4})
@@ -101,6 +108,7 @@ def test_agent_of_0_5_follows_counter_resets_and_blocks_new_options(tmp_path):
         ):
             with pytest.raises(CommandError, match="feature_unsupported"):
                 eu.api.send(*change)
+
 
 def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
     with released_ring(tmp_path, "3387e5b", shards=1) as ring:
@@ -120,6 +128,7 @@ def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
 
         upgrade(us, TUESDAY)
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+
 
 def test_review_and_revisions_wait_until_the_last_agent_of_0_4_is_upgraded(tmp_path):
     board = {"rule": "sum", "windows": [{"name": "day"}]}
@@ -147,6 +156,7 @@ def test_review_and_revisions_wait_until_the_last_agent_of_0_4_is_upgraded(tmp_p
         rows = certified_rows(ring, "cup", MONDAY, 1)
         assert [(row["member"], row["band"]) for row in rows] == [("a", "prize"), ("b", "prize")]
         eu.api.send("PUT", "/v1/boards/cup", board | {"review": "manual"})
+
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_league_with_a_vacant_seat_waits_until_the_last_agent_is_upgraded(tmp_path, shards):
@@ -185,6 +195,7 @@ def test_league_with_a_vacant_seat_waits_until_the_last_agent_is_upgraded(tmp_pa
         for agent in ring:
             wait_for(lambda a=agent: a.api.get(f"{prizes.TIERS}/{ANN}")["tier"], "silver")
             wait_for(lambda a=agent: a.api.get("/v1/ring")["finals"]["trouble"], "")
+
 
 def test_positions_work_in_both_versions_and_a_split_warns_of_the_older(tmp_path):
     with released_ring(tmp_path, "658ff327", shards=2) as (eu, us):

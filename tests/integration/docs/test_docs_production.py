@@ -30,10 +30,12 @@ from tests.waiting import eventually
 REGIONS = ("eu", "us")
 ANN = "/v1/boards/points/entries/ann"
 
+
 async def stop(process):
     if process.returncode is None:
         process.terminate()
     assert await process.wait() == 0
+
 
 def service_commands(script):
     """The name and command of each unit that a script installs and enables."""
@@ -43,8 +45,10 @@ def service_commands(script):
         assert re.search(r"useradd .* (\w+)", script)[1] in re.findall("User=(.*)", page(unit))
         yield name, re.search("ExecStart=/opt/tallyring/bin/(.*)", page(unit))[1]
 
+
 async def served_certificate(port):
     return await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", port))
+
 
 def counts_as_agent(metrics):
     """Whether the dashboard's first panel selects a scrape, apart from its `instance`."""
@@ -55,6 +59,7 @@ def counts_as_agent(metrics):
     assert samples
     labels = (dict(re.findall(r'(\w+)="(.*?)"', sample)) for sample in samples)
     return any(all(each.get(key, "") == value for key, value in required) for each in labels)
+
 
 class Layout:
     """The two regions, with loopback ports and folders in place of the manual's names and paths."""
@@ -96,6 +101,7 @@ class Layout:
                 value = value[name]
             return value
 
+
 async def create_credentials(layout, script):
     """Run the script, and return the tokens that it prints, by name."""
     output = layout.folder / "tokens.txt"
@@ -104,24 +110,26 @@ async def create_credentials(layout, script):
     tokens = re.findall(r"(?im)^.*token.*: (\S+)$", output.read_text())
     return dict(zip(names, tokens, strict=True))
 
-def build_screen(layout, tokens):
+
+async def build_screen(layout, tokens):
     """Run the screen guide as a game server, which leaves only `create` to the deployment."""
     url, lines = f"https://127.0.0.1:{layout.ports['eu', None]}", []
     connect = partial(Client, url, ca_file=layout.ring / "ca.pem", timeout_s=60, after_s=30)
     define = re.sub(r"(?m)^game = Client.*", "", DEFINE)
     names = {"print": lambda *words: lines.append(words)}
 
-    def run(token_name, script):
+    async def run(token_name, script):
         with connect(token=tokens[token_name]) as names["game"]:
-            exec(script, names)
+            await asyncio.to_thread(exec, script, names)
 
     for token_name, script in (("game", define), ("deploy", WRITE)):
         with pytest.raises(Refused) as rejection:
-            run(token_name, script)
+            await run(token_name, script)
         assert rejection.value.code == "forbidden"
-    run("deploy", define)
-    run("game", WRITE + SCREEN)
+    await run("deploy", define)
+    await run("game", WRITE + SCREEN)
     assert lines[1] == ("  1. Ann Lee: 30 (winner)",)
+
 
 async def renew_certificates(layout, nginx):
     renew, install, show = scripts("docs/operations/tls.md", "Renew certificates")
@@ -138,6 +146,7 @@ async def renew_certificates(layout, nginx):
     await eventually(partial(served_certificate, port), equals=new, poll_s=0.2)
     assert "eu.example.com:443" in show
     await layout.terminal.run(show.replace("eu.example.com:443", f"127.0.0.1:{port}"))
+
 
 async def move_to_another_redis(layout, redis):
     (recipe,) = scripts("docs/operations/redis.md", "Move to another Redis")
@@ -167,6 +176,7 @@ async def move_to_another_redis(layout, redis):
     await eventually(stale_shards, equals={0}, poll_s=0.2)
     assert await redis.ask("ZCARD", "lb:{s0}:points:all") == 1
 
+
 async def start_proxy(stack, layout, program, routing, region):
     folder = layout.folder / region
     (folder / "nginx.conf").write_text(DEBIAN_LIMITS)
@@ -184,6 +194,7 @@ async def start_proxy(stack, layout, program, routing, region):
     ports = {name: layout.ports[region, port] for name, port in shown.items()}
     proxy = reverse_proxy(program, None, site=site, limits=limits, reloads=True, **ports)
     return stack.enter_context(proxy)
+
 
 @pytest.mark.parametrize("proxy", [*NGINX_BUILDS, None])
 async def test_go_to_production(proxy, tmp_path):
@@ -226,7 +237,7 @@ async def test_go_to_production(proxy, tmp_path):
         await eventually(partial(field, ports["us", None], ANN, "score"), equals=30, poll_s=0.2)
         assert counts_as_agent(await layout.get(ports["eu", "7401"], "/metrics"))
         assert not counts_as_agent(await layout.get(ports["eu", "7501"], "/metrics"))
-        await asyncio.to_thread(build_screen, layout, tokens)
+        await build_screen(layout, tokens)
 
         if proxy:
             await renew_certificates(layout, proxies["eu"])
