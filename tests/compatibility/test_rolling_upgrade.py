@@ -1,6 +1,6 @@
 """A rolling upgrade certifies what both versions agree on, and postpones the rest.
 
-Follows "Mixed versions" in docs/operations/upgrade.md.
+Follows "Steps by release" in docs/operations/upgrade.md.
 """
 
 import subprocess

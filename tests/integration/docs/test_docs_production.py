@@ -1,7 +1,8 @@
 """docs/operations/production.md runs on loopback, with a folder in place of the bucket.
 
 The commands that need root are not run. The test starts the commands of the units that they enable.
-The recipes for renewing certificates and moving to another Redis then run on the same regions.
+The guide to a leaderboard screen then runs with the page's tokens, and the recipes for renewing
+certificates and moving to another Redis run on the same regions.
 """
 
 import asyncio
@@ -15,10 +16,12 @@ from functools import partial
 
 import aiohttp
 import pytest
+from tallyring import Client, Refused
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
+from tests.integration.docs.test_docs_screen import DEFINE, SCREEN, WRITE
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.proxy_rig import DEBIAN_LIMITS, NGINX_BUILDS, reverse_proxy
 from tests.unit.documents import ROOT, fences, page
@@ -99,6 +102,35 @@ class Layout:
             return value
 
 
+async def create_credentials(layout, script):
+    """Run the script, and return the tokens that it prints, by name."""
+    output = layout.folder / "tokens.txt"
+    await layout.terminal.run(f"exec 2> {output}\n{layout.local(script)}")
+    names = re.findall(r"(?m)^tallyring token (\w+)", script)
+    tokens = re.findall(r"(?im)^.*token.*: (\S+)$", output.read_text())
+    return dict(zip(names, tokens, strict=True))
+
+
+async def build_screen(layout, tokens):
+    """Run the screen guide as a game server, which leaves only `create` to the deployment."""
+    url, lines = f"https://127.0.0.1:{layout.ports['eu', None]}", []
+    connect = partial(Client, url, ca_file=layout.ring / "ca.pem", timeout_s=60, after_s=30)
+    define = re.sub(r"(?m)^game = Client.*", "", DEFINE)
+    names = {"print": lambda *words: lines.append(words)}
+
+    async def run(token_name, script):
+        with connect(token=tokens[token_name]) as names["game"]:
+            await asyncio.to_thread(exec, script, names)
+
+    for token_name, script in (("game", define), ("deploy", WRITE)):
+        with pytest.raises(Refused) as rejection:
+            await run(token_name, script)
+        assert rejection.value.code == "forbidden"
+    await run("deploy", define)
+    await run("game", WRITE + SCREEN)
+    assert lines[1] == ("  1. Ann Lee: 30 (winner)",)
+
+
 async def renew_certificates(layout, nginx):
     renew, install, show = scripts("docs/operations/tls.md", "Renew certificates")
     (copy, reload), port = install.splitlines(), layout.ports["eu", None]
@@ -172,7 +204,7 @@ async def test_go_to_production(proxy, tmp_path):
     ring, ports, field = layout.ring, layout.ports, layout.field
     (tmp_path / "bucket").mkdir()
 
-    await layout.terminal.run(layout.local(credentials))
+    tokens = await create_credentials(layout, credentials)
     async with AsyncExitStack() as stack:
         for region in REGIONS:
             redis = await start_server(stack, tmp_path / f"redis-{region}", "--save", "")
@@ -205,6 +237,7 @@ async def test_go_to_production(proxy, tmp_path):
         await eventually(partial(field, ports["us", None], ANN, "score"), equals=30, poll_s=0.2)
         assert counts_as_agent(await layout.get(ports["eu", "7401"], "/metrics"))
         assert not counts_as_agent(await layout.get(ports["eu", "7501"], "/metrics"))
+        await build_screen(layout, tokens)
 
         if proxy:
             await renew_certificates(layout, proxies["eu"])
