@@ -49,13 +49,19 @@ def cells_of(agent: LocalAgent) -> Cells:
 
 def copied_cells(agent: LocalAgent, copy: Path) -> Cells:
     """Every cell in a copy that `copy_disk` made."""
+    databases = [folder / DATABASE for folder in _shard_folders(agent, copy)]
+    return cells_in(databases, lists_folder(agent.databases[0]))  # only `empty` removes lists
+
+
+def cells_in(databases: Iterable[Path], lists: Path) -> Cells:
+    """Every cell of some shards, and one for each list in a folder."""
     cells: Cells = {}
-    for shard, folder in enumerate(_shard_folders(agent, copy)):
-        with _reading(folder / DATABASE) as file:
+    for shard, database in enumerate(databases):
+        with _reading(database) as file:
             if file is None:
                 continue
             cells |= {(shard, *key): value for key, (value, _, _) in _rows_in(file).items()}
-    for path in list_files(lists_folder(agent.databases[0])):  # only `empty` removes them
+    for path in list_files(lists):
         cells[0, b"", b"", FINAL_ROWS + bytes.fromhex(path.name.split(".")[1])] = (0, 0, b"")
     return cells
 

@@ -16,6 +16,7 @@ import aiohttp
 from redis.exceptions import RedisError
 
 from cluster.chaos import disks
+from cluster.chaos.backups import judge_backups, new_store, settings_for
 from cluster.chaos.boards import BOARDS, COUNTERS
 from cluster.chaos.clients import Client, read_on
 from cluster.chaos.contests import Contests
@@ -67,6 +68,7 @@ class Options:
     folder: keeps the ring's files and logs; else a temporary one does if the run fails.
     clients: writers of each region.
     machines: of each region, which divide its shards.
+    backups: every agent makes continuous backups, which are checked too.
     """
 
     seed: int
@@ -77,6 +79,7 @@ class Options:
     clients: int = CLIENTS
     shards: int = SHARDS
     machines: int = 1
+    backups: bool = False
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -96,6 +99,7 @@ class Options:
         return (
             f"tallyring chaos --seed {self.seed} --seconds {self.seconds:g}"
             f" --regions {self.regions} --shards {self.shards}{machines}{chosen}"
+            f"{' --backups' * self.backups}"
         )
 
 
@@ -205,8 +209,9 @@ async def _run(
     watched = RunProgress(options.seconds, report.ledger)
     watch(watched)
     began_s = time.monotonic()
+    store = new_store(folder) if options.backups else None
     async with AsyncExitStack() as parts:
-        ring, servers = await _started(layout, folder, parts)
+        ring, servers = await _started(layout, folder, store, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
         await ring.define(spec for spec in (*BOARDS.values(), GROUPED) if spec.name != COUNTERS)
         await report.season.define(next(iter(ring.agents.values())).url, options.seconds)
@@ -241,6 +246,9 @@ async def _run(
             report.problems += await report.moves.judge(report.ledger, sources)
             report.problems += await report.season.judge(report.ledger, sources)
             report.problems += await _judge_readers(ring, readers, report)
+            if store is not None:
+                watched.phase = "restoring backups"
+                report.problems += await judge_backups(ring, layout, store, folder / "restored")
         await injector.check_claims("at the end")
         report.problems[:0] = injector.problems
     logs = [each.log for each in ring.agents.values()] + [each.log for each in readers.values()]
@@ -253,7 +261,7 @@ async def _run(
 
 
 async def _started(
-    layout: Layout, folder: Path, parts: AsyncExitStack
+    layout: Layout, folder: Path, store: Path | None, parts: AsyncExitStack
 ) -> tuple[LocalRing, dict[str, RankServer]]:
     """Start a ring in which every machine is a seed, and each region has a Redis that can fail."""
     servers = {region: RankServer(folder / "redis" / region) for region in layout.regions}
@@ -261,6 +269,8 @@ async def _started(
         parts.push_async_callback(server.stop)
         await server.start()
     settings = SETTINGS | {"ring": {"shards": layout.shards}}
+    if store is not None:
+        settings["backup"] = settings_for(store)
     ring = LocalRing((), folder=folder / "ring", links=True, settings=settings)
     await parts.enter_async_context(ring)
     for name in layout.agents:
@@ -542,6 +552,7 @@ def document(report: Report) -> dict[str, Any]:
         "regions": list(report.options.names),
         "shards": report.options.shards,
         "machines": report.options.machines,
+        "backups": report.options.backups,
         "folder": report.folder and str(report.folder),
         "seconds": round(report.seconds, 1),
         "faults": {str(fault): count for fault, count in sorted(report.struck.items())},

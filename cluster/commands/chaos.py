@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -44,6 +45,9 @@ REGIONS_MAX = 8
 )
 @click.option("--faults", "chosen", help="Comma-separated faults to inject. Default: all.")
 @click.option(
+    "--backups", is_flag=True, help="Make continuous backups, and check what they restore."
+)
+@click.option(
     "--keep",
     "folder",
     type=click.Path(path_type=Path, file_okay=False),
@@ -53,16 +57,7 @@ REGIONS_MAX = 8
 @click.option(
     "--json", "as_json", is_flag=True, help="Print JSON, with progress on standard error."
 )
-def chaos(
-    seed: int | None,
-    seconds: float,
-    regions: int,
-    shards: str,
-    machines: str,
-    chosen: str | None,
-    folder: Path | None,
-    as_json: bool,
-) -> None:
+def chaos(shards: str, machines: str, **options: Any) -> None:
     """Inject faults into a local ring under continuous writes, then verify every total.
 
     Exits with 0 only if no acknowledged write was lost or counted twice, all final standings that
@@ -71,4 +66,4 @@ def chaos(
     """
     from cluster.commands.chaos_run import run_chaos
 
-    run_chaos(seed, seconds, regions, int(shards), int(machines), chosen, folder, as_json=as_json)
+    run_chaos(shards=int(shards), machines=int(machines), **options)

@@ -7,6 +7,7 @@ import json
 import signal
 from pathlib import Path
 from random import SystemRandom
+from typing import Any
 
 import aiohttp
 import click
@@ -31,14 +32,13 @@ SEEDS = 2**31
 
 def run_chaos(
     seed: int | None,
-    seconds: float,
-    regions: int,
     shards: int,
     machines: int,
     chosen: str | None,
     folder: Path | None,
     *,
     as_json: bool,
+    **settings: Any,
 ) -> None:
     """Run `tallyring chaos` with its options, and exit: 0 only if everything was right."""
     if folder is not None and folder.exists() and any(folder.iterdir()):
@@ -47,7 +47,7 @@ def run_chaos(
         raise CommandError(f"--machines: {machines} exceeds the number of shards, {shards}")
     seed = SystemRandom().randrange(SEEDS) if seed is None else seed
     options = Options(
-        seed, seconds, regions, _faults(chosen), folder, shards=shards, machines=machines
+        seed, faults=_faults(chosen), folder=folder, shards=shards, machines=machines, **settings
     )
     console = Console(stderr=as_json)
     try:

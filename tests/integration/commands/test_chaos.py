@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import tempfile
 
+import aiohttp
 import pytest
 
 from cluster.chaos import run as chaos_run
+from cluster.chaos.backups import new_store
 from cluster.chaos.faults import available
 from cluster.chaos.plan import Fault
 from cluster.chaos.run import Options, document, run
 from cluster.local_ring.ring import RingError
+from tests.integration.fixtures.local_ring_rig import send
 
 SEED, SECONDS = 28, 20.0
 
@@ -44,6 +47,30 @@ async def test_finals_are_whole_while_machines_are_replaced_and_shards_reconnect
     assert report.right
     assert report.struck.keys() == set(faults)
     assert document(report)["finals"]["by_deadline"] > 0
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.usefixtures("production_deadlines")
+async def test_continuous_backups_restore_all_data_after_crashes(tmp_path, monkeypatch):
+    judge_backups, outdated = chaos_run.judge_backups, []
+
+    async def judge_twice(ring, layout, store, scratch):
+        problems = await judge_backups(ring, layout, store, scratch)
+        ring.change("eu", "backup", "to", str(other := new_store(tmp_path)))
+        await ring.stop("eu")
+        await ring.start("eu")
+        async with aiohttp.ClientSession() as session:
+            await send(session, ring["eu"], "POST", "/v1/counters/late", {"by": 1})
+        monkeypatch.setattr("cluster.chaos.backups.CATCH_UP_S", 0)
+        outdated.extend(await judge_backups(ring, layout, store, other / "restored"))
+        return problems
+
+    monkeypatch.setattr(chaos_run, "judge_backups", judge_twice)
+    options = Options(2, 6.0, 2, (Fault.KILL,), clients=1, shards=1, backups=True)
+    report = await run(options)
+    assert not report.findings, "\n".join([*report.findings, options.command])
+    assert report.struck.keys() == {Fault.KILL}
+    assert "latest backup of eu is wrong" in outdated[0]
 
 
 @pytest.mark.parametrize("raises", [False, True])

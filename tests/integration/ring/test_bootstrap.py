@@ -21,7 +21,7 @@ from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, answer, define, send, show
 from tests.waiting import eventually
 
-# The suite keeps this small; docs/operations/runbook.md has the figures of 200,000 members.
+# The suite keeps this small.
 MEMBERS = int(os.environ.get("TALLYRING_TEST_MEMBERS", "5000"))
 BATCH = 5_000
 PULL = {"snapshot_cells_min": 10**9}
