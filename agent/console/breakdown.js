@@ -1,9 +1,9 @@
 // How a member's score came about in each window of a board, and who is just ahead.
-import { get, pathOf, usePolled } from "./api.js";
+import { get, getExact, pathOf, usePolled } from "./api.js";
 import { html, useEffect } from "./html.js";
 import { ProblemBox, Table } from "./parts.js";
 import { Score } from "./table.js";
-import { number, plural, scoreText, windowWords } from "./words.js";
+import { COUNTERS, number, plural, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const TIE_WINNER = { first: "reached earlier", last: "reached later", member: "ahead by name" };
@@ -17,9 +17,9 @@ const ADDITIVE = ["sum", "best", "latest", "distinct"]; // rules whose parts add
 async function loadWindow(board, window, member) {
   const query = new URLSearchParams({ window });
   try {
-    const explained = await get(`${pathOf("explain", board, member)}?${query}`);
+    const explained = await getExact(`${pathOf("explain", board, member)}?${query}`);
     const path = `${pathOf("boards", board, "entries", member)}?neighbors=1&exact=true&${query}`;
-    return { window, explained, ranked: explained.ranked ? await get(path) : null };
+    return { window, explained, ranked: explained.ranked && board !== COUNTERS ? await get(path) : null };
   } catch (problem) {
     if (problem.code === "unreachable") throw problem;
     return { window, problem };
@@ -36,8 +36,8 @@ export function Breakdown({ board: { board, definition, windows }, member, ranks
   const notes = (row) => (row.problem ? row.problem.message : notesOf(row.explained).join(" "));
   const columns = rows && [
     ["window", (row) => windowWords(row.window), "name"],
-    ["score by region", ({ explained }) => (explained && byRegion(explained)) || "–", "detail"],
-    ["just ahead", ({ ranked }) => (ranked && ahead(ranked, definition)) || "–", "detail"],
+    [`${board === COUNTERS ? "value" : "score"} by region`, ({ explained }) => (explained && byRegion(explained)) || "–", "detail"],
+    board !== COUNTERS && ["just ahead", ({ ranked }) => (ranked && ahead(ranked, definition)) || "–", "detail"],
     rows.some(notes) && ["notes", notes, "detail"],
   ];
   return html`
@@ -59,10 +59,15 @@ function ahead({ rank, score, clamped, neighbors }, { order, ties }) {
   return html`<bdi>${other.member}</bdi> with <${Score} row=${other} />${gap && ` (${gap})`}`;
 }
 
+// Integers are added as BigInts, which stay exact beyond 2^53.
+const add = (one, two) => ([one, two].every((each) => Number.isInteger(Number(each)))
+  ? BigInt(one) + BigInt(two)
+  : Number(one) + Number(two));
+
 function byRegion({ rule, parts }) {
   const regions = new Map();
   for (const { region, amount } of ADDITIVE.includes(rule) ? parts : []) {
-    if (amount && typeof amount === "number") regions.set(region, (regions.get(region) ?? 0) + amount);
+    if (amount && typeof amount !== "object") regions.set(region, add(regions.get(region) ?? 0, amount));
   }
   return [...regions].map(([region, sum]) => `${region ?? "unknown"} ${number(sum)}`).join(", ");
 }

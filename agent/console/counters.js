@@ -1,6 +1,7 @@
 // Lists counters, or the items of one board, in name order and by prefix.
-import { get, pathOf, usePolled } from "./api.js";
+import { getExact, pathOf, usePolled } from "./api.js";
 import { allBoards } from "./boards.js";
+import { Counter } from "./counter.js";
 import { Choice } from "./fields.js";
 import { html, useState } from "./html.js";
 import { Item } from "./item.js";
@@ -20,7 +21,8 @@ export function Counters({ name, options, caller }) {
   const requested = options.get("board");
   const board = boards.find((its) => its.board === (requested ?? COUNTERS)) ?? (!requested && boards[0]);
   if (!board) return html`<h1>Counters</h1><p>No such board of counters or items was found.</p>`;
-  if (name) return html`<${Item} key=${board.board} board=${board} name=${name} caller=${caller} />`;
+  const Page = board.board === COUNTERS ? Counter : Item;
+  if (name) return html`<${Page} key=${board.board} board=${board} name=${name} caller=${caller} />`;
   const choose = (value) => {
     location.hash = itemLink(value, "");
   };
@@ -39,8 +41,8 @@ export function Counters({ name, options, caller }) {
 }
 
 async function loadPage(board, query) {
-  if (board !== COUNTERS) return get(`${pathOf("boards", board, "scores")}?${query}`);
-  const { counters, next } = await get(`v1/counters?${query}`);
+  if (board !== COUNTERS) return getExact(`${pathOf("boards", board, "scores")}?${query}`);
+  const { counters, next } = await getExact(`v1/counters?${query}`);
   return { scores: counters.map(({ name, value }) => ({ member: name, score: value })), next };
 }
 

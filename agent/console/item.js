@@ -1,4 +1,4 @@
-// One counter or item on one board: its ranks, history, breakdown, corrections and bans.
+// One item on one board: its ranks, history, breakdown, corrections and bans.
 import { call, get, pathOf, usePolled } from "./api.js";
 import { Choice } from "./fields.js";
 import { Graph } from "./graphs.js";
@@ -10,6 +10,7 @@ import { itemLink, nounOf, number, repeats, scoreText, windowWords } from "./wor
 
 const EVERY_MS = 10_000;
 const PERIODS = 90;
+const COUNTING = ["sum", "distinct", "unique"]; // rules whose score is 0, not null, in a period without entries
 
 export function Item({ board, name, caller }) {
   const { definition } = board;
@@ -44,7 +45,9 @@ function History({ board: { board, definition }, name, windows, stamp }) {
   const [window, setWindow] = useState(windows[0].name);
   const url = `${pathOf("boards", board, "history", name)}?${new URLSearchParams({ window, limit: PERIODS })}`;
   const { data, problem } = usePolled(() => get(url), EVERY_MS, `${url} ${stamp}`);
-  const periods = data?.periods.filter((period) => period.stored) ?? [];
+  const stored = data?.periods.filter((period) => period.stored) ?? [];
+  const first = stored.findIndex(({ score }) => score !== null && (score !== 0 || !COUNTING.includes(definition.rule)));
+  const periods = first < 0 ? [] : stored.slice(first);
   const column = definition.columns?.[0].name;
   const history = {
     labels: periods.map((period) => period.window.slice(window.length + 1)),
@@ -58,6 +61,9 @@ function History({ board: { board, definition }, name, windows, stamp }) {
     ${windows.length > 1 && html`<${Choice} label="Period" value=${window} set=${setWindow}
       options=${windows.map((its) => [its.name, windowWords(its.name)])} />`}
     <${ProblemBox} problem=${problem} />
+    ${data && !periods.length && html`<p class="note">${stored.some((period) => period.hidden)
+      ? "The history is hidden by a ban or a disqualification."
+      : `No values in the last ${PERIODS} periods.`}</p>`}
     ${periods.length > 0 && html`
       <${Graph} title="History" of=${`${column ?? board} per ${windowWords(window)}`} show=${number}
         lines=${{ value: "score" }} history=${history} />

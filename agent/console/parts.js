@@ -53,13 +53,13 @@ export function openCard({ current: details }) {
 }
 
 // A change that nobody can undo. Its button comes with what is lost, which `look` finds out.
-export function ForGood({ button, look, change }) {
+export function ForGood({ preview = "Preview data loss", button, look, change }) {
   const [losses, setLosses] = useState(null);
   const looking = useChange(async () => setLosses(await look()));
   const changing = useChange(change);
   return html`
     <button class="quiet" aria-busy=${looking.busy} onClick=${() => looking.run()}>
-      Preview data loss</button>
+      ${preview}</button>
     ${losses && html`<article class="problem" role="status">
       <strong>Permanently lost in every region:</strong>
       <ul>${losses.map((loss) => html`<li key=${loss}>${loss}</li>`)}</ul>

@@ -14,7 +14,7 @@ export const number = (value) => value.toLocaleString("en-US", { maximumFraction
 
 // On a board with columns, a score is an object.
 export function scoreText(score) {
-  if (typeof score === "number") return number(score);
+  if (typeof score !== "object") return number(score);
   return Object.entries(score).map(([name, value]) => `${name} ${number(value)}`).join(", ");
 }
 

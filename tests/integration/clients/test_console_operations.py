@@ -198,7 +198,9 @@ async def test_counters_and_items_are_not_called_players(api, page):  # noqa: F8
         await expect(page.get_by_text(f"Top of 1 {noun}")).to_be_visible()
         await expect(page.get_by_role("main")).not_to_contain_text("player", ignore_case=True)
         await page.get_by_role("link", name=member).click()
-        await expect(page.get_by_text(f"Erase this {noun}")).to_be_visible()
+        await expect(
+            page.get_by_text("Delete…" if noun == "counter" else "Erase this item")
+        ).to_be_visible()
 
 
 async def test_clamped_scores_are_marked(api, page):  # noqa: F811
