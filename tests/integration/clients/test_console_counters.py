@@ -22,6 +22,7 @@ pytestmark = [
 ]
 
 NOON_MS, DAY_MS = 2_209_118_400_000, 86_400_000  # 2040-01-02
+NONE = "\N{EN DASH}"
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -147,7 +148,8 @@ async def test_ban_of_a_counter_can_be_lifted(api, page):  # noqa: F811
 
 
 @pytest.mark.parametrize(
-    ("rule", "field", "values"), [("sum", "add", ["0", "0", "5"]), ("best", "score", [*"––5–0"])]
+    ("rule", "field", "values"),
+    [("sum", "add", ["0", "0", "5"]), ("best", "score", [NONE, NONE, "5", NONE, "0"])],
 )
 async def test_history_starts_at_its_first_value(api, page, rule, field, values):  # noqa: F811
     """A sum of 0 means no entries, but a best score of 0 is a value."""
