@@ -17,6 +17,7 @@ from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.api_rig import page as settled_page
 from tests.integration.fixtures.api_rig import running_api
+from tests.integration.fixtures.examples import run_example
 from tests.integration.fixtures.local_ring_rig import SUM, define, metric
 from tests.integration.fixtures.node_rig import needs_node, node
 from tests.integration.fixtures.projection_rig import valkey
@@ -24,7 +25,7 @@ from tests.unit.documents import fences, page
 from tests.waiting import eventually
 
 SETTING, PYTHON, JAVASCRIPT = (fence.body for fence in fences(page("docs/guides/read-limits.md")))
-TOP, HEADER = "/v1/boards/points/entries", "Tallyring-Player"
+TOP, HEADER = "/v1/boards/trophies/entries", "Tallyring-Player"
 NAME = " Zoë\r\n100%"
 
 
@@ -64,8 +65,8 @@ def test_only_the_least_recent_players_are_forgotten(monkeypatch):
 async def api(tmp_path):
     """Each player has two reads, because the limit's clock is stopped."""
     async with running_api(tmp_path) as api:
-        await api.define("points", rule="sum")
-        await settled_page(api, "points")
+        await api.define("trophies", rule="sum")
+        await settled_page(api, "trophies")
         assert [(await read(api, "ann")).status for _ in range(20)] == [200] * 20
         api.frontend.player_reads = PlayerReads(2, lambda: 0)
         yield api
@@ -77,7 +78,7 @@ async def read(api, player, path=TOP):
 
 async def test_only_the_named_players_reads_are_rejected(api):
     assert [(await read(api, name)).status for name in ("ann", "%61nn", "bob")] == [200] * 3
-    for path in (TOP, f"{TOP}/bob", "/v1/counters/x", "/v1/boards/points/live"):
+    for path in (TOP, f"{TOP}/bob", "/v1/counters/x", "/v1/boards/trophies/live"):
         response = await read(api, "ann", path)
         assert (response.status, response.code) == (429, "rate_limited")
         assert response.headers["Retry-After"] == "1"
@@ -93,9 +94,11 @@ async def test_callers_without_a_token_cannot_name_a_player(tmp_path):
     tokens.write_text(f'[[token]]\nname = "t"\nsha256 = "{digest}"\nscopes = ["read", "admin"]')
     backend = {"Authorization": "Bearer secret", HEADER: "ann"}
     async with running_api(tmp_path, tokens_file=str(tokens)) as api:
-        await api.call("PUT", "/v1/boards/points", {"rule": "sum", "public": True}, headers=backend)
-        await settled_page(api, "points")
-        live = (await api.post("/v1/boards/points/live", None, **backend)).body["url"]
+        await api.call(
+            "PUT", "/v1/boards/trophies", {"rule": "sum", "public": True}, headers=backend
+        )
+        await settled_page(api, "trophies")
+        live = (await api.post("/v1/boards/trophies/live", None, **backend)).body["url"]
         api.frontend.player_reads = PlayerReads(1, lambda: 0)
         for path in (TOP, TOP, live, live):
             async with api.session.get(api.url + path, headers={HEADER: "ann"}) as response:
@@ -106,27 +109,26 @@ async def test_callers_without_a_token_cannot_name_a_player(tmp_path):
 async def test_a_python_view_fails_at_once_and_shares_its_clients_lifetime(api):
     async with AsyncClient([api.url, api.url + "/"], timeout_s=60, after_s=30) as game:
         async with game.for_player(NAME) as view:
-            await view.send_later(Entry("points", "bob", add=2))
+            await view.send_later(Entry("trophies", "bob", add=2))
         await game.flush()
-        after = await view.add("points", "bob", 1)
-        assert (await view.rank("points", "bob", after=after)).score == 3
+        after = await view.add("trophies", "bob", 1)
+        assert (await view.rank("trophies", "bob", after=after)).score == 3
         await view.counter("x")
         for position in (None, after):
             with pytest.raises(RateLimited):
-                await view.top("points", after=position)
+                await view.top("trophies", after=position)
         assert api.frontend.player_reads.rejected == 2
-        assert (await game.rank("points", "bob")).score == 3
+        assert (await game.rank("trophies", "bob")).score == 3
     with pytest.raises(TallyringError, match="closed"):
-        await view.top("points")
+        await view.top("trophies")
 
 
 async def test_the_guides_python_handler(api):
     def statuses():
-        names = {"game": (game := Client(api.url, timeout_s=60))}
-        exec(PYTHON, names)  # noqa: S102
+        names = run_example(PYTHON, game := Client(api.url, timeout_s=60))
         try:
             with game.for_player("first") as view:
-                view.top("points")
+                view.top("trophies")
             return [names["leaderboard"](name)[0] for name in (NAME, NAME, NAME, "bob")]
         finally:
             game.close()
@@ -136,17 +138,16 @@ async def test_the_guides_python_handler(api):
 
 @needs_node
 async def test_the_guides_typescript_handler(api):
+    arguments = f'"{api.url}", {{ timeoutMs: 60_000, afterMs: 30_000 }}'
     script = f"""
-        import {{ Client }} from "tallyring-client";
-        const game = new Client("{api.url}", {{ timeoutMs: 60_000, afterMs: 30_000 }});
+        {JAVASCRIPT.replace('"http://127.0.0.1:7401"', arguments)}
         const name = {NAME!r}, view = game.forPlayer(name);
-        {JAVASCRIPT}
         for (const each of [name, name, name, "bob"]) console.log((await leaderboard(each))[0]);
         await view.close();
-        await view.setScore("points", "bob", 2, {{ reason: "test" }});
-        const after = await view.add("points", "bob", 1);
-        await view.top("points", {{ after }}).catch((error) => console.log(error.code));
-        console.log((await game.rank("points", "bob", {{ after }})).score);
+        await view.setScore("trophies", "bob", 2, {{ reason: "test" }});
+        const after = await view.add("trophies", "bob", 1);
+        await view.top("trophies", {{ after }}).catch((error) => console.log(error.code));
+        console.log((await game.rank("trophies", "bob", {{ after }})).score);
         await game.close();
     """
     output = await node("--input-type=module", "--eval", script)
@@ -160,9 +161,9 @@ async def test_a_python_view_takes_an_integer_and_rejects_a_missing_id(api):
             with pytest.raises((TypeError, ValueError), match=r"^player: "):
                 game.for_player(player)
         for player in (7, "7", 0):
-            await game.for_player(player).top("points")
+            await game.for_player(player).top("trophies")
         with pytest.raises(RateLimited):
-            await game.for_player(7).top("points")
+            await game.for_player(7).top("trophies")
 
 
 @needs_node
@@ -172,7 +173,7 @@ async def test_a_typescript_view_takes_an_integer_and_rejects_a_missing_id(api):
         const game = new Client("{api.url}", {{ timeoutMs: 60_000 }});
         for (const player of [undefined, null, "", true, 1.5, NaN, {{}}, 7, "7", 0, 7n]) {{
           try {{
-            await game.forPlayer(player).top("points");
+            await game.forPlayer(player).top("trophies");
             console.log("ok");
           }} catch (error) {{
             console.log(error.code ?? error.message.split(":")[0]);

@@ -6,6 +6,7 @@ import pytest
 from tallyring import Client
 
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.examples import run_example
 from tests.unit.documents import fences, page
 
 
@@ -15,7 +16,7 @@ async def test_a_result_counts_once_for_a_player_and_its_clan(shards, capsys):
 
     def run(url):
         with Client(url, timeout_s=60, after_s=30) as game:
-            exec("".join(script.body for script in scripts), {"game": game})  # noqa: S102
+            run_example("".join(script.body for script in scripts), game)
 
     async with LocalRing(("eu",), settings={"ring": {"shards": shards}}) as ring:
         capsys.readouterr()

@@ -11,6 +11,7 @@ from tallyring import Client
 
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.examples import run_example
 from tests.integration.fixtures.projection_rig import valkey
 from tests.unit.documents import fences, page
 
@@ -28,7 +29,7 @@ async def test_daily_puzzle_prints_what_the_guide_shows(shards, capsys, tmp_path
         clock = datetime.fromisoformat(NOON).timestamp
         with Client(url, timeout_s=60, after_s=30, clock=clock) as game:
             game.request("POST", "/v1/clock", {"now": NOON})
-            exec(text("python"), names := {"game": game})  # noqa: S102
+            names = run_example(text("python"), game)
             script = f'tallyring() {{ "$0" -m cluster.cli "$@"; }}\n{text("sh")}'
             command = ["bash", "-euc", script, sys.executable]
             environment = os.environ | {"TALLYRING_URL": url}

@@ -53,9 +53,9 @@ def scripts(name, heading):
     return [fence.body for fence in fences(sections(page(name), 2)[heading])]
 
 
-async def score(game, board):
+async def score(game, board, window=None):
     with suppress(TallyringError):
-        return (await game.rank(board, "ann")).score
+        return (await game.rank(board, "ann", window=window)).score
 
 
 async def test_undo_a_reset(ring, game, tmp_path):
@@ -81,15 +81,17 @@ async def test_undo_a_reset(ring, game, tmp_path):
 
 
 async def test_widen_the_score_range(ring, game, tmp_path):
-    await game.define("gold", rule="sum")
+    widen, unlimit = scripts("docs/guides/scoring.md", "Score range")
+    define, widen = widen.split("\n", 1)
+    terminal = Terminal(tmp_path, ring["eu"].url)
+    await terminal.run(define)
     await game.add("gold", "highest", 134_217_727)
     await game.add("gold", "lowest", -134_217_728)
     for member, amount in (("highest", 1), ("lowest", -1)):
         with pytest.raises(OutOfRange):
             await game.add("gold", member, amount)
     await game.remove_score("gold", "lowest")
-    for script in scripts("docs/guides/scoring.md", "Score range"):
-        await Terminal(tmp_path, ring["eu"].url).run(script)
+    await terminal.run(widen + unlimit)
     await eventually(lambda: score(game, "gold"), equals=9_000_000_200_000_000)
 
 
@@ -99,16 +101,18 @@ async def test_opening_examples(ring, game, tmp_path):
         fences(page(f"docs/guides/{name}.md"))[0].body
         for name in ("boards", "retries", "corrections", "export")
     )
+    await game.define("trophies", rule="sum", windows=["all", "day"])  # as `make try` does
     await terminal.run(define + retry)
-    await eventually(lambda: score(game, "points"), equals=33)
+    await eventually(lambda: score(game, "points"), equals=30)
+    await eventually(lambda: score(game, "trophies"), equals=3)
     await terminal.run(correct)
-    await eventually(lambda: score(game, "points"), equals=120)
+    await eventually(lambda: score(game, "trophies"), equals=120)
 
     await terminal.run(export)
-    file = tmp_path / "points.csv"
-    file.write_text(file.read_text().replace("ann,120", "ann,75"))
+    file = tmp_path / "trophies.csv"
+    file.write_text(file.read_text().replace("ann,3", "ann,75"))
     await terminal.run(*scripts("docs/guides/export.md", "Import it again"))
-    await eventually(lambda: score(game, "points"), equals=75)
+    await eventually(lambda: score(game, "trophies", "day"), equals=75)
     await terminal.run(*scripts("docs/guides/boards.md", "Change a board"))
 
 

@@ -12,6 +12,7 @@ from tallyring.redis import Reader
 from cluster.cli import main
 from cluster.testing.ring import Ring
 from tests.integration.finals.test_leagues_ring import until
+from tests.integration.fixtures.examples import run_example
 from tests.unit.documents import fences, page
 
 pytestmark = pytest.mark.smoke
@@ -61,7 +62,7 @@ def test_league_guide(ring, game, cli, capsys, tmp_path):
     )
     assert "ann: bronze (the first tier)\n" in run_script(cli, start)
     assert game.board("ladder").definition["groups"] == [json.loads(grouping)]
-    exec(division, {"game": game})  # noqa: S102 -- the guide's example
+    run_example(division, game)
     assert "ann 30 bronze" in capsys.readouterr().out
     assert "imported 2 tiers: 2 changed" in run_script(cli, tiers)
     assert "'gilt' is not one of" in cli("tier import ladder league -", "member,tier\nx,gilt\n", 1)
