@@ -37,6 +37,7 @@ def block(info):
 
 DEFINE, WRITE, SCREEN = blocks("python")
 SCREEN_OUTPUT = block("text")
+SCREEN_RESPONSE = json.loads(page("tests/integration/docs/screen_response.json"))
 
 
 def screen_request():
@@ -147,7 +148,7 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         assert await run_script(ring, monkeypatch, MONDAY, DEFINE, WRITE, SCREEN) == SCREEN_OUTPUT
 
         async def screen_differences():
-            return differences(json.loads(block("json")), await us.request(*screen))
+            return differences(SCREEN_RESPONSE, await us.request(*screen))
 
         await eventually(screen_differences, equals=[], poll_s=0.1)
 
