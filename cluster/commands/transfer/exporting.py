@@ -21,7 +21,7 @@ from cluster.commands.final_export import verify
 from cluster.commands.transfer.group_columns import (
     GroupColumns,
     final_columns,
-    live_columns,
+    window_columns,
     with_groups,
 )
 from cluster.commands.transfer.live_rows import window_pages, with_names, with_ranks
@@ -98,7 +98,7 @@ def export_live(
         rows = with_ranks(stored(), summary.rows, bands, shared=definition["ties"] == "shared")
         if profiles and definition.get("members") != "items":
             rows = with_names(api, board, summary.window, rows)
-        grouped = live_columns(definition)
+        grouped = window_columns(api, board, summary.window, definition)
         if grouped.groups:
             rows = with_groups(api, board, summary.window, grouped.groups, rows)
         columns = [column["name"] for column in definition.get("columns") or ()]

@@ -75,6 +75,25 @@ def live_columns(definition: Mapping[str, Any]) -> GroupColumns:
     )
 
 
+def window_columns(
+    api: Api, board: str, window: str, definition: Mapping[str, Any]
+) -> GroupColumns:
+    """The columns of a live window, without the leagues that are played in another."""
+
+    def is_played(name: str) -> bool:
+        try:
+            _results(api, [{"board": board, "window": window, "group": name, "member": "any"}])
+        except CommandError as error:
+            if error.document.get("field") != "window":
+                raise
+            return False
+        return True
+
+    groupings = definition.get("groups") or ()
+    played = [each for each in groupings if not each.get("tiers") or is_played(each["name"])]
+    return live_columns({**definition, "groups": played})
+
+
 def final_columns(
     api: Api, board: str, generation: int, rewards: Rewards, rows: Iterable[Row]
 ) -> GroupColumns:

@@ -1,5 +1,6 @@
 """Leagues on one region with two shards: the guides' recipes, exports, waiting and expiry."""
 
+import csv
 import json
 import shlex
 from datetime import UTC, datetime
@@ -95,6 +96,29 @@ def test_league_guide(ring, game, cli, capsys, tmp_path):
     export.write_text(export.read_text().replace('"move":"up"', '"move":null', 1))
     assert "move" in cli(f"final verify {export}", exit_code=1)
     cli("board retire ladder --yes")
+
+
+@pytest.mark.parametrize(("window", "has_league"), [("week", True), ("day", False), ("all", False)])
+def test_an_export_has_a_league_only_in_its_window(ring, game, cli, tmp_path, window, has_league):
+    league = {
+        "name": "league",
+        "size": 10,
+        "tiers": [{"name": "low", "promote": 1}, {"name": "high"}],
+    }
+    windows = [{"name": name} for name in ("week", "day", "all")]
+    game.create(
+        board := f"export-{window}",
+        rule="sum",
+        windows=windows,
+        groups=[{"name": "country"}, league | {"window": "week"}],
+    )
+    game.add(board, "ann", 5, groups={"country": "DE"})
+    ring.converge()
+    cli(f"board export {board} --window {window} --output {tmp_path}/live.csv")
+    (row,) = csv.DictReader((tmp_path / "live.csv").read_text("utf-8-sig").splitlines())
+    assert (row["score"], row["groups.country"]) == ("5", "DE")
+    assert row.get("groups.league") == ("low" if has_league else None)
+    cli(f"board retire {board} --yes")
 
 
 def test_groups_guide(game, cli):
