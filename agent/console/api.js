@@ -52,7 +52,7 @@ export const get = async (path) => (await call("GET", path)).json();
 
 // Concurrent increments can take a total beyond 2^53, where a number would be rounded. Such an integer becomes a BigInt.
 export const exactJson = async (response) => JSON.parse(await response.text(), (_, value, context) =>
-  (Number.isInteger(value) && !Number.isSafeInteger(value) ? BigInt(context.source) : value));
+  (Number.isInteger(value) && !Number.isSafeInteger(value) && /^-?\d+$/.test(context?.source) ? BigInt(context.source) : value));
 export const getExact = async (path) => exactJson(await call("GET", path));
 
 // Runs any number of reads of POST /v1/ranks. The result of one that failed also has a `problem`.
