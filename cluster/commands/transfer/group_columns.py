@@ -84,7 +84,7 @@ def window_columns(
         try:
             _results(api, [{"board": board, "window": window, "group": name, "member": "any"}])
         except CommandError as error:
-            if error.document.get("field") != "window":
+            if error.document.get("code") != "malformed":
                 raise
             return False
         return True
