@@ -54,19 +54,31 @@ def test_the_page_has_the_table(text: str) -> None:
     )
 
 
-def test_the_readme_has_the_plan_for_the_design_load():
-    plan = size_of(Workload(25_000_000, estimates=True), measured_costs())
-    summary = f"{plan.shards} shards, {plan.cores:.0f} busy cores and {plan.redis_servers} Redis"
-    assert summary in " ".join(page("README.md").split())
+@pytest.mark.parametrize("text", ["100,000", "1 million", "25 million"])
+def test_the_readme_has_the_plans(text):
+    plan = size_of(Workload(PLAYERS[text], estimates=text == "25 million"), measured_costs())
+    row = text, f"{plan.results_a_s:,.0f}", plan.shards, f"{plan.cores:.1f}", plan.redis_servers
+    row += gigabytes(plan.redis_bytes), gigabytes(plan.disk_bytes)
+    assert f"| {' | '.join(map(str, row))} |" in page("README.md")
 
 
-def test_the_published_rates_are_those_of_the_plan():
-    costs, text = measured_costs(), page("docs/performance.md")
-    assert f"| {costs.game_reader_per_s:,} | {costs.game_per_s:,} |" in text
-    assert f"hold {costs.game_reader_per_s:,} results" in page("README.md")
+def test_the_published_costs_and_limits_are_those_of_the_plan():
+    costs = measured_costs()
+    assert (
+        f"full at {costs.full_agent_cores:.0%} of a core,"
+        f" a reader at {costs.full_reader_cores:.0%},"
+        f" and a shard or receiver at {costs.full_writer_cores:.0%}"
+    ) in page("docs/operations/sizing.md")
+    for reader_us, redis_us in (
+        (costs.reader_estimate_us, costs.redis_estimate_us),
+        (costs.reader_cluster_us, costs.redis_cluster_us),
+    ):
+        assert f"| {reader_us:.0f} µs | {redis_us:.0f} µs |" in page("docs/performance.md")
     text = page("docs/reference/unit-costs.md")
-    for name, rate in (("agent", costs.game_per_s), ("reader", costs.game_reader_per_s)):
-        assert f"--systems {name}={int(sizing.BUSY_MAX * rate)}`" in text, "run the planned rate"
+    for name in ("shard_result", "shard_call", "flush", "receiver_result", "receiver_call"):
+        assert f"| {getattr(costs, f'{name}_us'):,.0f} µs |" in text
+    for name in ("rank", "details", "score", "key", "group_rank", "piece"):
+        assert f"| {getattr(costs, f'{name}_bytes'):.0f} bytes" in text
 
 
 def test_cpu_covers_writes_and_reads():
