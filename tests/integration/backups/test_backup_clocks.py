@@ -1,20 +1,21 @@
 """`latest` has the newest writes, or an alarm says why not, after an agent's clock was wrong."""
 
+import os
 import shutil
-import time
 
 import pytest
 
 from agent.backups.restoring import choose_backup
-from tests.integration.fixtures.chain_rig import Site, totals
+from tests.integration.fixtures.chain_rig import START_MS, Site, totals
 
 HOUR_MS = 3_600_000
+NOON_MS = START_MS + 12 * HOUR_MS
 
 
 @pytest.fixture(params=["continuous", "periodic"])
 def site(request, tmp_path, monkeypatch):
     site = Site(tmp_path, monkeypatch, is_continuous=request.param == "continuous")
-    site.now_ms = time.time_ns() // 1_000_000 - HOUR_MS // 2  # the store's clock is real
+    site.now_ms = NOON_MS
     site.start(2 if site.is_continuous else 1)  # a periodic backup waits for the other shards
     yield site
     site.close()
@@ -28,6 +29,8 @@ async def add_and_back_up(site, amount):
             await shard.copy()
         if site.is_continuous:
             await site.tick()
+    for path in (site.folder / "store").rglob("*"):  # the store's clock stays right
+        os.utime(path, (NOON_MS / 1_000,) * 2)
 
 
 def set_clock(site, hours, restarts):
@@ -63,14 +66,15 @@ async def test_backups_from_a_clock_that_was_ahead_are_replaced(site, hours, res
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_a_clock_that_is_behind_deletes_nothing_and_raises_the_alarm(site, restarts):
+@pytest.mark.parametrize("hours", [2, 50])
+async def test_a_clock_that_is_behind_deletes_nothing_and_raises_the_alarm(site, hours, restarts):
     await add_and_back_up(site, 1)
     stored = site.bucket.objects().keys()
-    set_clock(site, -2, restarts)
+    set_clock(site, -hours, restarts)
     await add_and_back_up(site, 10)
     assert site.bucket.objects().keys() > stored
     assert (latest_scores(site), alarms(site)) == ({1}, {True})
-    set_clock(site, 2.3, restarts)
+    set_clock(site, hours + 0.3, restarts)
     await add_and_back_up(site, 100)
     assert (latest_scores(site), alarms(site)) == ({111}, {False})
 
