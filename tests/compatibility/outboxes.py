@@ -49,3 +49,4 @@ def record(tree, target):
         arguments = f"http://127.0.0.1:{free_port()}", target / name, json.dumps(ENTRIES)
         environment = os.environ | {"PYTHONPATH": str(client)}
         subprocess.run([*command, *arguments], cwd=folder, env=environment, check=True)
+    (target / "python-outbox-lock").unlink(missing_ok=True)  # it holds no data

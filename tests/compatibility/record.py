@@ -13,6 +13,7 @@ from tests.compatibility import (
     interface,
     outboxes,
     record_archive,
+    record_chains,
     record_counters,
     record_prizes,
 )
@@ -69,6 +70,8 @@ def main(name, source_tree):
         record_archive.record(tree, target)
     if (tree / "agent/backups/timelines.py").exists():
         record_counters.record(tree, target)
+    if (tree / "agent/backups/chains.py").exists():
+        record_chains.record(tree, target)
     with (
         tempfile.TemporaryDirectory() as folder,
         Agent(Path(folder), "eu", history.TUESDAY, tree) as eu,

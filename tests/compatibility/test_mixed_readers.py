@@ -24,7 +24,10 @@ async def redis_url(tmp_path):
 
 @pytest.mark.parametrize(
     ("agent_release", "reader_release"),
-    [("b6e4c489", "current"), ("1380ced5", "current"), ("current", "1380ced5")],
+    [
+        *((release, "current") for release in ("b6e4c489", "1380ced5", "c8f97a8e")),
+        *(("current", release) for release in ("1380ced5", "c8f97a8e")),
+    ],
 )
 def test_reader_ranks_a_decaying_trend_and_writes(
     agent_release, reader_release, releases, redis_url, tmp_path

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.skipif(TSC is None, reason="OLDEST_TSC is not set")
 INDEX = "client/typescript/dist/tallyring.d.ts"
 PREAMBLE = """
 import { Client, Refused } from "CLIENT";
-import type { Among, Correction, Entry, Page, Rank, ReadRequest, ReadResult } from "CLIENT";
+import type { Among, Correction, Entry, Outbox, Page, Rank, ReadRequest, ReadResult } from "CLIENT";
 declare const game: Client, request: ReadRequest, entry: Entry, fix: Correction, names: string[];
 const ann = { board: "xp", member: "ann" }, top = { board: "xp" };
 """
@@ -52,6 +52,16 @@ const pair: [Rank | Refused, Page | Refused] = await game.read([{ ...top, member
 await game.read([{ ...top, member: true }]);
 // @ts-expect-error: not an ID
 await game.read([{ ...top, members: [{}] }]);
+""",
+    "c8f97a8e": """
+declare const store: Outbox;
+const shared: Outbox = {
+  ...store,
+  numbersLike: async (like: Entry) => [like.member.length],
+  claimSending: async () => true,
+  releaseClaim: async () => {},
+};
+new Client("http://127.0.0.1:7401", { outbox: shared });
 """,
 }
 # Whether today's type has every field that a program could read, with a type that it expects.
