@@ -62,7 +62,7 @@ from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.exchange import ChunkLimits
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
-from agent.retention.vacuum import Schedule
+from agent.retention.rewrite_schedule import Schedule
 from agent.ring_clock import RingClock
 from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples

@@ -135,7 +135,7 @@ class KeepingSection:
 
     interval_s: float = 1.0
     clock_settle_s: float = 600.0
-    rewrite_every_s: float = 86_400.0
+    rewrite_every_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -430,13 +430,14 @@ def parse_listen(field_name: str, text: str) -> tuple[str, int]:
 
 def _check_positive(config: Config) -> None:
     names = "ring", "redis", "gossip", "projection", "repair", "keeping", "api", "backup", "archive"
+    may_be_zero = "late_ms_max", "player_reads_per_s", "rewrite_every_s"
     for section_name in names:
         section = getattr(config, section_name)
         for setting in fields(section):
             value = getattr(section, setting.name)
             if type(value) not in (int, float) or setting.name == "port":
                 continue
-            if setting.name in ("late_ms_max", "player_reads_per_s") and value == 0:
+            if value == 0 and setting.name in may_be_zero:
                 continue
             if not 0 < value < inf:  # neither does "not a number" pass
                 raise ConfigError(

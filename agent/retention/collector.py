@@ -29,7 +29,8 @@ from agent.retention.cutoff import Cutoff
 from agent.retention.due import DueWork, SharedExpiry, find_due, removal
 from agent.retention.eraser import Eraser
 from agent.retention.heard_time import HeardTime
-from agent.retention.vacuum import Schedule, Vacuum
+from agent.retention.rewrite_schedule import Schedule
+from agent.retention.vacuum import Vacuum
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable
-from typing import NamedTuple, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
 
 import structlog
 
@@ -22,6 +22,7 @@ from agent.entry import rfc3339
 from agent.errors import StoreError
 from agent.pace import rest_after
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
+from agent.retention.rewrite_schedule import Schedule, rest_end_ms, turn_ms
 from agent.retention.waits import Wait, Waits
 from agent.store import rewrite
 from agent.store.async_store import AsyncStore
@@ -37,22 +38,6 @@ COPIES = 2  # VACUUM writes the used pages to a temporary file, and again to the
 READY_MS = 60_000  # allowed from `complete` until every agent has dropped the name and can rewrite
 REWRITE_MS = 3_600_000  # allowed from a slot until the end of its rewrite, with retries
 REMEDY = "check the write load, and the space for the data directory and SQLITE_TMPDIR"
-
-
-class Schedule(NamedTuple):
-    """Spreads the rewrites of a ring's agents, and of each agent's shards, over an interval."""
-
-    every_s: float
-    now_ms: Callable[[], int]
-    shard: int = 0
-    shards: int = 1
-
-    def slot_ms(self, agent: str, ring: Iterable[str], after_ms: int) -> int:
-        """The first time from `after_ms` on at which an agent may rewrite this shard."""
-        agents, every_ms = sorted({agent, *ring}), math.ceil(self.every_s * 1_000)
-        position = agents.index(agent) * self.shards + self.shard
-        offset_ms = every_ms * position // (len(agents) * self.shards)
-        return after_ms + (offset_ms - after_ms) % every_ms
 
 
 class Vacuum:
@@ -97,6 +82,10 @@ class Vacuum:
     def _due_ms(self) -> int:
         return Checkpoint.REWRITE_DUE.of(self._queue.state)
 
+    @property
+    def _rested_ms(self) -> int:
+        return Checkpoint.REWRITE_RESTED.of(self._queue.state)
+
     async def run(self) -> NoReturn:
         """Rewrite until cancelled."""
         await self._loop.run()
@@ -138,8 +127,11 @@ class Vacuum:
         ready_ms = (complete_ms or self._schedule.now_ms()) + READY_MS
         if not await self.is_large():
             return ready_ms
-        ring = self._queue.state.ring.names()
-        return max(self._schedule.slot_ms(agent, ring, ready_ms) for agent in agents) + REWRITE_MS
+        ring, size = self._queue.state.ring.names(), await self._used_bytes()
+        # A peer may have just begun a rewrite for earlier erasures.
+        rested_ms = max(self._rested_ms, rest_end_ms(ready_ms, turn_ms(size)))
+        slots = (self._schedule.slot_ms(each, ring, ready_ms, size, rested_ms) for each in agents)
+        return max(slots) + REWRITE_MS
 
     def overdue(self) -> list[Wait]:
         """The wait to report, if a scheduled rewrite has missed its deadline."""
@@ -172,13 +164,14 @@ class Vacuum:
             await self._store_due(0)
 
     async def _is_due(self) -> bool:
-        if await self.is_large():
+        size, now = await self._used_bytes(), asyncio.get_running_loop().time()
+        if size > rewrite.LARGE_BYTES:
             state, now_ms = self._queue.state, self._schedule.now_ms()
-            slot_ms = self._schedule.slot_ms(state.agent, state.ring.names(), now_ms)
+            ring = state.ring.names()
+            slot_ms = self._schedule.slot_ms(state.agent, ring, now_ms, size, self._rested_ms)
             await self._store_due(min(self._due_ms or slot_ms, slot_ms))
-            if now_ms < self._due_ms:
-                return False
-        now = asyncio.get_running_loop().time()
+            if not self._is_requested:  # a delay would move it into another agent's turn
+                return now_ms >= self._due_ms and now >= self._rested_at
         self._delayed_until = self._delayed_until or now + DELAY_S
         return now >= self._rested_at and (not self._has_more or now >= self._delayed_until)
 
@@ -199,11 +192,14 @@ class Vacuum:
         self.waits.clear("disk")
         log = logger.info if size > rewrite.LARGE_BYTES else logger.debug
         log("rewrite_started", bytes=size)
-        needed, self._is_requested = self.needed, False
+        needed, self._is_requested, began_ms = self.needed, False, self._schedule.now_ms()
         is_empty = await self._async_store.vacuum()
         log("rewrite_finished")
         self._rewritten, self._delayed_until = min(needed, self.needed), None  # see `restart`
         self._record_checkpoint(is_empty)
+        if size > rewrite.LARGE_BYTES:
+            rested_ms = rest_end_ms(began_ms, max(0, self._schedule.now_ms() - began_ms))
+            await self._queue.submit(SetCheckpoints({Checkpoint.REWRITE_RESTED: rested_ms}))
 
     def _record_checkpoint(self, is_empty: bool) -> None:
         if is_empty:

@@ -65,7 +65,7 @@ def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> N
 def purge(api: Api) -> None:
     """Rewrite the agent's databases now, so that no file keeps an erased name.
 
-    Otherwise a large database waits for its daily rewrite. This covers all erasures so far, but
+    Otherwise a large database can wait for up to a day. This covers all erasures so far, but
     only one agent: repeat it in each region, one at a time.
     """
     answer = api.send("POST", "/v1/purge")

@@ -95,6 +95,18 @@ async def test_killing_the_agent_during_a_rewrite_loses_nothing(tmp_path, monkey
         assert acknowledged <= score <= acknowledged + uncertain
 
 
+async def test_one_erasure_is_purged_without_a_setting_or_a_command():
+    async with LocalRing(["eu"], settings=SETTINGS) as ring, aiohttp.ClientSession() as http:
+        agent = ring["eu"]
+        await define(http, ring, SUM)
+        await add(http, agent, NAME, 1)
+        await make_large(ring)
+        await Cli(agent).says("erase", NAME)
+        await eventually(partial(is_purged, http, agent, NAME), poll_s=0.1)
+        assert agent.log.read_text().count("rewrite_finished") == 1
+        assert NAME.encode() not in bytes_of(files_of(agent))
+
+
 @pytest.mark.timeout(300)
 async def test_purge_command_rewrites_every_shard_before_its_slot():
     settings = {

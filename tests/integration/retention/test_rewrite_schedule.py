@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from datetime import datetime
+from itertools import pairwise
 from threading import Event
 from types import SimpleNamespace
 
@@ -12,7 +13,7 @@ import pytest
 from agent.replica.checkpoints import Checkpoint
 from agent.replica.moderation import Erase
 from agent.retention import vacuum
-from agent.retention.vacuum import Schedule
+from agent.retention.rewrite_schedule import Schedule
 from agent.service.admin.alarms import raised
 from agent.service.erasures import receipt_of
 from agent.store.sqlite import SqliteStore
@@ -24,6 +25,7 @@ pytestmark = pytest.mark.virtual_time
 
 NAME, OTHER = "the-name-of-somebody-9f31", "another-name-77c2"
 HOUR_MS = 3_600_000
+SIZE, TURN_MS = 70_000_000, 8_000
 
 
 @pytest.fixture
@@ -42,16 +44,16 @@ def rewrites(monkeypatch):
 
 @pytest.fixture
 def clock(monkeypatch):
-    """Makes every database follow the schedule, by a clock that is an hour past a's slot."""
-    clock = SimpleNamespace(ms=NOON + 13 * HOUR_MS)
+    """Makes every database follow a daily schedule, by a clock that is an hour past a's slot."""
+    clock = SimpleNamespace(ms=NOON + 13 * HOUR_MS, every_s=86_400)
 
-    async def is_large(_self):
-        return True
+    async def used_bytes(_self):
+        return SIZE
 
-    monkeypatch.setattr(vacuum.Vacuum, "is_large", is_large)
+    monkeypatch.setattr(vacuum.Vacuum, "_used_bytes", used_bytes)
     monkeypatch.setattr(
         "agent.assembly.Schedule",
-        lambda every_s, _now_ms, *shard: Schedule(every_s, lambda: clock.ms, *shard),
+        lambda _every_s, _now_ms, *shard: Schedule(clock.every_s, lambda: clock.ms, *shard),
     )
     return clock
 
@@ -76,12 +78,67 @@ def due_ms(agent):
 
 def test_every_shard_of_every_agent_has_its_own_slot():
     slots = [
-        Schedule(86_400, int, shard, 4).slot_ms(agent, ["us", "eu", "ap"], 10 * DAY)
+        Schedule(86_400, int, shard, 4).slot_ms(agent, ["us", "eu", "ap"], 10 * DAY, SIZE)
         for agent in ("ap", "eu", "us")
         for shard in range(4)
     ]
     assert slots == [10 * DAY + 2 * HOUR_MS * number for number in range(12)]
-    assert Schedule(86_400, int).slot_ms("eu", [], 10 * DAY + 1) == 11 * DAY
+    assert Schedule(86_400, int).slot_ms("eu", [], 10 * DAY + 1, SIZE) == 11 * DAY
+
+
+@pytest.mark.parametrize(
+    ("size", "turn_ms"), [(SIZE, TURN_MS), (10**9, 64_000), (10**12, DAY // 6)]
+)
+def test_default_turns_fit_the_size_although_it_differs_between_regions(size, turn_ms):
+    sizes = {"ap": size, "eu": size + size // 50, "us": size - size // 50}
+    slots = sorted(
+        Schedule(0, int, shard, 2).slot_ms(agent, sizes, NOON, sizes[agent])
+        for agent in sizes
+        for shard in range(2)
+    )
+    assert 0 <= slots[0] - NOON < turn_ms
+    assert {later - earlier for earlier, later in pairwise(slots)} == {turn_ms}
+
+
+def test_regions_that_round_their_size_differently_never_start_together():
+    sizes = {"eu": 2**27, "us": 2**27 + 1}
+    slots = {
+        (Schedule(0, int).slot_ms(agent, sizes, NOON + 1_000 * second, sizes[agent]), agent)
+        for agent in sizes
+        for second in range(300)
+    }
+    assert min(later[0] - earlier[0] for earlier, later in pairwise(sorted(slots))) > 2_000
+
+
+@pytest.mark.parametrize(("rewrite_ms", "rested_ms"), [(3_000, 300_000), (HOUR_MS, DAY - TURN_MS)])
+async def test_default_rewrites_take_1_percent_of_the_time_but_are_at_least_daily(
+    tmp_path, rewrites, clock, rewrite_ms, rested_ms
+):
+    def take_time():
+        clock.ms += rewrite_ms
+
+    clock.every_s, rewrites.before = 0, take_time
+    async with ring_of(tmp_path, ("a",)) as ring:
+        await erase(a := ring.agents["a"], NAME)
+        await eventually(lambda: due_ms(a))
+        assert 0 < due_ms(a) - clock.ms <= TURN_MS
+        clock.ms = began_ms = due_ms(a)
+        await until(a, NAME, "purged")
+        await ring.idle()
+        await ring.stop("a")
+
+        await erase(a := await ring.start("a"), OTHER)
+        await ring.advance(2 * vacuum.DELAY_S)
+        assert rewrites.agents == ["a"]
+        assert rested_ms <= due_ms(a) - began_ms <= rested_ms + TURN_MS
+        assert due_ms(a) < await a.collector.eraser.vacuum.deadline_ms(["a"], clock.ms)
+        clock.ms = due_ms(a)
+        await until(a, OTHER, "purged")
+        assert rewrites.agents == ["a", "a"]
+
+
+def test_a_rest_that_a_wrong_clock_has_dated_ends_within_a_day():
+    assert Schedule(0, int).slot_ms("eu", ["us"], NOON, SIZE, NOON + 400 * DAY) < NOON + DAY
 
 
 async def test_small_database_is_rewritten_once_after_the_name_is_dropped(tmp_path, rewrites):
