@@ -282,6 +282,10 @@ class StoreError(TallyringError):
     """The agent's files can't be used: foreign, newer or damaged, or the disk fails."""
 
 
+class AccessDenied(StoreError):
+    """The bucket's policy or the folder's permissions forbid a request to the backup store."""
+
+
 class DamagedCell(StoreError):
     """A cell does not fit its fingerprint: it was edited, or the disk decays.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from io import BytesIO
 from pathlib import Path
 from typing import IO
@@ -12,7 +12,7 @@ from typing import IO
 from agent.backups.folder_store import FolderStore
 from agent.backups.object_store import ObjectStore, Stored
 from agent.config import S3, backup_location
-from agent.errors import StoreError
+from agent.errors import AccessDenied, StoreError
 
 DELETES_AT_ONCE = 32
 
@@ -64,14 +64,16 @@ class Bucket:
     def delete_unfinished(self, prefix: str, before_ms: int) -> None:
         """Delete what interrupted writes left in a folder. On S3, a lifecycle rule does that."""
         if isinstance(self._store, FolderStore):
-            self._store.delete_unfinished(prefix, before_ms)
+            with suppress(PermissionError):  # then this agent has written nothing there
+                self._store.delete_unfinished(prefix, before_ms)
 
     @contextmanager
     def _errors(self, action: str) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            raise StoreError(f"{self.url}: cannot {action}: {error.strerror or error}") from None
+            kind = AccessDenied if isinstance(error, PermissionError) else StoreError
+            raise kind(f"{self.url}: cannot {action}: {error.strerror or error}") from None
 
 
 def _s3_store(url: str) -> ObjectStore:

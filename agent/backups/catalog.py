@@ -28,7 +28,7 @@ from agent.backups.object_store import Stored
 from agent.backups.piece_format import read_piece
 from agent.config import NAME
 from agent.entry import rfc3339
-from agent.errors import StoreError
+from agent.errors import AccessDenied, StoreError
 from agent.store.backup_format import AsOf
 from agent.store.lists.folder import FILE_NAME
 
@@ -157,6 +157,7 @@ class Manifest(msgspec.Struct, frozen=True):
     """What belongs to a part. `sha256` is that of its `.backup` object; empty for a piece.
 
     `version` is that of the agent. Older versions neither write nor read it, `lineage` or `as_of`.
+    `starts_chain` tells whether pieces continue a full copy; versions before 0.8.0 omit it.
     """
 
     format: int
@@ -165,6 +166,7 @@ class Manifest(msgspec.Struct, frozen=True):
     lineage: Lineage | None = None
     as_of: AsOf | None = None
     version: str | None = None
+    starts_chain: bool = False
 
 
 class Scheduled(NamedTuple):
@@ -282,7 +284,13 @@ def ring_objects(bucket: Bucket, ring: str | None) -> dict[str, Stored]:
     """
     objects = bucket.objects(ring) if ring and NAME.fullmatch(ring) else {}
     failures = []
-    for folder in () if objects else filter(NAME.fullmatch, bucket.folders()):
+    try:
+        folders = [] if objects else bucket.folders()
+    except AccessDenied as error:
+        if ring:
+            return objects
+        raise AccessDenied(f"{error}; if only one ring is allowed, name it with --ring") from None
+    for folder in filter(NAME.fullmatch, folders):
         try:
             objects |= bucket.objects(folder)
         except StoreError as error:

@@ -18,7 +18,17 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Chain, Part, Scheduled, finished_parts, list_chains, list_pieces
+from agent.backups.catalog import (
+    Chain,
+    Part,
+    Scheduled,
+    finished_parts,
+    list_chains,
+    list_pieces,
+    read_manifest,
+)
+from agent.errors import AccessDenied, StoreError
+from agent.limits import TIME_MS_MAX
 
 READERS = 16  # concurrent requests
 CACHED_CHAINS = 128
@@ -47,8 +57,34 @@ class Chains:
     @cached_property
     def all(self) -> list[Chain]:
         """By region, shard and agent, oldest first."""
-        regions = sorted({(part.ring, part.region) for part in self._copies})
-        return [chain for each in regions for chain in sorted(list_chains(self._bucket, *each))]
+        self.check_access(TIME_MS_MAX)
+        return self._listing[0]
+
+    @cached_property
+    def _listing(self) -> tuple[list[Chain], dict[tuple[str, str], AccessDenied]]:
+        chains, denied = [], {}
+        for place in sorted({part[:2] for part in self._copies}):
+            try:
+                chains += sorted(list_chains(self._bucket, *place))
+            except AccessDenied as error:
+                denied[place] = error
+        return chains, denied
+
+    def check_access(self, at_ms: int) -> list[str]:
+        """Require access to a region's chains only if its last full copy up to a time started one.
+
+        Returns:
+            A warning for each denied region where that is unknown.
+        """
+        warnings = []
+        for place, error in self._listing[1].items():
+            copies = [it for it in self._copies if it[:2] == place and it.taken_ms <= at_ms]
+            starts_chain = bool(copies) and _starts_chain(self._bucket, copies[-1])
+            if starts_chain:
+                raise AccessDenied(f"{error}; continuous backups need access to that folder")
+            if starts_chain is None:
+                warnings.append(f"{error}; any continuous backups there are ignored")
+        return warnings
 
     def copy_of(self, point: Part) -> Part | None:
         """The full copy that a point continues; None if it is missing."""
@@ -127,6 +163,15 @@ class Chains:
         later = chains[chains.index(earlier.chain) if earlier else 0 :]
         pieces = (piece for chain in later for piece in self.pieces(chain))
         return next((it for it in pieces if it.copy_ms and it.scheduled_ms >= at_ms), None)
+
+
+def _starts_chain(bucket: Bucket, copy: Part) -> bool | None:
+    """None if the manifest is unreadable, or from 0.7.0, which had chains but did not note them."""
+    try:
+        manifest = read_manifest(bucket, copy)
+    except StoreError:
+        return None
+    return None if manifest.version == "0.7.0" else manifest.starts_chain
 
 
 def _combine(parts: Iterable[Part]) -> list[Scheduled]:

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Part, finished_parts, list_chains, list_pieces
+from agent.backups.catalog import Part, finished_parts, list_pieces
+from agent.backups.chains import Chains
 from agent.backups.lineage import lineage_of
 from agent.backups.object_store import Stored
 from agent.limits import CLOCK_OFF_MS
@@ -34,7 +35,7 @@ def delete_misdated(
         return 0
     chains = [
         list_pieces(bucket, chain)
-        for chain in list_chains(bucket, newest.ring, newest.region)
+        for chain in Chains(bucket, objects).all
         if chain.series == newest.chain.series and chain.started_ms > newest.taken_ms
     ]
     ends = [*copies, *(pieces[-1] for pieces in chains if pieces)]

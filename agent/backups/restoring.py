@@ -18,6 +18,7 @@ from agent.backups.timelines import Decision, Restore, write_restore
 from agent.config import Config
 from agent.entry import rfc3339
 from agent.errors import StoreError
+from agent.limits import TIME_MS_MAX
 from agent.replica.exchange import VersionVector, vv_join
 from agent.shards import ShardId, ring_name
 from agent.store.backup import RESTORE_NOTE, Adopted, adopt
@@ -67,6 +68,8 @@ def choose_backup(
     history = History(bucket, keys)
     backups = select(bucket.url, history.around(at_ms), ring, region)
     newest = choose(bucket.url, backups, at_ms)[region]
+    for warning in history.chains.check_access(TIME_MS_MAX if at_ms is None else at_ms):
+        warn(warning)
     if at_ms is not None and history.chains.all and newest.scheduled_ms < at_ms - GAP_WARNING_MS:
         warn(f"not every shard has an upload between {rfc3339(newest.scheduled_ms)} and that time")
     if (restore := history.abandoned_by(newest)) is None:

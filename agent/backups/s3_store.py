@@ -138,7 +138,9 @@ def _errors() -> Iterator[None]:
     try:
         yield
     except (BaseError, OSError, ValueError) as error:
-        raise OSError(_reason(error)) from None
+        # The library has no type for a denied listing.
+        kind = PermissionError if "403 Forbidden" in str(error) else OSError
+        raise kind(_reason(error)) from None
 
 
 def _reason(error: Exception) -> str:

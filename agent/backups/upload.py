@@ -175,10 +175,13 @@ class Upload:
             remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
         lineage = msgspec.structs.replace(self._task.lineage, writes=writes)
-        manifest = Manifest(FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"))
+        starts_chain = self._task.copies == "always"
+        manifest = Manifest(
+            FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"), starts_chain
+        )
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
         misdated_ms = delete_misdated(self._bucket, keys, part, writes)
-        if self._task.copies == "always" or misdated_ms:
+        if starts_chain or misdated_ms:
             self._report(Report(part.taken_ms, is_own_copy=True, misdated_ms=misdated_ms))
 
     def _upload_lists(self, keys: Collection[str], previous: Part | None) -> list[ListFile]:

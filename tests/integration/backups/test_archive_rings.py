@@ -356,13 +356,13 @@ async def test_the_gap_of_an_agent_that_never_uploaded_outlasts_it(tmp_path, sha
 
 async def test_results_in_s3_expire_and_stay_reported_as_expired(tmp_path):
     first_day = -1_000  # the store's clock is real, and nothing expires ahead of it
-    with s3_server(tmp_path) as url:
-        async with running(f"{url}/game", day=first_day, keep="7d") as game:
+    with s3_server(tmp_path, "_archive") as url:
+        async with running(url, day=first_day, keep="7d") as game:
             for day in (1, 2):
                 await game.send("eu", "POST", path("counters", "visits"), {"by": day})
                 await game.uploaded(days=first_day + day)
             assert await game.find("counters", "visits", "add") == [(1,), (2,)]
-            bucket = Bucket(f"{url}/game")
+            bucket = Bucket(url)
             assert all(key.startswith("local/") for key in ring_objects(bucket, None))
             await game.set_clock(at(days=first_day + 7, hours=1))
             await eventually(lambda: len(bucket.objects("_archive/local/counters")), equals=1)

@@ -17,7 +17,7 @@ from redis.asyncio import Redis
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups, finished_parts
 from agent.backups.s3_store import PART_BYTES
-from agent.errors import StoreError
+from agent.errors import AccessDenied, StoreError
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
@@ -35,7 +35,13 @@ from tests.integration.fixtures.local_ring_rig import (
 )
 from tests.integration.fixtures.projection_rig import valkey
 from tests.integration.fixtures.regions_rig import at
-from tests.integration.fixtures.s3 import KEY_ID, SECRET, s3, s3_environment  # noqa: F401
+from tests.integration.fixtures.s3 import (
+    KEY_ID,
+    RING_ONLY_KEY_ID,
+    SECRET,
+    s3,  # noqa: F401
+    s3_environment,
+)
 from tests.integration.shards.test_several_machines import BOARD, divided_regions
 from tests.unit.documents import fences, page, sections
 from tests.waiting import eventually
@@ -91,8 +97,8 @@ async def run(script, folder):
             assert await shell.wait() == 0, line
 
 
-async def test_a_region_on_two_machines_is_restored_from_s3(s3, tmp_path):  # noqa: F811
-    url, cli = f"{s3}/sharded", Cli()
+async def test_a_region_on_two_machines_is_restored_from_s3(s3, tmp_path, monkeypatch):  # noqa: F811
+    url, cli = s3, Cli()
     final = f"{BOARD}/windows/day:{at()[:10]}/final"
     async with divided_regions(tmp_path, "eu") as machines:
         ring = machines.ring
@@ -131,9 +137,23 @@ async def test_a_region_on_two_machines_is_restored_from_s3(s3, tmp_path):  # no
         _, shown = await machines.ask("eu-2", "GET", f"{BOARD}/entries")
         assert {row["score"] for row in shown["entries"]} == {7}
 
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", RING_ONLY_KEY_ID)
+        assert "--ring" in await cli.fails("backups", "list", url)
+        assert await cli.answers("backups", "list", url, "--ring", "local") == {"backups": [listed]}
+        await ring.stop("eu-1")
+        await cli.says(*restore)
+
+
+@pytest.mark.parametrize("folder", ["_journal/local", "_archive/local", "other-ring"])
+def test_the_s3_server_enforces_the_policy(s3, folder):  # noqa: F811
+    with pytest.raises(AccessDenied):
+        Bucket(s3).folders(folder)
+    with pytest.raises(AccessDenied):
+        Bucket(s3).write(f"{folder}/key", b"x")
+
 
 def test_s3_transfers_an_object_of_several_parts(s3, tmp_path):  # noqa: F811
-    bucket, content = Bucket(f"{s3}/large"), os.urandom(PART_BYTES + 1_000)
+    bucket, content = Bucket(f"{s3}/local/large"), os.urandom(PART_BYTES + 1_000)
     (tmp_path / "file").write_bytes(content)
     with (tmp_path / "file").open("rb") as file:
         bucket.write("a/b", file)

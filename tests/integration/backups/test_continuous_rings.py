@@ -30,7 +30,7 @@ from tests.integration.fixtures.local_ring_rig import (
     show,
 )
 from tests.integration.fixtures.regions_rig import at
-from tests.integration.fixtures.s3 import s3  # noqa: F401
+from tests.integration.fixtures.s3 import s3_server
 from tests.waiting import eventually
 
 CONTINUOUS = {"continuous": True, "upload_every": "1s", "full_every": "14d", "restore": "latest"}
@@ -74,8 +74,14 @@ def lose_disk(ring, name):
     shutil.rmtree(ring[name].data_dir)
 
 
-async def test_a_disk_that_is_lost_under_load_loses_only_the_last_writes(s3):  # noqa: F811
-    url, acknowledged = f"{s3}/continuous", 0
+@pytest.fixture
+def s3(tmp_path):
+    with s3_server(tmp_path, "_journal") as url:
+        yield url
+
+
+async def test_a_disk_that_is_lost_under_load_loses_only_the_last_writes(s3):
+    url, acknowledged = s3, 0
     async with running("eu", backup={"to": url} | CONTINUOUS) as (ring, session):
         agent = ring["eu"]
         await define(session, ring, SUM)

@@ -356,7 +356,8 @@ async def test_backup_values_reach_only_the_agents(new_namespace):
 
 async def test_a_region_is_restored_after_losing_every_volume(new_namespace, cleanup, tmp_path):
     network, namespace = Network(), new_namespace("restore")
-    url = cleanup.enter_context(s3_server(tmp_path))  # the pods inherit its loopback settings
+    # The pods inherit its loopback settings.
+    url = cleanup.enter_context(s3_server(tmp_path, ring="production"))
     network.hosts[BUCKET] = BUCKET
     install(
         namespace, shards=2, backup={"to": url, "every": "3s"}, settings=SETTINGS, **AGENTS_ALONE
