@@ -16,7 +16,7 @@ from agent.config import EMBEDDED, Config, load
 from agent.gossip.ring_secret import read_secrets
 from agent.node import prepare, run_agent, warn_of_agent_settings
 from agent.processes import CANNOT_START, ENDS, Child, Processes
-from agent.ranks.embedded import EmbeddedValkey
+from agent.ranks.embedded import EmbeddedValkey, as_agent
 from agent.shards import config_of
 from agent.store.lock import locked
 from agent.store.migration_room import check_room
@@ -84,7 +84,7 @@ def _serve_ranks(config: Config, told: int | None) -> None:
             asyncio.get_running_loop().add_signal_handler(number, ended.set)
         await server.start()
         if told is not None:
-            os.write(told, server.url.encode())
+            os.write(told, as_agent(server.url).encode())
             os.close(told)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(server.run())

@@ -29,6 +29,7 @@ AFTER_TIMEOUT_S = 1.0  # the time limit of a command that follows a timeout
 BLOCKED_RETRY_S = 60.0  # until a rejected optional command is tried again
 CONNECTION_S = 5.0  # then a new one is made, which takes about a millisecond
 # Everything that an agent sends, directly or from its scripts; valid from Redis 6.2 on.
+# Operators have granted exactly this, so no existing feature may need more.
 ACL_RULES = (
     "~lb:* ~ct:* ~tr:* -@all +eval +evalsha +get +mget +set +hgetall +hmget +hset +exists +unlink"
     " +rename +scan +pexpire +persist +pttl +zadd +zrem +zcard +zcount +zscore +zmscore +zrange"

@@ -3,6 +3,9 @@
 It stores nothing on disk, because the projector refills an empty server. On Linux the kernel
 kills the server when the agent dies. On other systems the next agent identifies an orphaned server
 by its port and folder, and shuts it down.
+
+The agent logs in with the ACL that the manual gives for an external server, so whatever works here
+also works there. The default user is unrestricted.
 """
 
 from __future__ import annotations
@@ -25,13 +28,14 @@ import structlog
 from redis.exceptions import RedisError
 
 from agent.errors import ConfigError, words_of
-from agent.ranks.client import RankClient
+from agent.ranks.client import ACL_RULES, RankClient
 
 logger = structlog.get_logger()
 
 SERVERS = ("valkey-server", "redis-server")
 VERSION_MIN = (6, 2)  # the first with ZMSCORE and ZRANDMEMBER
 HOST = "127.0.0.1"
+USER = "agent"
 PASSWORD_BYTES = 24
 START_S = 10.0  # startup timeout
 STOP_S = 5.0
@@ -94,6 +98,18 @@ def version_of(binary: str) -> tuple[int, int]:
     return (int(match[1]), int(match[2])) if match else (0, 0)
 
 
+def agent_user(password: str = "") -> list[str]:
+    """The arguments of the server's `user` setting for `USER`. Without a password, any is valid."""
+    return [USER, "on", f">{password}" if password else "nopass", *ACL_RULES.split()]
+
+
+def as_agent(url: str) -> str:
+    """Log in as `USER`, unless the URL of a server with that user already names another."""
+    if "@" in url:
+        return url.replace("://:", f"://{USER}:", 1)
+    return url.replace("://", f"://{USER}:any@", 1)
+
+
 class EmbeddedValkey:
     """One server on 127.0.0.1; its port stays the same while the agent runs.
 
@@ -118,7 +134,7 @@ class EmbeddedValkey:
 
     @property
     def url(self) -> str:
-        """The URL of the server, with its password; only after `start`."""
+        """The URL for the default user, with its password; only after `start`."""
         return self._url(self.port)
 
     def _url(self, port: int) -> str:
@@ -228,6 +244,7 @@ class EmbeddedValkey:
         assert process.stdin is not None
         if self._password:  # from standard input, because every process can read the command line
             process.stdin.write(f"requirepass {self._password}\n".encode())
+        process.stdin.write(f"user {' '.join(agent_user(self._password))}\n".encode())
         process.stdin.close()
         if await self._wait_until_ready(process):
             return True

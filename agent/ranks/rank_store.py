@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from agent.config import EMBEDDED, Config
 from agent.ranks.client import READ_CONNECTIONS_MAX, WRITE_CONNECTIONS_MAX, RankClient
-from agent.ranks.embedded import EmbeddedValkey
+from agent.ranks.embedded import EmbeddedValkey, as_agent
 from agent.ranks.url_options import check_url
 
 
@@ -46,7 +46,7 @@ class RankStore:
             guarded = config.auth.tokens_file is not None
             embedded = EmbeddedValkey(config.agent.data_dir, config.redis.port, guarded=guarded)
             await embedded.start()
-            url = embedded.url
+            url = as_agent(embedded.url)
         check_url(url)
         replica = config.redis.read == "replica"
         return cls(url, config.redis.timeout_s, embedded, config.served[0], replica=replica)

@@ -20,7 +20,7 @@ local stride = #KEYS / shard_count
 local set_keys = {}
 for i = 0, shard_count - 1 do
   local at = i * stride
-  local is_weighted = has_weights and call('HGET', KEYS[at + META], 'weights')
+  local is_weighted = has_weights and call('HMGET', KEYS[at + META], 'weights')[1]
   set_keys[i + 1] = KEYS[at + (is_weighted and stride or SET)]
 end
 

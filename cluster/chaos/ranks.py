@@ -15,7 +15,7 @@ from typing import Any
 from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
-from agent.ranks.embedded import server_binary
+from agent.ranks.embedded import agent_user, server_binary
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Proxy
 
@@ -122,7 +122,7 @@ class RankServer:
             "loglevel": "warning",
             "logfile": str(self._folder / "valkey.log"),
         }
-        line = [server_binary()]
+        line = [server_binary(), "--user", *agent_user()]
         for name, value in settings.items():
             line += (f"--{name}", value)
         process = subprocess.Popen(  # noqa: ASYNC220 -- a fork, not a wait

@@ -277,6 +277,7 @@ class LocalAgent:
             lines += [f"{name} = {json.dumps(value)}" for name, value in fields.items()]
             lines.append("")
         draft = self.config.with_suffix(".new")
+        draft.touch(0o600)  # an agent warns of a readable file with a Redis login
         draft.write_text("\n".join(lines))
         draft.replace(self.config)
 

@@ -13,7 +13,7 @@ from typing import Any
 from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
-from agent.ranks.embedded import server_binary
+from agent.ranks.embedded import agent_user, server_binary
 from agent.ranks.keys import TAGS
 from agent.ranks.primary import SLOTS, Finder, Servers
 from cluster.local_ring.agent import free_port
@@ -35,7 +35,7 @@ class Server:
 
     @property
     def url(self) -> str:
-        """For `redis.url`."""
+        """For the unrestricted default user; `as_agent` gives the one with the manual's ACL."""
         return f"redis://127.0.0.1:{self.port}"
 
     async def ask(self, *command: str | int) -> Any:
@@ -80,6 +80,8 @@ async def start_server(
     port = port or free_port()
     line = [await asyncio.to_thread(server_binary), *options, "--port", str(port)]
     line += ["--bind", "127.0.0.1", "--dir", str(folder), "--logfile", "log"]
+    if "--sentinel" not in options:
+        line += ["--user", *agent_user()]
     process = await asyncio.create_subprocess_exec(*line)
     redis = await stack.enter_async_context(Redis(port=port, protocol=2))
 

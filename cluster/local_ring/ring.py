@@ -29,6 +29,7 @@ from typing import Any, Self
 import aiohttp
 
 from agent.errors import StoreError
+from agent.ranks.embedded import as_agent
 from agent.store.lock import locked
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import (
@@ -58,7 +59,7 @@ class LocalRing:
         names: the agents' names, which are their regions too.
         folder: where everything is kept; a temporary folder, removed at the end, by default.
         links: put a proxy in front of each agent.
-        redis_urls: by name, a Redis to use instead of an embedded Valkey.
+        redis_urls: by name, a server from `rank_servers` to use instead of an embedded Valkey.
         settings: more settings for every agent: {"section": {"field": value}}.
         ports: by name, the port to take if it is free or from `free_port`; its Valkey's is ten
             above.
@@ -158,7 +159,7 @@ class LocalRing:
             "gossip": {"source_address": agent.source},
         }
         if agent.name in self._redis_urls:
-            settings["redis"] = {"url": agent.redis_url}
+            settings["redis"] = {"url": as_agent(agent.redis_url)}
         else:
             port = int(agent.redis_url.rpartition(":")[2].partition("/")[0])
             settings["redis"] = {"url": "embedded", "port": port}

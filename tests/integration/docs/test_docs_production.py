@@ -18,6 +18,7 @@ import aiohttp
 import pytest
 from tallyring import Client, Refused
 
+from agent.ranks.embedded import as_agent
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
@@ -150,7 +151,9 @@ async def renew_certificates(layout, nginx):
 
 async def move_to_another_redis(layout, redis):
     (recipe,) = scripts("docs/operations/redis.md", "Move to another Redis")
-    edit, ready, *steps = layout.local(re.sub(r'rediss://[^"]+', redis.url, recipe)).splitlines()
+    edit, ready, *steps = layout.local(
+        re.sub(r'rediss://[^"]+', as_agent(redis.url), recipe)
+    ).splitlines()
     agent, reader = layout.ports["eu", "7401"], layout.ports["eu", "7501"]
     score = partial(layout.field, reader, ANN, "score")
 
@@ -212,7 +215,7 @@ async def test_go_to_production(proxy, tmp_path):
             for name in ("ring.secret", "tokens.toml", "ca.pem", f"{region}.pem", f"{region}.key"):
                 shutil.copy(ring / name, folder)
             own = re.sub(r'(= "(?:https://)?)eu\b', rf"\g<1>{region}", config)
-            own = re.sub(r'rediss://[^"]+', redis.url, own)
+            own = re.sub(r'rediss://[^"]+', as_agent(redis.url), own)
             (folder / "agent.toml").write_text(layout.local(own, region))
             for unit in layout.commands:
                 await layout.start(unit, region)

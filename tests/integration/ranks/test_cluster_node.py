@@ -8,6 +8,7 @@ import pytest_asyncio
 from tallyring import AsyncClient
 from tallyring.redis import AsyncReader
 
+from agent.ranks.embedded import USER
 from agent.ranks.keys import Keys
 from agent.ranks.primary import SLOTS
 from cluster.local_ring.agent import free_port
@@ -80,7 +81,7 @@ async def test_a_persistent_read_failure_is_reported_and_clears_without_reads(re
     async def alarms():
         return (await get(f"{agent.url}/v1/ring"))[1]["alarms"]
 
-    await server.ask("ACL", "SETUSER", "default", "-zrevrank")  # pages and projection still work
+    await server.ask("ACL", "SETUSER", USER, "-zrevrank")  # pages and projection still work
     try:
         assert (await get(member))[1]["code"] == "rank_store_down"
         await eventually(readiness, equals=503)
@@ -92,7 +93,7 @@ async def test_a_persistent_read_failure_is_reported_and_clears_without_reads(re
         assert "cannot read ranks" in alarm
         assert "ACL" in alarm
     finally:
-        await server.ask("ACL", "SETUSER", "default", "+zrevrank")
+        await server.ask("ACL", "SETUSER", USER, "+zrevrank")
     await eventually(readiness, equals=200)
     await eventually(alarms, equals=[])
     log = agent.log.read_text()

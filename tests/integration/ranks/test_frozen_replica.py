@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import aiohttp
 import pytest
 
+from agent.ranks.embedded import as_agent
 from agent.ranks.rank_store import RankStore
 from agent.ranks.replica_health import ReplicaHealth
 from cluster.local_ring.rank_servers import KINDS, RankServers, start_server
@@ -35,7 +36,7 @@ async def standalone(folder):
 
 @asynccontextmanager
 async def watched(url, shards=1):
-    store = RankStore(url, NEVER_S, None, replica=True)
+    store = RankStore(as_agent(url), NEVER_S, None, replica=True)
     health = ReplicaHealth(store.replica, range(shards))
     async with AsyncExitStack() as stack:
         stack.push_async_callback(store.close)

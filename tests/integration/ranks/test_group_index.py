@@ -12,7 +12,7 @@ from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.ranks import reads
-from agent.ranks.client import ACL_RULES
+from agent.ranks.embedded import USER
 from agent.ranks.group_index import index_keys, sort_key
 from agent.ranks.group_ranks import group_sizes, selection_of
 from agent.repair.redis_compare import WindowComparer, compare_keys
@@ -226,10 +226,8 @@ async def test_the_scrubber_repairs_the_index(agent, fault):
         await shows(agent, {"country:DE": {"ann": 1}})
 
 
-@pytest.mark.parametrize("denied", ["", "-hdel"])
-async def test_a_minimal_or_older_acl_does_not_stop_the_projection(agent, denied):
-    rules = f"{ACL_RULES} {denied}".split()
-    await agent.redis.execute_command("ACL", "SETUSER", "default", "resetkeys", *rules)
+async def test_an_older_acl_does_not_stop_the_projection(agent):
+    await agent.redis.execute_command("ACL", "SETUSER", USER, "-hdel")
     agent.define("b", rule="sum", groups=(COUNTRY,))
     async with agent.projecting():
         add(agent, "ann", country="DE")

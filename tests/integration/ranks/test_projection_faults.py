@@ -22,7 +22,7 @@ from agent.projection.status import Phase
 from agent.ranks import client as client_module
 from agent.ranks import embedded
 from agent.ranks.client import RankClient, explain
-from agent.ranks.embedded import EmbeddedValkey, server_binary
+from agent.ranks.embedded import USER, EmbeddedValkey, server_binary
 from agent.ranks.identity_marker import read_identity_marker, write_identity_marker
 from agent.ranks.keys import Keys
 from agent.replica.entries import Write
@@ -243,11 +243,11 @@ async def test_a_replica_says_what_to_do_and_heals(agent: Rig) -> None:
     scores = agent.fill(50)
     async with agent.projecting():
         await agent.projected("points")
-        await agent.client.command("REPLICAOF", "127.0.0.1", "1")
+        await agent.redis.execute_command("REPLICAOF", "127.0.0.1", "1")
         agent.add("points", {"more": 1})
         await down_with(agent, "promote it")
         assert "more" not in await agent.scores("points")
-        await agent.client.command("REPLICAOF", "NO", "ONE")
+        await agent.redis.execute_command("REPLICAOF", "NO", "ONE")
         await agent.serving(scores | {"more": 1})
     assert agent.projector.status().counts.rebuilds == 1
 
@@ -258,15 +258,15 @@ async def test_a_wrong_password_says_what_to_do_and_heals(
     scores = agent.fill(50)
     async with agent.projecting():
         await agent.projected("points")
-        await agent.redis.config_set("requirepass", "secret")
-        admin = RankClient(server.url.replace("//", "//:secret@"), 5.0, 1)
+        admin = RankClient(server.url, 5.0, 1)
+        await admin.command("ACL", "SETUSER", USER, ">secret")
         await admin.command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
         agent.add("points", {"more": 1})
         await down_with(agent, "password in redis.url")
         with pytest.raises(Unavailable) as refused:
             await agent.page("points")
         assert refused.value.code == "rank_store_down"
-        await admin.command("CONFIG", "SET", "requirepass", "")
+        await admin.command("ACL", "SETUSER", USER, "nopass")
         await agent.serving(scores | {"more": 1})
         await admin.close()
 

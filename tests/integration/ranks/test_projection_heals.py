@@ -14,13 +14,13 @@ from random import Random
 from typing import Any
 
 import pytest
-from redis.exceptions import RedisError
+from redis.exceptions import AuthenticationError, NoPermissionError, RedisError
 
 from agent.config import AuthSection
 from agent.errors import Unavailable
 from agent.projection.status import Phase
 from agent.ranks.client import RankClient
-from agent.ranks.embedded import EmbeddedValkey
+from agent.ranks.embedded import USER, EmbeddedValkey
 from agent.ranks.keys import Keys
 from agent.ranks.rank_store import RankStore
 from tests.integration.fixtures.projection_rig import Rig, config_of, rig
@@ -164,7 +164,7 @@ async def test_a_failover_that_lost_the_newest_writes_heals(agent: Rig) -> None:
     scores = fill(agent, 300)
     async with agent.projecting():
         await agent.projected("points")
-    dumps = {key: await agent.client.command("DUMP", key) for key in await agent.redis.keys("*")}
+    dumps = {key: await agent.redis.dump(key) for key in await agent.redis.keys("*")}
     async with agent.projecting():
         agent.add("points", {"player-000003": 10, "late": 1})
         agent.define("newer", rule="sum")
@@ -288,6 +288,8 @@ async def test_with_tokens_the_embedded_server_has_a_password_of_its_own(tmp_pat
         try:
             assert store.embedded is not None
             assert await store.reads.command("PING")
+            with pytest.raises(NoPermissionError):
+                await store.writes.command("FLUSHALL")
             stranger = RankClient(f"redis://127.0.0.1:{store.embedded.port}/0", 5.0, 1)
             if tokens_file is None:
                 assert not file.exists()
@@ -297,6 +299,8 @@ async def test_with_tokens_the_embedded_server_has_a_password_of_its_own(tmp_pat
                 assert file.stat().st_mode & 0o777 == 0o600
                 with pytest.raises(RedisError, match="uthentication"):
                     await stranger.command("PING")
+                with pytest.raises(AuthenticationError):
+                    await stranger.command("AUTH", USER, "any")
                 if sys.platform == "linux":
                     line = Path(f"/proc/{store.embedded.pid}/cmdline")
                     assert passwords[-1].encode() not in await asyncio.to_thread(line.read_bytes)

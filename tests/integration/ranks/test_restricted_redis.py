@@ -10,7 +10,6 @@ from redis.asyncio import Redis
 from redis.exceptions import NoPermissionError
 
 from agent.boards.windows.spec import WindowSpec
-from agent.ranks.client import ACL_RULES
 from agent.ranks.identity_marker import read_identity_marker
 from agent.ranks.outliers import read_outliers
 from agent.ranks.primary import Servers
@@ -75,9 +74,7 @@ async def test_the_recommended_acl_suffices_and_protects_other_data(tmp_path, sc
             servers = [server]
         else:
             servers = (await stack.enter_async_context(KINDS["cluster"](tmp_path / "c"))).servers
-        for server in servers:
-            await server.ask("ACL", "SETUSER", "tallyring", "on", ">pw", *ACL_RULES.split())
-        url = f"{scheme}://tallyring:pw@127.0.0.1:{server.port}/{db}"
+        url = f"{scheme}://127.0.0.1:{servers[-1].port}/{db}"
         async with rig(tmp_path / "eu", url, replica=True, clock=clock) as agent:
             await use_everything(agent)
             for server in servers:

@@ -12,6 +12,7 @@ import pytest
 
 from agent.errors import Unavailable
 from agent.ranks.client import ACL_RULES, RankClient
+from agent.ranks.embedded import as_agent
 from agent.ranks.estimates import CHECK_MAX_S, CHECK_S, READS_MIN, EstimatingRanks
 from agent.ranks.histogram import EXACT_RANKS
 from agent.ranks.keys import Claim, Keys, Watermark, meta_of
@@ -43,7 +44,7 @@ class Region:
         self.redis, self.now_s, self.batch, self.scores = self.client(url), 0.0, 0, {}
 
     def client(self, url):
-        client = RankClient(url, 30.0, 4)
+        client = RankClient(as_agent(url), 30.0, 4)
         self.stack.push_async_callback(client.close)
         return client
 
