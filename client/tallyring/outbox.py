@@ -174,7 +174,9 @@ def _connect(path: Path | None) -> sqlite3.Connection:
     while True:
         try:
             with ExitStack() as on_error:
-                database = sqlite3.connect(path or ":memory:", LOCKED_S, check_same_thread=False)
+                database = sqlite3.connect(
+                    path or ":memory:", timeout=LOCKED_S, check_same_thread=False
+                )
                 on_error.callback(database.close)
                 if path is not None and not _is_outbox(database, path):
                     raise TallyringError(
