@@ -26,7 +26,7 @@ from tallyring.errors import (
     UnknownBoard,
     Unreachable,
 )
-from tallyring.outbox import ENTRIES_MAX, Outbox
+from tallyring.outbox import Outbox
 from tallyring.tally import Tally
 
 BATCH = 1_000
@@ -202,20 +202,29 @@ class Delivery:
                 await self._try_flush()
                 await self._give_up()
 
-    async def _give_up(self) -> None:
+    async def _end_loop(self) -> None:
+        """Flush, and call `on_refused` while the resources of the application's loop exist."""
+        async with self._ending:
+            if not self.is_closed:
+                await self._try_flush()
+                if self._has_timed_out and self._on_refused and not self._path:
+                    await self._give_up("event loop ended")
+                    self._has_timed_out = False  # the next loop's entries get their own attempt
+
+    async def _give_up(self, reason: str = "client closed") -> None:
         """Stop sending, and report the entries that exist only in memory."""
         with suppress(TallyringError):
             await self._queue_tallies()
         while self._sending is not None and not self._sending.done():
             self._sending.cancel()  # again if the HTTP library swallows the cancellation
             await asyncio.wait([self._sending], timeout=AGAIN_S)
+        # Take them in one step, before another thread's write can restart the sending.
+        rows = [] if self._path else await self._on_disk(self._outbox.take)
+        unsent = [entry for number, entry in rows if number not in self._done]
         await self._remove_done()
         self._progressed.set()
-        rows = [] if self._path else await self._on_disk(self._outbox.after, 0, ENTRIES_MAX)
-        if rows:
-            await self._on_disk(self._outbox.remove, [number for number, _ in rows])
-        for entry in [entry for _, entry in rows] + self.tally.take(closing=self.is_closed):
-            await self._hand_back(entry, Unreachable("client closed before the entry was sent"))
+        for entry in unsent + self.tally.take(closing=self.is_closed):
+            await self._hand_back(entry, Unreachable(f"{reason} before the entry was sent"))
 
     async def _queue_tallies_soon(self) -> None:
         await asyncio.sleep(TALLY_S)
@@ -318,16 +327,16 @@ class Delivery:
 
     async def _remove_done(self) -> None:
         """Remove what is done from the outbox; it stays noted where that fails."""
-        if not self._done:
+        if not (done := {*self._done}):
             return
         try:
-            await self._on_disk(self._outbox.remove, list(self._done))
+            await self._on_disk(self._outbox.remove, list(done))
         except TallyringError as error:
             _log.warning(
                 "cannot remove %s sent entries from the outbox: %s", len(self._done), error
             )
         else:
-            self._done.clear()
+            self._done -= done
 
     async def _is_refused(self, entry: Entry, error: Refused) -> bool:
         """Whether an entry was refused for good, and its caller knows."""
@@ -369,7 +378,8 @@ async def _watch(reference: weakref.ref[Delivery], is_shared: bool) -> None:
 async def _settle(reference: weakref.ref[Delivery]) -> None:
     """Flush without closing, because the program may use the client in another loop."""
     if (delivery := reference()) and delivery._is_started and not delivery.is_closed:
-        await delivery._background.run(delivery._try_flush())
+        delivery._application_loop = asyncio.get_running_loop()
+        await asyncio.shield(asyncio.wrap_future(delivery._background.submit(delivery._end_loop())))
 
 
 async def _run_on(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, T]) -> T:

@@ -96,6 +96,12 @@ class Outbox:
         with self._connected("written") as database:
             database.executemany("DELETE FROM entries WHERE number = ?", zip(numbers))
 
+    def take(self) -> list[tuple[int, Entry]]:
+        """Remove and return all entries, with their numbers."""
+        rows = self.after(0, ENTRIES_MAX)
+        self.remove([number for number, _ in rows])
+        return rows
+
     def claim(self) -> bool:
         """Become the sender until `release` or the end of the process, unless there is one."""
         with _files.lock, ExitStack() as on_error:

@@ -259,6 +259,37 @@ async def test_on_refused_is_called_at_exit():
     assert "got 5" in await run(sys.executable, "-c", f"{PYTHON}{script}\nblocking()", *arguments)
 
 
+async def test_unsent_entries_are_handed_back_before_the_loop_ends(api):
+    """The client stays open, and the next loop's entry is sent once the outage is over."""
+    script = """
+import socket
+resolve, refused, loops = socket.getaddrinfo, [], []
+def outage(*_):
+    raise socket.gaierror
+async def on_refused(entry, error):
+    refused.append((entry.add, type(error).__name__, asyncio.get_running_loop()))
+async def play(amounts):
+    loops.append(asyncio.get_running_loop())
+    await game.send_later(*(Entry("counters", name, add=amount) for amount in amounts))
+game = AsyncClient(url, on_refused=on_refused, **options)
+socket.getaddrinfo = outage
+asyncio.run(play(range(1, 11)))
+assert refused == [(amount, "Unreachable", loops[0]) for amount in range(1, 11)], refused
+socket.getaddrinfo = resolve
+async def recover():
+    while True:
+        with contextlib.suppress(Unreachable):
+            return await game.write(first)
+first = Entry("counters", name, add=100)
+asyncio.run(recover())
+asyncio.run(play([200]))
+"""
+    imports = "import contextlib; from tallyring import Unreachable"
+    name, url = uuid4().hex, api.url.replace("127.0.0.1", "localhost")
+    await run(sys.executable, "-c", PYTHON + imports + script, url, name, "", "3")
+    assert await counter(api, name) == 300
+
+
 @pytest.mark.skipif(not shutil.which("node"), reason="node is not installed")
 async def test_node_sends_its_last_tallies_or_logs_their_loss(api):
     node, name = ("node", "--input-type=module", "-e"), uuid4().hex
