@@ -40,6 +40,8 @@ class AsyncClient(
             can share it. Without it such writes raise, and `send_later` queues in memory.
         on_refused: called with each queued entry that is permanently rejected, and the error.
             The default logs it. A synchronous function runs in a thread.
+        on_late: called likewise with each queued entry that missed a closed window but counted in
+            others, and its Written. A warning is always logged. A failed call is not repeated.
         timeout_s: the deadline for one call, including retries.
         after_s: how long a rank read waits for its `after` write before returning with
             `includes_after=False`. Other reads wait for `timeout_s`, then raise TooStale.

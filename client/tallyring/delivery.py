@@ -41,6 +41,7 @@ T = TypeVar("T")
 Name = tuple[str, str, str | None]
 Row = tuple[int, Entry]
 OnRefused = Callable[[Entry, TallyringError], Awaitable[None] | None]
+OnLate = Callable[[Entry, Written], Awaitable[None] | None]
 Send = Callable[[Sequence[Entry]], Awaitable[Sequence[Written | Refused]]]
 
 _log = logging.getLogger("tallyring")
@@ -60,11 +61,13 @@ class Delivery:
         *,
         path: Path | None = None,
         on_refused: OnRefused | None = None,
+        on_late: OnLate | None = None,
         clock: Clock | None = None,
         timeout_s: float = 10.0,
     ) -> None:
         self._background, self._send, self._path = background, send, path
         self._on_refused, self._clock, self._timeout_s = on_refused, clock, timeout_s
+        self._on_late = on_late
         self._unknown_board = ""  # the last one that was logged
         self.tally = Tally(self._on_first_tally)
         self.is_closed = False
@@ -317,12 +320,23 @@ class Delivery:
         if not ready:
             return
         answers = await self._send([entry for _, entry in ready])
-        for (place, entry), answer in zip(ready, answers, strict=True):
-            if isinstance(answer, Written) or await self._is_refused(entry, answer):
-                self._done.add(place)
-                self._has_timed_out = False
-            else:
-                again.add(_name(entry))
+        outcomes = [(*row, answer) for row, answer in zip(ready, answers, strict=True)]
+        done = {place for place, _, answer in outcomes if isinstance(answer, Written)}
+        for _, entry, answer in outcomes:
+            if isinstance(answer, Written) and answer.late:
+                _log.warning("entry arrived too late for %s: %s", ", ".join(answer.late), entry)
+        try:
+            for place, entry, answer in outcomes:
+                if isinstance(answer, Written):
+                    if answer.late and self._on_late:
+                        await self._call("on_late", self._on_late, entry, answer)
+                elif await self._is_refused(entry, answer):
+                    done.add(place)
+                else:
+                    again.add(_name(entry))
+        finally:  # accepted entries are done even if `close` interrupts a callback
+            self._done |= done
+            self._has_timed_out &= not done
         await self._remove_done()
 
     async def _remove_done(self) -> None:
@@ -355,14 +369,20 @@ class Delivery:
         if self._on_refused is None:
             _log.error("entry dropped: %s: %s", error, entry)
             return True
+        return await self._call("on_refused", self._on_refused, entry, error)
+
+    async def _call(
+        self, name: str, callback: Callable[[Entry, T], object], entry: Entry, outcome: T
+    ) -> bool:
+        """Run one of the application's callbacks, and return whether it succeeded."""
         try:
-            if inspect.iscoroutinefunction(self._on_refused):
-                await _run_on(self._application_loop, self._on_refused(entry, error))
+            if inspect.iscoroutinefunction(callback):
+                await _run_on(self._application_loop, callback(entry, outcome))
             else:
-                call = partial(copy_context().run, self._on_refused, entry, error)
+                call = partial(copy_context().run, callback, entry, outcome)
                 await asyncio.get_running_loop().run_in_executor(self._background.callbacks, call)
-        except Exception:  # noqa: BLE001 -- of the caller's own function, which is called again
-            _log.exception("on_refused failed for %s", entry)
+        except Exception:  # noqa: BLE001 -- the application's code may raise anything
+            _log.exception("%s failed for %s", name, entry)
             return False
         return True
 

@@ -15,7 +15,7 @@ from typing import Any, Self
 from tallyring import process
 from tallyring.answers import Written
 from tallyring.background import Background
-from tallyring.delivery import Delivery, OnRefused
+from tallyring.delivery import Delivery, OnLate, OnRefused
 from tallyring.entry import Clock
 from tallyring.errors import TallyringError
 from tallyring.ids import Id, with_ids
@@ -36,6 +36,7 @@ class BaseClient:
         token: str | None = None,
         outbox: str | os.PathLike[str] | None = None,
         on_refused: OnRefused | None = None,
+        on_late: OnLate | None = None,
         timeout_s: float = 10.0,
         after_s: float = 2.0,
         tls: ssl.SSLContext | None = None,
@@ -60,6 +61,7 @@ class BaseClient:
             self._sender.send_queued,
             path=self._outbox,
             on_refused=on_refused,
+            on_late=on_late,
             clock=clock,
             timeout_s=timeout_s,
         )

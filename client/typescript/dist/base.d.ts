@@ -1,6 +1,6 @@
-// Made by `make typescript` from 22fd87b191566570
+// Made by `make typescript` from 6125f9b38d63c2bd
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
-import { Delivery, type OnRefused, type Outbox } from "./delivery.js";
+import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";
 import { type Id } from "./ids.js";
 import { Sender } from "./sender.js";
@@ -18,6 +18,8 @@ export type Settings = {
     outbox?: Outbox;
     /** By default the entry is logged. */
     onRefused?: OnRefused;
+    /** A warning is always logged. A failed call is not repeated. */
+    onLate?: OnLate;
     /**
      * If false, a write over its board's `rate` throws `rate_limited` at once, instead of waiting or
      * being queued. Entries that are already queued are still retried.

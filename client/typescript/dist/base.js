@@ -1,4 +1,4 @@
-// Made by `make typescript` from 22fd87b191566570
+// Made by `make typescript` from 6125f9b38d63c2bd
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
@@ -21,7 +21,7 @@ export class BaseClient {
         this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
         const send = (entries) => this.sender.sendQueued(entries);
-        this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused);
+        this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
         if (outbox)
             void this.delivery.start(); // an earlier process may have left entries
     }

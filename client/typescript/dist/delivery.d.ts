@@ -1,14 +1,19 @@
-// Made by `make typescript` from 249ac2c66a590a26
+// Made by `make typescript` from 326fc1acaaebfd54
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import { type Id, type WithIds } from "./ids.js";
+import type { Score, Written } from "./types.js";
 export declare const ENTRIES_MAX = 100000;
 export declare const NAMES_MAX = 10000;
 /** Called with each queued entry that is permanently rejected, and the error. */
 export type OnRefused = (entry: Entry, error: TallyringError) => void | Promise<void>;
+/** Called with each queued entry that missed the closed windows in `written.late`, but counted in others. */
+export type OnLate = (entry: Entry, written: Written<Score> & {
+    late: string[];
+}) => void | Promise<void>;
 /** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
 export interface Outbox {
     /** The number of queued entries. */
@@ -93,11 +98,12 @@ export declare class Tally {
 export declare class Delivery {
     #private;
     readonly outbox: Outbox;
-    readonly send: (entries: Entry[]) => Promise<(object | Refused)[]>;
+    readonly send: (entries: Entry[]) => Promise<(Written<Score> | Refused)[]>;
     readonly onRefused: OnRefused;
+    readonly onLate?: OnLate | undefined;
     readonly tally: Tally;
     closed: boolean;
-    constructor(outbox: Outbox, send: (entries: Entry[]) => Promise<(object | Refused)[]>, onRefused: OnRefused);
+    constructor(outbox: Outbox, send: (entries: Entry[]) => Promise<(Written<Score> | Refused)[]>, onRefused: OnRefused, onLate?: OnLate | undefined);
     /** Whether an entry has the board, member and actor of one that is queued. */
     wouldOvertake(entries: Entry[]): Promise<boolean>;
     /** Have entries sent. They are in the outbox once this resolves. */

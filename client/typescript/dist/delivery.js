@@ -1,4 +1,4 @@
-// Made by `make typescript` from 249ac2c66a590a26
+// Made by `make typescript` from 326fc1acaaebfd54
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -188,6 +188,7 @@ export class Delivery {
     outbox;
     send;
     onRefused;
+    onLate;
     tally = new Tally(() => this.#tallyLater(), () => this.closed);
     closed = false;
     #running;
@@ -196,10 +197,11 @@ export class Delivery {
     #flushes = []; // each waits for the entries up to `last`
     #timer;
     #watch;
-    constructor(outbox, send, onRefused) {
+    constructor(outbox, send, onRefused, onLate) {
         this.outbox = outbox;
         this.send = send;
         this.onRefused = onRefused;
+        this.onLate = onLate;
         if (!outbox.claimSending)
             return;
         this.#watch = setInterval(() => void this.start(), AGAIN_MS); // other processes may leave entries
@@ -265,6 +267,7 @@ export class Delivery {
         this.closed = true; // what is being sent now is not waited for
         clearTimeout(this.#timer);
         clearInterval(this.#watch);
+        await this.#removeDone(); // a slow callback may have delayed that
         const rest = this.tally.take();
         if (!keeps)
             rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
@@ -370,11 +373,32 @@ export class Delivery {
         if (!ready.length)
             return;
         const answers = await this.send(ready.map(([, entry]) => entry));
+        const late = [];
+        for (const [index, [number, entry]] of ready.entries()) {
+            const answer = answers[index];
+            if (answer instanceof Refused)
+                continue;
+            this.#done.add(number);
+            if (!answer.late?.length)
+                continue;
+            console.warn(`entry arrived too late for ${answer.late.join(", ")}:`, entry);
+            late.push([entry, { ...answer, late: answer.late }]);
+        }
+        for (const [entry, written] of late) {
+            try {
+                await this.onLate?.(entry, written);
+            }
+            catch (failure) {
+                console.error("onLate failed:", failure);
+            }
+        }
         if (this.closed)
             return; // `close` has handed them back, or left them to the next process
         for (const [index, [number, entry]] of ready.entries()) {
             const answer = answers[index];
-            if (!(answer instanceof Refused) || (await this.#isRefused(entry, answer)))
+            if (!(answer instanceof Refused))
+                continue;
+            if (await this.#isRefused(entry, answer))
                 this.#done.add(number);
             else
                 again.add(nameOf(entry));

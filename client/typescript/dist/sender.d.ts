@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2dc20b9701fa7065
+// Made by `make typescript` from eba720c5104df35f
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
 import { type Transport } from "./transport.js";
@@ -28,6 +28,6 @@ export declare class Sender {
     /** Send the pending entries until none is left, or throw why that failed. */
     send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void>;
     /** Send entries from the outbox. Each is accepted or rejected independently. */
-    sendQueued(entries: Entry[]): Promise<(object | Refused)[]>;
+    sendQueued(entries: Entry[]): Promise<(Schemas["EntryAnswer"] | Refused)[]>;
 }
 export {};

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2dc20b9701fa7065
+// Made by `make typescript` from eba720c5104df35f
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, passes, refusal } from "./errors.js";
 import { nowMs } from "./regions.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c96adca8416e3aa8
+// Made by `make typescript` from da01983529572e5b
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -13,7 +13,7 @@ export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Retracted } from "./corrections.js";
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counters.js";
 export type { PeriodScore, Periods } from "./counters.js";
-export type { OnRefused, Outbox, Tally } from "./delivery.js";
+export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";

@@ -1,5 +1,5 @@
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
-import { Delivery, type OnRefused, type Outbox, VolatileOutbox } from "./delivery.js";
+import { Delivery, type OnLate, type OnRefused, type Outbox, VolatileOutbox } from "./delivery.js";
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import type { Fetch } from "./http.js";
 import { type Id, withIds } from "./ids.js";
@@ -20,6 +20,8 @@ export type Settings = {
   outbox?: Outbox;
   /** By default the entry is logged. */
   onRefused?: OnRefused;
+  /** A warning is always logged. A failed call is not repeated. */
+  onLate?: OnLate;
   /**
    * If false, a write over its board's `rate` throws `rate_limited` at once, instead of waiting or
    * being queued. Entries that are already queued are still retried.
@@ -45,7 +47,7 @@ export class BaseClient {
     this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
     const send = (entries: Entry[]) => this.sender.sendQueued(entries);
-    this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused);
+    this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
     if (outbox) void this.delivery.start(); // an earlier process may have left entries
   }
 

@@ -5,6 +5,7 @@
 import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
 import { type Id, type WithIds, toId, withIds } from "./ids.js";
 import { nowMs } from "./regions.js";
+import type { Score, Written } from "./types.js";
 
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
@@ -17,6 +18,9 @@ const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
 
 /** Called with each queued entry that is permanently rejected, and the error. */
 export type OnRefused = (entry: Entry, error: TallyringError) => void | Promise<void>;
+
+/** Called with each queued entry that missed the closed windows in `written.late`, but counted in others. */
+export type OnLate = (entry: Entry, written: Written<Score> & { late: string[] }) => void | Promise<void>;
 
 /** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
 export interface Outbox {
@@ -228,8 +232,9 @@ export class Delivery {
 
   constructor(
     readonly outbox: Outbox,
-    readonly send: (entries: Entry[]) => Promise<(object | Refused)[]>,
+    readonly send: (entries: Entry[]) => Promise<(Written<Score> | Refused)[]>,
     readonly onRefused: OnRefused,
+    readonly onLate?: OnLate,
   ) {
     if (!outbox.claimSending) return;
     this.#watch = setInterval(() => void this.start(), AGAIN_MS); // other processes may leave entries
@@ -293,6 +298,7 @@ export class Delivery {
     this.closed = true; // what is being sent now is not waited for
     clearTimeout(this.#timer);
     clearInterval(this.#watch);
+    await this.#removeDone(); // a slow callback may have delayed that
     const rest = this.tally.take();
     if (!keeps) rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
     for (const entry of rest)
@@ -388,11 +394,27 @@ export class Delivery {
     const ready = part.filter(([, entry]) => entry.actor == null || !again.has(nameOf(entry)));
     if (!ready.length) return;
     const answers = await this.send(ready.map(([, entry]) => entry));
+    const late: Parameters<OnLate>[] = [];
+    for (const [index, [number, entry]] of ready.entries()) {
+      const answer = answers[index]!;
+      if (answer instanceof Refused) continue;
+      this.#done.add(number);
+      if (!answer.late?.length) continue;
+      console.warn(`entry arrived too late for ${answer.late.join(", ")}:`, entry);
+      late.push([entry, { ...answer, late: answer.late }]);
+    }
+    for (const [entry, written] of late) {
+      try {
+        await this.onLate?.(entry, written);
+      } catch (failure) {
+        console.error("onLate failed:", failure);
+      }
+    }
     if (this.closed) return; // `close` has handed them back, or left them to the next process
     for (const [index, [number, entry]] of ready.entries()) {
       const answer = answers[index];
-      if (!(answer instanceof Refused) || (await this.#isRefused(entry, answer)))
-        this.#done.add(number);
+      if (!(answer instanceof Refused)) continue;
+      if (await this.#isRefused(entry, answer)) this.#done.add(number);
       else again.add(nameOf(entry));
     }
     await this.#removeDone();

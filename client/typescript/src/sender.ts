@@ -89,7 +89,7 @@ export class Sender {
   }
 
   /** Send entries from the outbox. Each is accepted or rejected independently. */
-  async sendQueued(entries: Entry[]): Promise<(object | Refused)[]> {
+  async sendQueued(entries: Entry[]): Promise<(Schemas["EntryAnswer"] | Refused)[]> {
     const documents = entries.map((entry) => this.#document(entry));
     const options = { body: { entries: documents }, query: { partial: "true" } };
     try {

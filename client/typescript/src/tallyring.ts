@@ -13,7 +13,7 @@ export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Retracted } from "./corrections.js";
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counters.js";
 export type { PeriodScore, Periods } from "./counters.js";
-export type { OnRefused, Outbox, Tally } from "./delivery.js";
+export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
