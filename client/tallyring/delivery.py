@@ -28,6 +28,7 @@ from tallyring.errors import (
 )
 from tallyring.outbox import Outbox
 from tallyring.tally import Tally
+from tallyring.transport import Guard
 
 BATCH = 1_000
 TALLY_S = 1.0
@@ -42,7 +43,7 @@ Name = tuple[str, str, str | None]
 Row = tuple[int, Entry]
 OnRefused = Callable[[Entry, TallyringError], Awaitable[None] | None]
 OnLate = Callable[[Entry, Written], Awaitable[None] | None]
-Send = Callable[[Sequence[Entry]], Awaitable[Sequence[Written | Refused]]]
+Send = Callable[[Sequence[Entry], Guard], Awaitable[Sequence[Written | Refused]]]
 
 _log = logging.getLogger("tallyring")
 
@@ -319,7 +320,7 @@ class Delivery:
         ready = [row for row in part if row[1].actor is None or _name(row[1]) not in again]
         if not ready:
             return
-        answers = await self._send([entry for _, entry in ready])
+        answers = await self._send([entry for _, entry in ready], self._require_claim)
         outcomes = [(*row, answer) for row, answer in zip(ready, answers, strict=True)]
         done = {place for place, _, answer in outcomes if isinstance(answer, Written)}
         for _, entry, answer in outcomes:
@@ -338,6 +339,11 @@ class Delivery:
             self._done |= done
             self._has_timed_out &= not done
         await self._remove_done()
+
+    async def _require_claim(self) -> None:
+        """The next sender may have delivered these entries, and later ones that they would undo."""
+        if not await self._on_disk(self._outbox.renew):
+            raise TallyringError("this process stalled, and another took over the outbox")
 
     async def _remove_done(self) -> None:
         """Remove what is done from the outbox; it stays noted where that fails."""
@@ -389,8 +395,10 @@ class Delivery:
 
 async def _watch(reference: weakref.ref[Delivery], is_shared: bool) -> None:
     """Send what other processes leave in the file, without keeping an unused client alive."""
-    while is_shared and (delivery := reference()) and not delivery._is_finished:
-        await delivery._wake()
+    while is_shared and (delivery := reference()) and not delivery.is_closed:
+        delivery._background.disk.submit(delivery._outbox.renew)
+        if not delivery._is_finished:
+            await delivery._wake()
         del delivery
         await asyncio.sleep(AGAIN_S)
 

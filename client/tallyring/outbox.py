@@ -13,6 +13,7 @@ from weakref import WeakSet
 from tallyring import process
 from tallyring.entry import Entry
 from tallyring.errors import OutboxFull, TallyringError
+from tallyring.sender_lock import SenderLock, is_busy
 
 ENTRIES_MAX = 100_000
 LOCKED_S = 10.0  # the longest wait for other processes' transactions
@@ -43,7 +44,7 @@ class Outbox:
     def __init__(self, path: Path | None) -> None:
         self._path = path and path.absolute()
         self._database: sqlite3.Connection | None = None
-        self._claim: sqlite3.Connection | None = None
+        self._sender = SenderLock(Path(f"{self._path}-lock")) if path else None
         with self._connected():
             if path is not None:
                 _files.outboxes.add(self)
@@ -103,37 +104,31 @@ class Outbox:
         return rows
 
     def claim(self) -> bool:
-        """Become the sender until `release` or the end of the process, unless there is one."""
-        with _files.lock, ExitStack() as on_error:
-            if self._path is not None and self._claim is None:
-                # SQLite provides a portable file lock. The file stays empty.
-                lock = sqlite3.connect(f"{self._path}-lock", timeout=0, check_same_thread=False)
-                on_error.callback(lock.close)
-                try:
-                    lock.executescript("PRAGMA journal_mode = OFF; BEGIN IMMEDIATE")
-                except sqlite3.Error as error:
-                    if _is_busy(error):
-                        return False
-                    raise
-                on_error.pop_all()
-                self._claim = lock
-            return True
+        """Become the sender, unless there is one. Repeated calls replace one that is frozen."""
+        with self._connected() as database:
+            if self._sender is None or self._sender.acquire():
+                return True
+            if self._sender.is_frozen():
+                database.execute("BEGIN IMMEDIATE")  # one process evicts at a time
+                self._sender.evict()
+            return False
+
+    def renew(self) -> bool:
+        """Return whether this is still the sender, which must call this every second."""
+        with _files.lock:
+            return self._sender is None or self._sender.renew()
 
     def release(self) -> None:
         """Let another process send."""
         with _files.lock:
-            self._release()
+            if self._sender is not None:
+                self._sender.release()
 
     def close(self) -> None:
         """Close the file."""
         with _files.lock:
             self._disconnect()
-            self._release()
-
-    def _release(self) -> None:
-        if self._claim is not None:
-            self._claim.close()
-            self._claim = None
+        self.release()
 
     def _disconnect(self) -> None:
         if self._database is not None:
@@ -193,14 +188,10 @@ def _connect(path: Path | None) -> sqlite3.Connection:
                 return database
         except sqlite3.Error as error:
             # SQLite does not wait if several processes enable WAL at once.
-            if not _is_busy(error) or time.monotonic() > deadline:
-                hint = "; a client older than 0.7.0 may be using it" if _is_busy(error) else ""
+            if not is_busy(error) or time.monotonic() > deadline:
+                hint = "; a client older than 0.7.0 may be using it" if is_busy(error) else ""
                 raise TallyringError(f"cannot open outbox {path}: {error}{hint}") from error
             process.unpatched("time", "sleep")(0.01)
-
-
-def _is_busy(error: sqlite3.Error) -> bool:
-    return error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
 
 
 def _count(database: sqlite3.Connection) -> int:

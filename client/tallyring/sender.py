@@ -22,7 +22,7 @@ from tallyring.errors import (
     refusal,
 )
 from tallyring.regions import Call
-from tallyring.transport import Transport, path_of
+from tallyring.transport import Guard, Transport, path_of
 
 KEYLESS_S = 60.0  # how long to remember that a board rejects keys
 BOARDS_MAX = 10_000  # such boards that are remembered
@@ -123,16 +123,20 @@ class Sender:
             error.definite = all(each.get("definite", inferred) for each in problems)
             call.failed(call.region, error, monotonic())
 
-    async def send_queued(self, entries: Sequence[Entry]) -> list[Written | Refused]:
+    async def send_queued(self, entries: Sequence[Entry], guard: Guard) -> list[Written | Refused]:
         """Send entries from the outbox. Each is accepted or rejected independently."""
         body, query = {"entries": [*map(self._document, entries)]}, {"partial": "true"}
+        call = self._transport.call(self._timeout_s, writes=True)
         try:
-            response = await self._transport.request("POST", ENTRIES_PATH, body, query)
+            response = await self._transport.answer(
+                call, "POST", ENTRIES_PATH, body, query, guard=guard
+            )
         except (Malformed, TooLarge) as error:  # one entry can invalidate the whole request
             if len(entries) == 1:
                 return [error]
             half = len(entries) // 2
-            return await self.send_queued(entries[:half]) + await self.send_queued(entries[half:])
+            first = await self.send_queued(entries[:half], guard)
+            return first + await self.send_queued(entries[half:], guard)
         refused = {problem["index"]: refusal(problem) for problem in response.get("refused", ())}
         for index, problem in refused.items():
             if isinstance(problem, NoKeys) and self._drops_key(entries[index]):

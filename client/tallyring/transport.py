@@ -51,6 +51,7 @@ POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
 JSON_BODY = {"Content-Type": "application/json"}
 
 Query = Mapping[str, str | int | None]
+Guard = Callable[[], Awaitable[None]]  # runs before each attempt, and raises to prevent it
 
 
 class Transport:
@@ -173,6 +174,8 @@ class Transport:
         path: str,
         body: object = None,
         query: Query = MappingProxyType({}),
+        *,
+        guard: Guard | None = None,
     ) -> Any:
         """Try until there is an answer; returns its JSON."""
         # In ASCII, so that a name which is no valid Unicode is refused by the agent, as others are.
@@ -189,6 +192,8 @@ class Transport:
         while True:
             region, wait_s = call.next(monotonic())
             await asyncio.sleep(wait_s)
+            if guard is not None:
+                await guard()
             now = monotonic()
             left_s = call.left_s(now)
             try:

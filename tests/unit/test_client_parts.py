@@ -337,6 +337,42 @@ def test_an_outbox_keeps_its_entries_in_order_and_is_bounded(tmp_path: Path) -> 
     again.close()
 
 
+def test_a_sender_of_release_0_7_is_never_evicted(tmp_path, monkeypatch):
+    monkeypatch.setattr("tallyring.sender_lock.FROZEN_S", 0)
+    old_claim = "PRAGMA journal_mode = OFF; BEGIN IMMEDIATE"
+    with (
+        closing(Outbox(tmp_path / "outbox")) as new,
+        closing(sqlite3.connect(tmp_path / "outbox-lock", timeout=0)) as old,
+    ):
+        assert new.claim()
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            old.executescript(old_claim)
+        new.release()
+        old.executescript(old_claim)
+        assert [new.claim() for _ in range(3)] == [False] * 3
+        old.close()
+        assert new.claim()
+
+
+async def test_a_sender_renews_its_claim_while_it_waits_for_a_response(tmp_path):
+    renewals = set()
+
+    def renewal_count():
+        renewals.add((tmp_path / "outbox-lock").stat().st_mtime_ns)
+        return len(renewals)
+
+    async def send(_entries, _guard):
+        await eventually(renewal_count, equals=3)
+        return [Written(member="ann")]
+
+    background = Background()
+    sender = Delivery(background, send, path=tmp_path / "outbox", timeout_s=100)
+    await sender.put([Entry("b", "ann", add=1)])
+    await sender.close()
+    background.join()
+    assert len(renewals) == 3
+
+
 def test_an_outbox_on_a_full_disk_says_so(tmp_path: Path) -> None:
     file = tmp_path / "outbox"
     refuse(file, "INSERT")
@@ -352,7 +388,7 @@ async def delivery(refused: Sequence[Refused] = ()) -> AsyncIterator[tuple[Deliv
     """A delivery, and what it sends. The first entries are refused so, all others taken."""
     requests, left = Requests(), list(refused)
 
-    async def send(given: Sequence[Entry]) -> list[Written | Refused]:
+    async def send(given: Sequence[Entry], _guard: object) -> list[Written | Refused]:
         requests.append(list(given))
         return [left.pop(0) if left else Written(member=entry.member) for entry in given]
 

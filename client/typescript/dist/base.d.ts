@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6125f9b38d63c2bd
+// Made by `make typescript` from 1033891be73bf94f
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";

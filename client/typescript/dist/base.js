@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6125f9b38d63c2bd
+// Made by `make typescript` from 1033891be73bf94f
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
@@ -20,7 +20,7 @@ export class BaseClient {
         this.sender = new Sender(this.transport, given.retryRateLimited);
         this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
-        const send = (entries) => this.sender.sendQueued(entries);
+        const send = this.sender.sendQueued.bind(this.sender);
         this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
         if (outbox)
             void this.delivery.start(); // an earlier process may have left entries

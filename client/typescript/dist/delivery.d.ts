@@ -1,10 +1,11 @@
-// Made by `make typescript` from 326fc1acaaebfd54
+// Made by `make typescript` from 72108f02ec0c995e
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import { type Id, type WithIds } from "./ids.js";
+import type { Guard } from "./transport.js";
 import type { Score, Written } from "./types.js";
 export declare const ENTRIES_MAX = 100000;
 export declare const NAMES_MAX = 10000;
@@ -29,6 +30,8 @@ export interface Outbox {
     numbersLike?(entry: Entry): Promise<number[]>;
     /** If processes share the outbox: become its only sender until `releaseClaim`, unless there is one. */
     claimSending?(): Promise<boolean>;
+    /** False if another process has taken over the claim. Checked before each request. */
+    holdsClaim?(): Promise<boolean>;
     releaseClaim?(): Promise<void>;
 }
 /** An in-memory outbox. */
@@ -98,12 +101,12 @@ export declare class Tally {
 export declare class Delivery {
     #private;
     readonly outbox: Outbox;
-    readonly send: (entries: Entry[]) => Promise<(Written<Score> | Refused)[]>;
+    readonly send: (entries: Entry[], guard: Guard) => Promise<(Written<Score> | Refused)[]>;
     readonly onRefused: OnRefused;
     readonly onLate?: OnLate | undefined;
     readonly tally: Tally;
     closed: boolean;
-    constructor(outbox: Outbox, send: (entries: Entry[]) => Promise<(Written<Score> | Refused)[]>, onRefused: OnRefused, onLate?: OnLate | undefined);
+    constructor(outbox: Outbox, send: (entries: Entry[], guard: Guard) => Promise<(Written<Score> | Refused)[]>, onRefused: OnRefused, onLate?: OnLate | undefined);
     /** Whether an entry has the board, member and actor of one that is queued. */
     wouldOvertake(entries: Entry[]): Promise<boolean>;
     /** Have entries sent. They are in the outbox once this resolves. */

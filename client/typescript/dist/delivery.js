@@ -1,4 +1,4 @@
-// Made by `make typescript` from 326fc1acaaebfd54
+// Made by `make typescript` from 72108f02ec0c995e
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -372,7 +372,10 @@ export class Delivery {
         const ready = part.filter(([, entry]) => entry.actor == null || !again.has(nameOf(entry)));
         if (!ready.length)
             return;
-        const answers = await this.send(ready.map(([, entry]) => entry));
+        const answers = await this.send(ready.map(([, entry]) => entry), async () => {
+            if ((await this.outbox.holdsClaim?.()) === false)
+                throw new TallyringError("this process stalled, and another took over the outbox");
+        });
         const late = [];
         for (const [index, [number, entry]] of ready.entries()) {
             const answer = answers[index];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from db4346c3b5bb55f1
+// Made by `make typescript` from c55b2f5ee2a2b509
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /**
@@ -17,6 +17,7 @@ export declare class FileOutbox extends MemoryOutbox {
     put(entries: Entry[]): Promise<void>;
     remove(numbers: number[]): Promise<void>;
     claimSending(): Promise<boolean>;
+    holdsClaim(): Promise<boolean>;
     releaseClaim(): Promise<void>;
     close(): Promise<void>;
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from db4346c3b5bb55f1
+// Made by `make typescript` from c55b2f5ee2a2b509
 /// <reference types="node" />
 /** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
 import { open, readFile, rename, stat } from "node:fs/promises";
@@ -82,6 +82,9 @@ export class FileOutbox extends MemoryOutbox {
     }
     claimSending() {
         return this.#reading(() => this.#sending.tryAcquire());
+    }
+    holdsClaim() {
+        return this.#next(() => this.#sending.isHeld());
     }
     releaseClaim() {
         return this.#next(() => this.#sending.release());

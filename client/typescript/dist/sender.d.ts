@@ -1,7 +1,7 @@
-// Made by `make typescript` from eba720c5104df35f
+// Made by `make typescript` from 4f30809a8cbfacd9
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
-import { type Transport } from "./transport.js";
+import { type Guard, type Transport } from "./transport.js";
 import type { Schemas, Written } from "./types.js";
 type WriteAnswer = Schemas["WriteAnswer"];
 /** The result of a write of several entries. Pass it as `after` like any other write. */
@@ -28,6 +28,6 @@ export declare class Sender {
     /** Send the pending entries until none is left, or throw why that failed. */
     send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void>;
     /** Send entries from the outbox. Each is accepted or rejected independently. */
-    sendQueued(entries: Entry[]): Promise<(Schemas["EntryAnswer"] | Refused)[]>;
+    sendQueued(entries: Entry[], guard: Guard): Promise<(Schemas["EntryAnswer"] | Refused)[]>;
 }
 export {};

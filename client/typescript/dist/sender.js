@@ -1,4 +1,4 @@
-// Made by `make typescript` from eba720c5104df35f
+// Made by `make typescript` from 4f30809a8cbfacd9
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, passes, refusal } from "./errors.js";
 import { nowMs } from "./regions.js";
@@ -76,12 +76,12 @@ export class Sender {
         }
     }
     /** Send entries from the outbox. Each is accepted or rejected independently. */
-    async sendQueued(entries) {
+    async sendQueued(entries, guard) {
         const documents = entries.map((entry) => this.#document(entry));
         const options = { body: { entries: documents }, query: { partial: "true" } };
         try {
             const call = this.#transport.call({ writes: true });
-            const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
+            const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);
             const refused = new Map(answer.refused?.map((its) => [its.index, its]));
             return entries.map((entry, index) => {
                 const problem = refused.get(index);
@@ -98,8 +98,8 @@ export class Sender {
                 return [error]; // it would spoil the whole request
             const half = entries.length >> 1;
             return [
-                ...(await this.sendQueued(entries.slice(0, half))),
-                ...(await this.sendQueued(entries.slice(half))),
+                ...(await this.sendQueued(entries.slice(0, half), guard)),
+                ...(await this.sendQueued(entries.slice(half), guard)),
             ];
         }
     }

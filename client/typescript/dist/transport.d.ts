@@ -1,4 +1,4 @@
-// Made by `make typescript` from 43fb41aad63f9fc2
+// Made by `make typescript` from 48a7681891486e6c
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { Call } from "./regions.js";
@@ -15,6 +15,8 @@ export type Options = {
 /** Refusals that the write of `after` may change, once it arrives. */
 export declare const MAY_CHANGE: string[];
 export declare const READS_PATH = "/v1/ranks";
+/** Runs before each attempt, and throws to prevent it. */
+export type Guard = () => Promise<void>;
 type CallOptions = Options & {
     writes?: boolean;
     retryRateLimited?: boolean;
@@ -34,7 +36,7 @@ export declare class Transport {
     /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
     call(options?: CallOptions, first?: string): Call;
     /** Try until there is an answer; returns its JSON. */
-    answer(call: Call, method: string, where: string, options: Options): Promise<any>;
+    answer(call: Call, method: string, where: string, options: Options, guard?: Guard): Promise<any>;
     /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
     read({ after }: After, method: string, where: string, options: Options, ranks?: boolean): Promise<any>;
     /** Yield each `top` event of a live stream, once it includes `write` or `afterMs` has passed. */

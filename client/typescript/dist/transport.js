@@ -1,4 +1,4 @@
-// Made by `make typescript` from 43fb41aad63f9fc2
+// Made by `make typescript` from 48a7681891486e6c
 /** Requests and live streams, with retries and failover between regions. */
 import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -63,13 +63,14 @@ export class Transport {
         return Object.assign(call, { retryRateLimited });
     }
     /** Try until there is an answer; returns its JSON. */
-    async answer(call, method, where, options) {
+    async answer(call, method, where, options, guard) {
         const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
         const body = options.body === undefined ? null : JSON.stringify(options.body);
         const answerMs = options.query?.ack === "replicated" ? REPLICATED_MS : ANSWER_MS;
         const attempt = ({ url }, signal) => send(this.#fetch, url + where + search(options.query ?? {}), { method, headers, body, signal });
         for (;;) {
             const region = await call.next();
+            await guard?.();
             this.#checkOpen();
             let failure;
             let timedOut = false;

@@ -46,7 +46,7 @@ export class BaseClient {
     this.sender = new Sender(this.transport, given.retryRateLimited);
     this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
-    const send = (entries: Entry[]) => this.sender.sendQueued(entries);
+    const send = this.sender.sendQueued.bind(this.sender);
     this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
     if (outbox) void this.delivery.start(); // an earlier process may have left entries
   }

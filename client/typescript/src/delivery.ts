@@ -5,6 +5,7 @@
 import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
 import { type Id, type WithIds, toId, withIds } from "./ids.js";
 import { nowMs } from "./regions.js";
+import type { Guard } from "./transport.js";
 import type { Score, Written } from "./types.js";
 
 export const ENTRIES_MAX = 100_000;
@@ -37,6 +38,8 @@ export interface Outbox {
   numbersLike?(entry: Entry): Promise<number[]>;
   /** If processes share the outbox: become its only sender until `releaseClaim`, unless there is one. */
   claimSending?(): Promise<boolean>;
+  /** False if another process has taken over the claim. Checked before each request. */
+  holdsClaim?(): Promise<boolean>;
   releaseClaim?(): Promise<void>;
 }
 
@@ -232,7 +235,7 @@ export class Delivery {
 
   constructor(
     readonly outbox: Outbox,
-    readonly send: (entries: Entry[]) => Promise<(Written<Score> | Refused)[]>,
+    readonly send: (entries: Entry[], guard: Guard) => Promise<(Written<Score> | Refused)[]>,
     readonly onRefused: OnRefused,
     readonly onLate?: OnLate,
   ) {
@@ -393,7 +396,10 @@ export class Delivery {
   async #sendPart(part: [number, Entry][], again: Set<string>): Promise<void> {
     const ready = part.filter(([, entry]) => entry.actor == null || !again.has(nameOf(entry)));
     if (!ready.length) return;
-    const answers = await this.send(ready.map(([, entry]) => entry));
+    const answers = await this.send(ready.map(([, entry]) => entry), async () => {
+      if ((await this.outbox.holdsClaim?.()) === false)
+        throw new TallyringError("this process stalled, and another took over the outbox");
+    });
     const late: Parameters<OnLate>[] = [];
     for (const [index, [number, entry]] of ready.entries()) {
       const answer = answers[index]!;

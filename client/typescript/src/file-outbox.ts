@@ -89,6 +89,10 @@ export class FileOutbox extends MemoryOutbox {
     return this.#reading(() => this.#sending.tryAcquire());
   }
 
+  holdsClaim(): Promise<boolean> {
+    return this.#next(() => this.#sending.isHeld());
+  }
+
   releaseClaim(): Promise<void> {
     return this.#next(() => this.#sending.release());
   }

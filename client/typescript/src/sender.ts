@@ -1,7 +1,7 @@
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused, passes, refusal } from "./errors.js";
 import { type Call, nowMs } from "./regions.js";
-import { type Transport, path } from "./transport.js";
+import { type Guard, type Transport, path } from "./transport.js";
 import type { Schemas, Written } from "./types.js";
 
 type WriteAnswer = Schemas["WriteAnswer"];
@@ -89,12 +89,12 @@ export class Sender {
   }
 
   /** Send entries from the outbox. Each is accepted or rejected independently. */
-  async sendQueued(entries: Entry[]): Promise<(Schemas["EntryAnswer"] | Refused)[]> {
+  async sendQueued(entries: Entry[], guard: Guard): Promise<(Schemas["EntryAnswer"] | Refused)[]> {
     const documents = entries.map((entry) => this.#document(entry));
     const options = { body: { entries: documents }, query: { partial: "true" } };
     try {
       const call = this.#transport.call({ writes: true });
-      const answer: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
+      const answer: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);
       const refused = new Map(answer.refused?.map((its) => [its.index, its]));
       return entries.map((entry, index) => {
         const problem = refused.get(index);
@@ -108,8 +108,8 @@ export class Sender {
       if (entries.length === 1) return [error]; // it would spoil the whole request
       const half = entries.length >> 1;
       return [
-        ...(await this.sendQueued(entries.slice(0, half))),
-        ...(await this.sendQueued(entries.slice(half))),
+        ...(await this.sendQueued(entries.slice(0, half), guard)),
+        ...(await this.sendQueued(entries.slice(half), guard)),
       ];
     }
   }

@@ -27,6 +27,8 @@ export const READS_PATH = "/v1/ranks";
 const PLAYER = "Tallyring-Player";
 const JSON_BODY = { "Content-Type": "application/json" };
 
+/** Runs before each attempt, and throws to prevent it. */
+export type Guard = () => Promise<void>;
 type CallOptions = Options & { writes?: boolean; retryRateLimited?: boolean };
 type Attempt = (region: Region, signal: AbortSignal) => Promise<Response>;
 type Settings = {
@@ -88,7 +90,7 @@ export class Transport {
   }
 
   /** Try until there is an answer; returns its JSON. */
-  async answer(call: Call, method: string, where: string, options: Options): Promise<any> {
+  async answer(call: Call, method: string, where: string, options: Options, guard?: Guard): Promise<any> {
     const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
     const body = options.body === undefined ? null : JSON.stringify(options.body);
     const answerMs = options.query?.ack === "replicated" ? REPLICATED_MS : ANSWER_MS;
@@ -96,6 +98,7 @@ export class Transport {
       send(this.#fetch, url + where + search(options.query ?? {}), { method, headers, body, signal });
     for (;;) {
       const region = await call.next();
+      await guard?.();
       this.#checkOpen();
       let failure: TallyringError;
       let timedOut = false;

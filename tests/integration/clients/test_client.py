@@ -152,7 +152,8 @@ async def test_a_board_that_turns_into_a_trend_gets_no_key_any_more(api: Api) ->
     assert back == []
 
 
-async def test_a_like_waits_only_for_its_own_actor_in_any_worker(api, tmp_path):
+async def test_a_like_waits_only_for_its_own_actor_in_any_worker(api, tmp_path, monkeypatch):
+    monkeypatch.setattr("tallyring.sender_lock.FROZEN_S", 3600)  # `slow_sender` does not renew
     file = tmp_path / "outbox"
     async with AsyncClient(api.url, outbox=file) as one, AsyncClient(api.url, outbox=file) as two:
         await one.define("orderly", rule="distinct")
