@@ -26,7 +26,7 @@ from tallyring.errors import (
     UnknownBoard,
     Unreachable,
 )
-from tallyring.outbox import Outbox
+from tallyring.outbox import Inaccessible, Outbox
 from tallyring.tally import Tally
 from tallyring.transport import Guard
 
@@ -69,7 +69,7 @@ class Delivery:
         self._background, self._send, self._path = background, send, path
         self._on_refused, self._clock, self._timeout_s = on_refused, clock, timeout_s
         self._on_late = on_late
-        self._unknown_board = ""  # the last one that was logged
+        self._last_warning = ""
         self.tally = Tally(self._on_first_tally)
         self.is_closed = False
         self._after_fork()
@@ -107,6 +107,11 @@ class Delivery:
         ):
             self._main_loop = loop
             self._loop_end = process.at_loop_end(partial(_settle, weakref.ref(self)))
+
+    def open(self) -> None:
+        """Like `start`, but raise also if the file is inaccessible."""
+        self.start()
+        self._outbox.open()
 
     async def would_overtake(self, entries: Iterable[Entry]) -> bool:
         """Whether an entry has the board, member and actor of one that is queued."""
@@ -261,6 +266,9 @@ class Delivery:
             self._filled.clear()
             try:
                 pause_s = await self._send_if_claimed()
+            except Inaccessible as error:
+                self._warn_once(f"writes cannot be queued: {error}")
+                pause_s = None  # `_watch` tries again
             except Exception as error:  # noqa: BLE001 -- delivery must continue after any error
                 _log.warning("delivery failed; entries stay queued: %r", error)
                 pause_s = AGAIN_S
@@ -365,11 +373,14 @@ class Delivery:
         if isinstance(error, Unavailable):
             return False
         if isinstance(error, UnknownBoard) and arrives:
-            if entry.board != self._unknown_board:
-                self._unknown_board = entry.board
-                _log.warning("retrying for one minute in case the board is new: %s", error)
+            self._warn_once(f"retrying for one minute in case the board is new: {error}")
             return False
         return await self._hand_back(entry, error)
+
+    def _warn_once(self, message: str) -> None:
+        if message != self._last_warning:
+            self._last_warning = message
+            _log.warning("%s", message)
 
     async def _hand_back(self, entry: Entry, error: TallyringError) -> bool:
         if self._on_refused is None:

@@ -6,7 +6,7 @@ import json
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakSet
 
@@ -31,6 +31,10 @@ CREATE INDEX IF NOT EXISTS actors ON entries ({", ".join(_NAME).format("entry")}
 _SAME_NAME = " AND ".join(f"{each.format('entry')} = {each.format(':entry')}" for each in _NAME)
 
 
+class Inaccessible(TallyringError):
+    """The file cannot be opened, for example in a read-only folder. Each later use tries again."""
+
+
 class Outbox:
     """Queued entries, oldest first. Its methods block, and any thread may call them.
 
@@ -38,16 +42,23 @@ class Outbox:
     that has claimed it sends, so the entries keep their order.
 
     Raises:
-        TallyringError: the file is locked, unreadable or not an outbox.
+        TallyringError: the file is locked or not an outbox.
     """
 
     def __init__(self, path: Path | None) -> None:
         self._path = path and path.absolute()
         self._database: sqlite3.Connection | None = None
         self._sender = SenderLock(Path(f"{self._path}-lock")) if path else None
-        with self._connected():
-            if path is not None:
+        if path is not None:
+            with _files.lock:
                 _files.outboxes.add(self)
+        with suppress(Inaccessible):  # reads and direct writes do not need the file
+            self.open()
+
+    def open(self) -> None:
+        """Open the file, unless it is open. Raises Inaccessible, like the other methods."""
+        with self._connected():
+            pass
 
     def __len__(self) -> int:
         """Return the number of queued entries."""
@@ -187,9 +198,11 @@ def _connect(path: Path | None) -> sqlite3.Connection:
                 on_error.pop_all()
                 return database
         except sqlite3.Error as error:
+            if not is_busy(error):
+                raise Inaccessible(f"cannot open outbox {path}: {error}") from error
             # SQLite does not wait if several processes enable WAL at once.
-            if not is_busy(error) or time.monotonic() > deadline:
-                hint = "; a client older than 0.7.0 may be using it" if is_busy(error) else ""
+            if time.monotonic() > deadline:
+                hint = "; a client older than 0.7.0 may be using it"
                 raise TallyringError(f"cannot open outbox {path}: {error}{hint}") from error
             process.unpatched("time", "sleep")(0.01)
 

@@ -90,9 +90,20 @@ def test_a_file_that_is_not_an_outbox_is_left_unchanged(tmp_path, content):
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_an_outbox_in_a_missing_folder_is_a_client_error(tmp_path):
-    with pytest.raises(TallyringError, match="missing"):
-        Outbox(tmp_path / "missing" / "outbox")
+async def test_an_outbox_is_a_client_error_until_its_folder_exists(tmp_path):
+    received = []
+    async with (
+        serving(lambda body: received.extend(body["entries"]) or accept(body)) as url,
+        AsyncClient(url, outbox=tmp_path / "missing" / "outbox") as client,
+    ):
+        with pytest.raises(TallyringError, match="missing"):
+            client.start()
+        client.tally.count("visits", 3)
+        with pytest.raises(TallyringError, match="missing"):
+            await client.flush()
+        (tmp_path / "missing").mkdir()
+        await client.flush()
+    assert [(entry["member"], entry["add"]) for entry in received] == [("visits", 3)]
 
 
 def test_a_key_without_a_time_stays_valid():

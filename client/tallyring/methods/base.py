@@ -79,7 +79,7 @@ class BaseClient:
 
     def start(self) -> None:
         """Open the outbox now, instead of on first use, and send what earlier processes left."""
-        self._started().start()
+        self._started().open()
 
     async def request(
         self,
