@@ -34,6 +34,7 @@ BATCH = 1_000
 TALLY_S = 1.0
 AGAIN_S = 1.0  # before a temporary rejection is retried, and between checks of an idle file
 POLL_S = 0.1  # between checks for other processes' progress while entries are queued
+SCAN_S = 60.0  # between searches for abandoned outbox files
 BOARD_ARRIVES_MS = 60_000  # a region may not have heard of a board yet
 EXIT_GRACE_S = 30.0  # beyond `timeout_s`, for `on_refused`, which must not prevent the exit
 
@@ -406,8 +407,12 @@ class Delivery:
 
 async def _watch(reference: weakref.ref[Delivery], is_shared: bool) -> None:
     """Send what other processes leave in the file, without keeping an unused client alive."""
+    scan_at = time.monotonic()
     while is_shared and (delivery := reference()) and not delivery.is_closed:
         delivery._background.disk.submit(delivery._outbox.renew)
+        if time.monotonic() >= scan_at:
+            scan_at = time.monotonic() + SCAN_S
+            delivery._background.disk.submit(delivery._outbox.report_abandoned)
         if not delivery._is_finished:
             await delivery._wake()
         del delivery

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import logging
+import re
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakSet
 
@@ -17,6 +19,9 @@ from tallyring.sender_lock import SenderLock, is_busy
 
 ENTRIES_MAX = 100_000
 LOCKED_S = 10.0  # the longest wait for other processes' transactions
+
+_log = logging.getLogger("tallyring")
+_NUMBER = re.compile(r"[-_.]?\d+")
 
 # Clients up to 0.5.0 stored integer IDs, and NaN, which is not JSON.
 _NAME = [
@@ -48,6 +53,7 @@ class Outbox:
     def __init__(self, path: Path | None) -> None:
         self._path = path and path.absolute()
         self._database: sqlite3.Connection | None = None
+        self._checked = {self._path}
         self._sender = SenderLock(Path(f"{self._path}-lock")) if path else None
         if path is not None:
             with _files.lock:
@@ -141,6 +147,22 @@ class Outbox:
             self._disconnect()
         self.release()
 
+    def report_abandoned(self) -> None:
+        """Warn once about each unused outbox with entries whose name differs only by numbers.
+
+        Up to 0.6.0 each worker needed its own. They are not sent, as they may be another ring's.
+        """
+        assert self._path is not None
+        name = _NUMBER.sub("", self._path.name)
+        for path in {*self._path.parent.iterdir()} - self._checked:
+            if _NUMBER.sub("", path.name) != name:
+                continue
+            with suppress(sqlite3.Error):  # if it is in use, the next call checks again
+                if count := _count_unused(path):
+                    hint = "to send them, flush a client with that outbox"
+                    _log.warning("%s has %s queued entries and no sender; %s", path, count, hint)
+                self._checked.add(path)
+
     def _disconnect(self) -> None:
         if self._database is not None:
             self._database.close()
@@ -209,6 +231,14 @@ def _connect(path: Path | None) -> sqlite3.Connection:
 
 def _count(database: sqlite3.Connection) -> int:
     return int(database.execute("SELECT count(*) FROM entries").fetchone()[0])
+
+
+def _count_unused(path: Path) -> int:
+    """Count another outbox's entries. Raises sqlite3.Error while any client has it open."""
+    uri = f"{path.as_uri()}?mode=rw"
+    with _files.lock, closing(sqlite3.connect(uri, timeout=0, uri=True)) as database:
+        database.execute("PRAGMA locking_mode = EXCLUSIVE")
+        return _count(database) if _is_outbox(database, path) else 0
 
 
 def _bounds(database: sqlite3.Connection) -> tuple[int, int]:

@@ -9,6 +9,8 @@ from aiohttp.test_utils import RawTestServer
 from tallyring import AsyncClient, Entry, Refused, TallyringError
 from tallyring.outbox import Outbox
 
+from tests.waiting import eventually
+
 
 @asynccontextmanager
 async def serving(respond):
@@ -104,6 +106,17 @@ async def test_an_outbox_is_a_client_error_until_its_folder_exists(tmp_path):
         (tmp_path / "missing").mkdir()
         await client.flush()
     assert [(entry["member"], entry["add"]) for entry in received] == [("visits", 3)]
+
+
+async def test_another_outbox_is_reported_once_its_worker_exits(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("tallyring.delivery.SCAN_S", 0)
+    other = Outbox(tmp_path / "outbox.1")
+    other.put([Entry("b", "ann", add=1)])
+    async with AsyncClient("http://127.0.0.1:1", outbox=tmp_path / "outbox") as client:
+        await client.flush()
+        assert not caplog.records
+        other.close()
+        await eventually(lambda: "outbox.1 has 1 " in caplog.text)
 
 
 def test_a_key_without_a_time_stays_valid():

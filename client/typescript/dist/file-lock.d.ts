@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4c5365c22a62f3a1
+// Made by `make typescript` from b05a0b51e632a991
 /** Process IDs could not tell whether a holder lives: the first process of every container has 1. */
 export declare class FileLock {
     #private;
@@ -8,5 +8,7 @@ export declare class FileLock {
     tryAcquire(): Promise<boolean>;
     /** False also if this process stalled for so long that another took over. */
     isHeld(): Promise<boolean>;
+    /** Whether any process has updated the lock recently. */
+    isLive(): Promise<boolean>;
     release(): Promise<void>;
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4c5365c22a62f3a1
+// Made by `make typescript` from b05a0b51e632a991
 /// <reference types="node" />
 /** A lock between processes. Node has no `flock`, so it is a file whose holder updates its time. */
 import { open, rename, rm, stat } from "node:fs/promises";
@@ -36,6 +36,10 @@ export class FileLock {
             return false;
         const named = stat(this.path, { bigint: true }).catch(() => undefined);
         return (await this.#file.stat({ bigint: true })).ino === (await named)?.ino;
+    }
+    /** Whether any process has updated the lock recently. */
+    isLive() {
+        return stat(this.path).then(({ mtimeMs }) => Date.now() - mtimeMs < DEAD_MS, () => false);
     }
     async release() {
         const [file, isHeld] = [this.#file, await this.isHeld()];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c55b2f5ee2a2b509
+// Made by `make typescript` from ee4365c9d648cc4c
 import { MemoryOutbox } from "./delivery.js";
 import { type Entry } from "./errors.js";
 /**

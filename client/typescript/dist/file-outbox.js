@@ -1,14 +1,16 @@
-// Made by `make typescript` from c55b2f5ee2a2b509
+// Made by `make typescript` from ee4365c9d648cc4c
+var _a;
 /// <reference types="node" />
 /** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
-import { open, readFile, rename, stat } from "node:fs/promises";
-import { dirname, resolve } from "node:path";
+import { open, readFile, readdir, rename, stat } from "node:fs/promises";
+import { basename, dirname, resolve } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
 import { ENTRIES_MAX, MemoryOutbox } from "./delivery.js";
 import { TallyringError } from "./errors.js";
 import { FileLock } from "./file-lock.js";
 import { nowMs } from "./regions.js";
 const LOCKED_MS = 15_000; // the longest wait for other processes' writes
+const SCAN_MS = 60_000; // between searches for abandoned outbox files
 const RETRY_MS = 10; // the longest pause between two attempts to lock
 // Clients up to 0.5.0 also stored entries without a member.
 const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
@@ -37,6 +39,8 @@ export class FileOutbox extends MemoryOutbox {
     #bytesRead = 0;
     #lines = 0;
     #isClosed = false;
+    #scanAtMs = -Infinity;
+    #checked = new Set();
     #batch; // not yet written
     #last = Promise.resolve(); // one call runs at a time
     /** `path` must be on a local disk. */
@@ -51,6 +55,10 @@ export class FileOutbox extends MemoryOutbox {
         return this.#reading(() => super.size());
     }
     after(number, limit) {
+        if (nowMs() >= this.#scanAtMs) {
+            this.#scanAtMs = nowMs() + SCAN_MS;
+            void this.#next(() => this.#reportAbandoned());
+        }
         return this.#reading(() => super.after(number, limit));
     }
     numbersLike(entry) {
@@ -95,6 +103,25 @@ export class FileOutbox extends MemoryOutbox {
             await this.#file?.close();
             await this.#sending.release();
         });
+    }
+    /**
+     * Warn once about each unused outbox with entries whose name differs only by numbers. Up to 0.6.0
+     * each worker needed its own. They are not sent, as they may be another ring's.
+     */
+    async #reportAbandoned() {
+        const pattern = (path) => basename(path).replace(/[-_.]?\d+/g, "");
+        for (const name of await readdir(dirname(this.#path))) {
+            const path = resolve(dirname(this.#path), name);
+            if (path === this.#path || pattern(path) !== pattern(this.#path) || this.#checked.has(path))
+                continue;
+            const other = new _a(path);
+            const count = await other.size().catch(() => 0).finally(() => other.close());
+            if ((await other.#writing.isLive()) || (await other.#sending.isLive()))
+                continue;
+            this.#checked.add(path);
+            if (count)
+                console.warn(`${path} has ${count} queued entries and no sender; to send them, flush a client with that outbox`);
+        }
     }
     #next(action) {
         const result = this.#last.then(action);
@@ -183,6 +210,7 @@ export class FileOutbox extends MemoryOutbox {
             throw new TallyringError(`${this.path}: this process stalled, and another took over its lock`);
     }
 }
+_a = FileOutbox;
 function linesOf(content) {
     return content.toString().replaceAll("\0", "").split("\n"); // a power loss can leave zeros
 }

@@ -35,6 +35,11 @@ export class FileLock {
     return (await this.#file.stat({ bigint: true })).ino === (await named)?.ino;
   }
 
+  /** Whether any process has updated the lock recently. */
+  isLive(): Promise<boolean> {
+    return stat(this.path).then(({ mtimeMs }) => Date.now() - mtimeMs < DEAD_MS, () => false);
+  }
+
   async release(): Promise<void> {
     const [file, isHeld] = [this.#file, await this.isHeld()];
     clearInterval(this.#beat);

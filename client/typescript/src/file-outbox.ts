@@ -1,7 +1,7 @@
 /// <reference types="node" />
 /** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
-import { type FileHandle, open, readFile, rename, stat } from "node:fs/promises";
-import { dirname, resolve } from "node:path";
+import { type FileHandle, open, readFile, readdir, rename, stat } from "node:fs/promises";
+import { basename, dirname, resolve } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
 import { ENTRIES_MAX, MemoryOutbox } from "./delivery.js";
 import { type Entry, TallyringError } from "./errors.js";
@@ -9,6 +9,7 @@ import { FileLock } from "./file-lock.js";
 import { nowMs } from "./regions.js";
 
 const LOCKED_MS = 15_000; // the longest wait for other processes' writes
+const SCAN_MS = 60_000; // between searches for abandoned outbox files
 const RETRY_MS = 10; // the longest pause between two attempts to lock
 
 // Clients up to 0.5.0 also stored entries without a member.
@@ -38,6 +39,8 @@ export class FileOutbox extends MemoryOutbox {
   #bytesRead = 0;
   #lines = 0;
   #isClosed = false;
+  #scanAtMs = -Infinity;
+  readonly #checked = new Set<string>();
   #batch: { puts: Entry[][]; stored: Promise<void> } | undefined; // not yet written
   #last: Promise<unknown> = Promise.resolve(); // one call runs at a time
 
@@ -54,6 +57,10 @@ export class FileOutbox extends MemoryOutbox {
   }
 
   override after(number: number, limit: number): Promise<[number, Entry][]> {
+    if (nowMs() >= this.#scanAtMs) {
+      this.#scanAtMs = nowMs() + SCAN_MS;
+      void this.#next(() => this.#reportAbandoned());
+    }
     return this.#reading(() => super.after(number, limit));
   }
 
@@ -103,6 +110,23 @@ export class FileOutbox extends MemoryOutbox {
       await this.#file?.close();
       await this.#sending.release();
     });
+  }
+
+  /**
+   * Warn once about each unused outbox with entries whose name differs only by numbers. Up to 0.6.0
+   * each worker needed its own. They are not sent, as they may be another ring's.
+   */
+  async #reportAbandoned(): Promise<void> {
+    const pattern = (path: string) => basename(path).replace(/[-_.]?\d+/g, "");
+    for (const name of await readdir(dirname(this.#path))) {
+      const path = resolve(dirname(this.#path), name);
+      if (path === this.#path || pattern(path) !== pattern(this.#path) || this.#checked.has(path)) continue;
+      const other = new FileOutbox(path);
+      const count = await other.size().catch(() => 0).finally(() => other.close());
+      if ((await other.#writing.isLive()) || (await other.#sending.isLive())) continue;
+      this.#checked.add(path);
+      if (count) console.warn(`${path} has ${count} queued entries and no sender; to send them, flush a client with that outbox`);
+    }
   }
 
   #next<Result>(action: () => Promise<Result>): Promise<Result> {
