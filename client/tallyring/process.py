@@ -117,6 +117,21 @@ if hasattr(os, "register_at_fork"):
     )
 
 
+def run_in_worker(callback: Callable[[], None]) -> None:
+    """Call now, or after the fork in uWSGI's master, whose children hang if it has threads."""
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not hasattr(uwsgi, "worker_id") or uwsgi.worker_id() or uwsgi.mule_id():
+        callback()
+        return
+    earlier_hook = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+    def hook() -> None:
+        earlier_hook()
+        callback()
+
+    uwsgi.post_fork_hook = hook
+
+
 def finish_at_exit(owner: _Finishing) -> None:
     """Call `owner.finish` when this process exits, after its non-daemon threads."""
     _unfinished.add(owner)

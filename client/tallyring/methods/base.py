@@ -79,7 +79,7 @@ class BaseClient:
 
     def start(self) -> None:
         """Open the outbox now, instead of on first use, and send what earlier processes left."""
-        self._started().open()
+        process.run_in_worker(lambda: self._started().open())
 
     async def request(
         self,

@@ -27,7 +27,7 @@ from tests.waiting import eventually
 
 BLOCKS = fences(page("docs/guides/backends.md"))
 FILES = {each.body.split()[1]: each.body for each in BLOCKS if each.info in ("python", "js")}
-TOKEN_COMMANDS, GUNICORN, UVICORN, CELERY, NODE = (
+TOKEN_COMMANDS, GUNICORN, UWSGI, UVICORN, CELERY, NODE = (
     each.body.strip() for each in BLOCKS if each.info == "sh"
 )
 WINS = 6  # in each phase
@@ -71,6 +71,11 @@ from flask_app import app, game
 game.count("starts")
 game.tally.count("starts")
 """
+FILES["threadless.py"] = """
+import threading
+from flask_app import app
+assert threading.active_count() == 1, "a thread before the fork can hang the workers"
+"""
 FILES["enqueue.py"] = """
 import multiprocessing, os, sys
 kind, *players = sys.argv[1:]
@@ -95,6 +100,7 @@ COMMANDS = {
     "preload": GUNICORN.replace("flask_app", "--preload preloaded"),
     "gevent": f"{DJANGO} --worker-class gevent",
     "async-views": f"{DJANGO} --threads 3 --env IS_ASYNC=1",
+    "uwsgi": "py" + UWSGI.replace("flask_app", "threadless"),  # the same server, as a wheel
     "fastapi": UVICORN,
     "express": NODE,
     "celery": f"{CELERY} --max-tasks-per-child 4 --loglevel info --without-mingle",
@@ -224,6 +230,9 @@ async def through_an_outage(backend, ring, links, tokens):
         async def scores():
             return {entry.member: entry.score for entry in await us.top(backend.name, window="all")}
 
+        if backend.name == "pool":
+            await backend.python("drain.py", "results.outbox")
+            await eventually(scores, equals=backend.expected, poll_s=0.2)
         async with backend.running(workers=1):
             if backend.name not in ("rq", "pool"):  # their workers exist only during a job
                 await eventually(scores, equals=backend.expected, poll_s=0.2)
@@ -238,7 +247,7 @@ async def through_an_outage(backend, ring, links, tokens):
 @pytest.mark.skipif(not shutil.which("npm"), reason="npm is not installed")
 @pytest.mark.parametrize(
     "names",
-    [list(COMMANDS)[:6], list(COMMANDS)[6:]],
+    [list(COMMANDS)[:7], list(COMMANDS)[7:]],
     ids=["web servers", "job queues"],
 )
 async def test_totals_are_exact_through_an_outage_and_a_restart(names, installed, tmp_path):

@@ -34,7 +34,7 @@ def on_late(entry, written):
     print(entry.member, *written.late)
     raise RuntimeError("a failing callback")
 options = {"on_late": on_late} if action == "report" else {}
-with Client(url, outbox=outbox, timeout_s=100, **options) as game:
+with Client(url.split(), outbox=outbox, timeout_s=100, **options) as game:
     if action == "read":
         game.count(outbox[-40:], 3)
         print(game.counter(outbox[-40:]))
@@ -52,8 +52,8 @@ function onLate(entry, written) {
   console.log(entry.member, ...written.late);
   throw new Error("a failing callback");
 }
-const options = action === "report" ? { onLate } : {};
-const game = new Client(url, { outbox: new FileOutbox(outbox), timeoutMs: 100_000, ...options });
+const options = { timeoutMs: 100_000, ...(action === "report" && { onLate }) };
+const game = new Client(url.split(" "), { outbox: new FileOutbox(outbox), ...options });
 if (action === "read") {
   await game.count(outbox.slice(-40), 3);
   console.log(await game.counter(outbox.slice(-40)));
@@ -141,7 +141,8 @@ async def test_a_frozen_sender_is_replaced_and_does_not_resend(api, language, tm
 
     async with (
         serving(freeze) as proxy,
-        worker(language, proxy, outbox, "flush", increments(name, 1)) as sender,
+        # With a second region, the retry needs no back-off.
+        worker(language, f"{proxy} {proxy}", outbox, "flush", increments(name, 1)) as sender,
     ):
         await frozen.wait()
         await run(language, api.url, outbox, "flush", increments(name, 11))
