@@ -10,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator
 
 from aiohttp import web
-from tallyring import AsyncClient, Entry
+from tallyring import AsyncClient, Entry, TooStale
 
 GAME = web.AppKey("game", AsyncClient)
 PAGE = """<!doctype html><pre></pre><script>new EventSource("live").onmessage = event =>
@@ -29,7 +29,10 @@ async def finish_match(request: web.Request) -> web.Response:
     won = await game.add("trophies", match["winner"], 30, **once)
     if won.queued:  # no region is reachable; the outbox sends it later
         return web.json_response({"queued": True}, status=202)
-    me = await game.rank("trophies", match["winner"], after=won)
+    try:
+        me = await game.rank("trophies", match["winner"], after=won)
+    except TooStale:  # no reachable region has ranked the winner's first result
+        return web.json_response({"rank": None}, status=202)
     return web.json_response({"rank": me.rank, "trophies": me.score, "is_new": me.includes_after})
 
 

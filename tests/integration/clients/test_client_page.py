@@ -13,10 +13,13 @@ from typing import Any
 
 import aiohttp
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.api_rig import Api
 from tests.unit.documents import ROOT, fences, page
+from tests.unit.test_client_surroundings import accept
 from tests.waiting import eventually
 
 GAME = ROOT / "client/examples/game.py"
@@ -53,6 +56,20 @@ async def test_the_example_takes_results_while_no_region_answers(api: Api, tmp_p
         assert await _finish(api, url, _match("al", "bo")) == {"queued": True}
     async with _service(api, api.url, tmp_path) as url:
         await _until_live(api, url, b"al: 30", b"bo: -20")
+
+
+async def test_the_example_responds_if_the_result_is_never_ranked(api: Api, tmp_path: Path) -> None:
+    async def region(request: web.BaseRequest) -> web.Response:
+        if request.method == "POST":
+            return accept(await request.json())
+        code, status = ("too_stale", 503) if "after" in request.query else ("not_ranked", 404)
+        return web.json_response({"code": code, "definite": True}, status=status)
+
+    async with (
+        RawTestServer(region) as server,
+        _service(api, str(server.make_url("")), tmp_path) as url,
+    ):
+        assert await _finish(api, url, _match("al", "bo")) == {"rank": None}
 
 
 @asynccontextmanager

@@ -47,3 +47,27 @@ async def test_daily_puzzle_prints_what_the_guide_shows(shards, capsys, tmp_path
         capsys.readouterr()
         await asyncio.to_thread(run, reader.url)
         assert capsys.readouterr().out == text("text")
+
+
+async def test_the_like_button_works_after_its_region_is_lost():
+    blocks = fences(page("docs/guides/counters-and-likes.md"))
+    solves, likes, *_ = (block.body for block in blocks if block.info == "python")
+
+    def like(url):
+        with Client(url, timeout_s=60) as game:
+            return run_example(solves + likes, game)["press"](9, user=7, is_liked=True)
+
+    def press_twice(url, lost):
+        with Client(url, timeout_s=3) as game:
+            press = run_example(solves + likes, game)["press"]
+            assert not game.lookup("likes", [9], after=lost).includes_after
+            position = press(9, user=7, is_liked=True, position=lost)
+            assert game.is_liked("likes", 9, 7, after=position)
+            position = press(9, user=7, is_liked=False, position=position)
+            assert not game.is_liked("likes", 9, 7, after=position)
+
+    async with LocalRing(("eu", "us"), links=True) as ring:
+        ring.cut_off("eu")
+        lost = await asyncio.to_thread(like, ring["eu"].url)
+        ring.kill("eu")
+        await asyncio.to_thread(press_twice, ring["us"].url, lost)

@@ -11,6 +11,7 @@ from tallyring import AsyncClient, Client
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.examples import run_example
 from tests.integration.fixtures.payout_rig import Job
 from tests.unit.documents import differences, fences, page
 from tests.waiting import eventually
@@ -84,6 +85,18 @@ async def test_the_script_runs_on_a_new_board(api):
     await asyncio.to_thread(exec, script, {"print": lambda *words: lines.append(words)})
     assert lines[1] == ("  1. Ann Lee: 30 (winner)",)
     assert lines[-1] == ("Last week:", "not_certified")
+
+
+@pytest.mark.asyncio(loop_scope="module")
+async def test_the_screens_are_shown_if_the_write_never_arrives(api, capsys):
+    clans = [each.body for each in fences(page("docs/guides/clans.md")) if each.info == "python"]
+    for define, read, expected in (
+        (DEFINE, SCREEN.replace('"ann"', '"zoe"'), "Division\n  Not available right now\n"),
+        (clans[0], clans[2], "bob is not ranked yet\n"),
+    ):
+        with Client(api.url, timeout_s=60, after_s=0.1) as game:
+            await asyncio.to_thread(run_example, f'{define}won = writes = "1-1-1"\n{read}', game)
+        assert expected in capsys.readouterr().out
 
 
 async def test_a_player_who_waits_for_a_division_is_not_invited_to_play(monkeypatch):

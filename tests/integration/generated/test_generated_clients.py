@@ -127,7 +127,8 @@ async def test_generated_client(check_program, tmp_path):
 
 
 @pytest.mark.usefixtures("go")
-async def test_go_example_fills_the_screen_and_fails_over(go_folder):
+async def test_go_example_fills_the_screen_and_fails_over(go_folder, monkeypatch):
+    monkeypatch.setenv("TALLYRING_API_AFTER_WAIT_S", "5")  # below the example's timeout
     (source,) = blocks("Go", "go")
 
     async def run_example(ring, month_day_hour):
@@ -168,3 +169,5 @@ async def test_go_example_fills_the_screen_and_fails_over(go_folder):
             *("Division:", "  1. Ann Lee 30"),
             'Last week: 1 of 1, band "winner"',
         ]
+        source = source.replace("write.Position", 'write.Position + ",1-1-1"')  # it never arrives
+        assert "  2. Ann Lee 30" in await run_example(ring, "11, 30, 13")
