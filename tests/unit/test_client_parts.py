@@ -421,3 +421,24 @@ async def test_an_entry_is_sent_though_who_put_it_was_cancelled() -> None:
         putting.cancel()
         await eventually(lambda: requests == [[entry]])
     assert putting.cancelled()
+
+
+async def test_close_interrupts_on_late_without_handing_back_accepted_entries():
+    called, refused = asyncio.Event(), []
+
+    async def send(entries, _guard):
+        return [Written(member=entry.member, late=["day:2040-01-01"]) for entry in entries]
+
+    async def on_late(_entry, _written):
+        called.set()
+        await asyncio.Event().wait()
+
+    background = Background()
+    sender = Delivery(
+        background, send, on_late=on_late, on_refused=lambda *it: refused.append(it), timeout_s=0
+    )
+    await sender.put([Entry("b", "ann", add=1), Entry("b", "bob", add=1)])
+    await called.wait()
+    await sender.close()
+    background.join()
+    assert refused == []
