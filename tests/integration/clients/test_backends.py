@@ -28,7 +28,7 @@ from tests.waiting import eventually
 BLOCKS = fences(page("docs/guides/backends.md"))
 FILES = {each.body.split()[1]: each.body for each in BLOCKS if each.info in ("python", "js")}
 TOKEN_COMMANDS, GUNICORN, UWSGI, UVICORN, CELERY, NODE = (
-    each.body.strip() for each in BLOCKS if each.info == "sh"
+    each.body.strip().replace("\\\n", "") for each in BLOCKS if each.info == "sh"
 )
 WINS = 6  # in each phase
 
