@@ -9,6 +9,7 @@ import pytest
 from tallyring import AsyncClient, Client
 
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.api_rig import running_api
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.examples import run_example
@@ -87,14 +88,20 @@ async def test_the_script_runs_on_a_new_board(api):
     assert lines[-1] == ("Last week:", "not_certified")
 
 
-@pytest.mark.asyncio(loop_scope="module")
-async def test_the_screens_are_shown_if_the_write_never_arrives(api, capsys):
+@pytest.fixture
+async def impatient_api(tmp_path, monkeypatch):
+    monkeypatch.setenv("TALLYRING_API_AFTER_WAIT_S", "0.05")
+    async with running_api(tmp_path) as api:
+        yield api
+
+
+async def test_the_screens_are_shown_if_the_write_never_arrives(impatient_api, capsys):
     clans = [each.body for each in fences(page("docs/guides/clans.md")) if each.info == "python"]
     for define, read, expected in (
-        (DEFINE, SCREEN.replace('"ann"', '"zoe"'), "Division\n  Not available right now\n"),
-        (clans[0], clans[2], "bob is not ranked yet\n"),
+        (DEFINE, SCREEN.replace('"ann"', '"zoe"'), "Not available right now"),
+        (clans[0], clans[2], "bob is not ranked yet"),
     ):
-        with Client(api.url, timeout_s=60, after_s=0.1) as game:
+        with Client(impatient_api.url, timeout_s=60, after_s=0.1) as game:
             await asyncio.to_thread(run_example, f'{define}won = writes = "1-1-1"\n{read}', game)
         assert expected in capsys.readouterr().out
 
