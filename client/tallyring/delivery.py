@@ -26,13 +26,15 @@ from tallyring.errors import (
     UnknownBoard,
     Unreachable,
 )
-from tallyring.outbox import ENTRIES_MAX, Outbox
+from tallyring.outbox import Inaccessible, Outbox
 from tallyring.tally import Tally
+from tallyring.transport import Guard
 
 BATCH = 1_000
 TALLY_S = 1.0
 AGAIN_S = 1.0  # before a temporary rejection is retried, and between checks of an idle file
 POLL_S = 0.1  # between checks for other processes' progress while entries are queued
+SCAN_S = 60.0  # between searches for abandoned outbox files
 BOARD_ARRIVES_MS = 60_000  # a region may not have heard of a board yet
 EXIT_GRACE_S = 30.0  # beyond `timeout_s`, for `on_refused`, which must not prevent the exit
 
@@ -41,7 +43,8 @@ T = TypeVar("T")
 Name = tuple[str, str, str | None]
 Row = tuple[int, Entry]
 OnRefused = Callable[[Entry, TallyringError], Awaitable[None] | None]
-Send = Callable[[Sequence[Entry]], Awaitable[Sequence[Written | Refused]]]
+OnLate = Callable[[Entry, Written], Awaitable[None] | None]
+Send = Callable[[Sequence[Entry], Guard], Awaitable[Sequence[Written | Refused]]]
 
 _log = logging.getLogger("tallyring")
 
@@ -60,12 +63,14 @@ class Delivery:
         *,
         path: Path | None = None,
         on_refused: OnRefused | None = None,
+        on_late: OnLate | None = None,
         clock: Clock | None = None,
         timeout_s: float = 10.0,
     ) -> None:
         self._background, self._send, self._path = background, send, path
         self._on_refused, self._clock, self._timeout_s = on_refused, clock, timeout_s
-        self._unknown_board = ""  # the last one that was logged
+        self._on_late = on_late
+        self._last_warning = ""
         self.tally = Tally(self._on_first_tally)
         self.is_closed = False
         self._after_fork()
@@ -103,6 +108,11 @@ class Delivery:
         ):
             self._main_loop = loop
             self._loop_end = process.at_loop_end(partial(_settle, weakref.ref(self)))
+
+    def open(self) -> None:
+        """Like `start`, but raise also if the file is inaccessible."""
+        self.start()
+        self._outbox.open()
 
     async def would_overtake(self, entries: Iterable[Entry]) -> bool:
         """Whether an entry has the board, member and actor of one that is queued."""
@@ -202,20 +212,29 @@ class Delivery:
                 await self._try_flush()
                 await self._give_up()
 
-    async def _give_up(self) -> None:
+    async def _end_loop(self) -> None:
+        """Flush, and call `on_refused` while the resources of the application's loop exist."""
+        async with self._ending:
+            if not self.is_closed:
+                await self._try_flush()
+                if self._has_timed_out and self._on_refused and not self._path:
+                    await self._give_up("event loop ended")
+                    self._has_timed_out = False  # the next loop's entries get their own attempt
+
+    async def _give_up(self, reason: str = "client closed") -> None:
         """Stop sending, and report the entries that exist only in memory."""
         with suppress(TallyringError):
             await self._queue_tallies()
         while self._sending is not None and not self._sending.done():
             self._sending.cancel()  # again if the HTTP library swallows the cancellation
             await asyncio.wait([self._sending], timeout=AGAIN_S)
+        # Take them in one step, before another thread's write can restart the sending.
+        rows = [] if self._path else await self._on_disk(self._outbox.take)
+        unsent = [entry for number, entry in rows if number not in self._done]
         await self._remove_done()
         self._progressed.set()
-        rows = [] if self._path else await self._on_disk(self._outbox.after, 0, ENTRIES_MAX)
-        if rows:
-            await self._on_disk(self._outbox.remove, [number for number, _ in rows])
-        for entry in [entry for _, entry in rows] + self.tally.take(closing=self.is_closed):
-            await self._hand_back(entry, Unreachable("client closed before the entry was sent"))
+        for entry in unsent + self.tally.take(closing=self.is_closed):
+            await self._hand_back(entry, Unreachable(f"{reason} before the entry was sent"))
 
     async def _queue_tallies_soon(self) -> None:
         await asyncio.sleep(TALLY_S)
@@ -248,6 +267,9 @@ class Delivery:
             self._filled.clear()
             try:
                 pause_s = await self._send_if_claimed()
+            except Inaccessible as error:
+                self._warn_once(f"writes cannot be queued: {error}")
+                pause_s = None  # `_watch` tries again
             except Exception as error:  # noqa: BLE001 -- delivery must continue after any error
                 _log.warning("delivery failed; entries stay queued: %r", error)
                 pause_s = AGAIN_S
@@ -307,27 +329,43 @@ class Delivery:
         ready = [row for row in part if row[1].actor is None or _name(row[1]) not in again]
         if not ready:
             return
-        answers = await self._send([entry for _, entry in ready])
-        for (place, entry), answer in zip(ready, answers, strict=True):
-            if isinstance(answer, Written) or await self._is_refused(entry, answer):
-                self._done.add(place)
-                self._has_timed_out = False
-            else:
-                again.add(_name(entry))
+        answers = await self._send([entry for _, entry in ready], self._require_claim)
+        outcomes = [(*row, answer) for row, answer in zip(ready, answers, strict=True)]
+        done = {place for place, _, answer in outcomes if isinstance(answer, Written)}
+        for _, entry, answer in outcomes:
+            if isinstance(answer, Written) and answer.late:
+                _log.warning("entry arrived too late for %s: %s", ", ".join(answer.late), entry)
+        try:
+            for place, entry, answer in outcomes:
+                if isinstance(answer, Written):
+                    if answer.late and self._on_late:
+                        await self._call("on_late", self._on_late, entry, answer)
+                elif await self._is_refused(entry, answer):
+                    done.add(place)
+                else:
+                    again.add(_name(entry))
+        finally:  # accepted entries are done even if `close` interrupts a callback
+            self._done |= done
+            self._has_timed_out &= not done
         await self._remove_done()
+
+    async def _require_claim(self) -> None:
+        """The next sender may have delivered these entries, and later ones that they would undo."""
+        if not await self._on_disk(self._outbox.renew):
+            raise TallyringError("this process stalled, and another took over the outbox")
 
     async def _remove_done(self) -> None:
         """Remove what is done from the outbox; it stays noted where that fails."""
-        if not self._done:
+        if not (done := {*self._done}):
             return
         try:
-            await self._on_disk(self._outbox.remove, list(self._done))
+            await self._on_disk(self._outbox.remove, list(done))
         except TallyringError as error:
             _log.warning(
                 "cannot remove %s sent entries from the outbox: %s", len(self._done), error
             )
         else:
-            self._done.clear()
+            self._done -= done
 
     async def _is_refused(self, entry: Entry, error: Refused) -> bool:
         """Whether an entry was refused for good, and its caller knows."""
@@ -336,32 +374,47 @@ class Delivery:
         if isinstance(error, Unavailable):
             return False
         if isinstance(error, UnknownBoard) and arrives:
-            if entry.board != self._unknown_board:
-                self._unknown_board = entry.board
-                _log.warning("retrying for one minute in case the board is new: %s", error)
+            self._warn_once(f"retrying for one minute in case the board is new: {error}")
             return False
         return await self._hand_back(entry, error)
+
+    def _warn_once(self, message: str) -> None:
+        if message != self._last_warning:
+            self._last_warning = message
+            _log.warning("%s", message)
 
     async def _hand_back(self, entry: Entry, error: TallyringError) -> bool:
         if self._on_refused is None:
             _log.error("entry dropped: %s: %s", error, entry)
             return True
+        return await self._call("on_refused", self._on_refused, entry, error)
+
+    async def _call(
+        self, name: str, callback: Callable[[Entry, T], object], entry: Entry, outcome: T
+    ) -> bool:
+        """Run one of the application's callbacks, and return whether it succeeded."""
         try:
-            if inspect.iscoroutinefunction(self._on_refused):
-                await _run_on(self._application_loop, self._on_refused(entry, error))
+            if inspect.iscoroutinefunction(callback):
+                await _run_on(self._application_loop, callback(entry, outcome))
             else:
-                call = partial(copy_context().run, self._on_refused, entry, error)
+                call = partial(copy_context().run, callback, entry, outcome)
                 await asyncio.get_running_loop().run_in_executor(self._background.callbacks, call)
-        except Exception:  # noqa: BLE001 -- of the caller's own function, which is called again
-            _log.exception("on_refused failed for %s", entry)
+        except Exception:  # noqa: BLE001 -- the application's code may raise anything
+            _log.exception("%s failed for %s", name, entry)
             return False
         return True
 
 
 async def _watch(reference: weakref.ref[Delivery], is_shared: bool) -> None:
     """Send what other processes leave in the file, without keeping an unused client alive."""
-    while is_shared and (delivery := reference()) and not delivery._is_finished:
-        await delivery._wake()
+    scan_at = time.monotonic()
+    while is_shared and (delivery := reference()) and not delivery.is_closed:
+        delivery._background.disk.submit(delivery._outbox.renew)
+        if time.monotonic() >= scan_at:
+            scan_at = time.monotonic() + SCAN_S
+            delivery._background.disk.submit(delivery._outbox.report_abandoned)
+        if not delivery._is_finished:
+            await delivery._wake()
         del delivery
         await asyncio.sleep(AGAIN_S)
 
@@ -369,7 +422,8 @@ async def _watch(reference: weakref.ref[Delivery], is_shared: bool) -> None:
 async def _settle(reference: weakref.ref[Delivery]) -> None:
     """Flush without closing, because the program may use the client in another loop."""
     if (delivery := reference()) and delivery._is_started and not delivery.is_closed:
-        await delivery._background.run(delivery._try_flush())
+        delivery._application_loop = asyncio.get_running_loop()
+        await asyncio.shield(asyncio.wrap_future(delivery._background.submit(delivery._end_loop())))
 
 
 async def _run_on(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, T]) -> T:

@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import json
+import logging
+import re
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakSet
 
 from tallyring import process
 from tallyring.entry import Entry
 from tallyring.errors import OutboxFull, TallyringError
+from tallyring.sender_lock import SenderLock, is_busy
 
 ENTRIES_MAX = 100_000
 LOCKED_S = 10.0  # the longest wait for other processes' transactions
+
+_log = logging.getLogger("tallyring")
+_NUMBER = re.compile(r"[-_.]?\d+")
 
 # Clients up to 0.5.0 stored integer IDs, and NaN, which is not JSON.
 _NAME = [
@@ -30,6 +36,10 @@ CREATE INDEX IF NOT EXISTS actors ON entries ({", ".join(_NAME).format("entry")}
 _SAME_NAME = " AND ".join(f"{each.format('entry')} = {each.format(':entry')}" for each in _NAME)
 
 
+class Inaccessible(TallyringError):
+    """The file cannot be opened, for example in a read-only folder. Each later use tries again."""
+
+
 class Outbox:
     """Queued entries, oldest first. Its methods block, and any thread may call them.
 
@@ -37,16 +47,24 @@ class Outbox:
     that has claimed it sends, so the entries keep their order.
 
     Raises:
-        TallyringError: the file is locked, unreadable or not an outbox.
+        TallyringError: the file is locked or not an outbox.
     """
 
     def __init__(self, path: Path | None) -> None:
         self._path = path and path.absolute()
         self._database: sqlite3.Connection | None = None
-        self._claim: sqlite3.Connection | None = None
-        with self._connected():
-            if path is not None:
+        self._checked = {self._path}
+        self._sender = SenderLock(Path(f"{self._path}-lock")) if path else None
+        if path is not None:
+            with _files.lock:
                 _files.outboxes.add(self)
+        with suppress(Inaccessible):  # reads and direct writes do not need the file
+            self.open()
+
+    def open(self) -> None:
+        """Open the file, unless it is open. Raises Inaccessible, like the other methods."""
+        with self._connected():
+            pass
 
     def __len__(self) -> int:
         """Return the number of queued entries."""
@@ -96,38 +114,54 @@ class Outbox:
         with self._connected("written") as database:
             database.executemany("DELETE FROM entries WHERE number = ?", zip(numbers))
 
+    def take(self) -> list[tuple[int, Entry]]:
+        """Remove and return all entries, with their numbers."""
+        rows = self.after(0, ENTRIES_MAX)
+        self.remove([number for number, _ in rows])
+        return rows
+
     def claim(self) -> bool:
-        """Become the sender until `release` or the end of the process, unless there is one."""
-        with _files.lock, ExitStack() as on_error:
-            if self._path is not None and self._claim is None:
-                # SQLite provides a portable file lock. The file stays empty.
-                lock = sqlite3.connect(f"{self._path}-lock", timeout=0, check_same_thread=False)
-                on_error.callback(lock.close)
-                try:
-                    lock.executescript("PRAGMA journal_mode = OFF; BEGIN IMMEDIATE")
-                except sqlite3.Error as error:
-                    if _is_busy(error):
-                        return False
-                    raise
-                on_error.pop_all()
-                self._claim = lock
-            return True
+        """Become the sender, unless there is one. Repeated calls replace one that is frozen."""
+        with self._connected() as database:
+            if self._sender is None or self._sender.acquire():
+                return True
+            if self._sender.is_frozen():
+                database.execute("BEGIN IMMEDIATE")  # one process evicts at a time
+                self._sender.evict()
+            return False
+
+    def renew(self) -> bool:
+        """Return whether this is still the sender, which must call this every second."""
+        with _files.lock:
+            return self._sender is None or self._sender.renew()
 
     def release(self) -> None:
         """Let another process send."""
         with _files.lock:
-            self._release()
+            if self._sender is not None:
+                self._sender.release()
 
     def close(self) -> None:
         """Close the file."""
         with _files.lock:
             self._disconnect()
-            self._release()
+        self.release()
 
-    def _release(self) -> None:
-        if self._claim is not None:
-            self._claim.close()
-            self._claim = None
+    def report_abandoned(self) -> None:
+        """Warn once about each unused outbox with entries whose name differs only by numbers.
+
+        Up to 0.6.0 each worker needed its own. They are not sent, as they may be another ring's.
+        """
+        assert self._path is not None
+        name = _NUMBER.sub("", self._path.name)
+        for path in {*self._path.parent.iterdir()} - self._checked:
+            if _NUMBER.sub("", path.name) != name:
+                continue
+            with suppress(sqlite3.Error):  # if it is in use, the next call checks again
+                if count := _count_unused(path):
+                    hint = "to send them, flush a client with that outbox"
+                    _log.warning("%s has %s queued entries and no sender; %s", path, count, hint)
+                self._checked.add(path)
 
     def _disconnect(self) -> None:
         if self._database is not None:
@@ -174,7 +208,9 @@ def _connect(path: Path | None) -> sqlite3.Connection:
     while True:
         try:
             with ExitStack() as on_error:
-                database = sqlite3.connect(path or ":memory:", LOCKED_S, check_same_thread=False)
+                database = sqlite3.connect(
+                    path or ":memory:", timeout=LOCKED_S, check_same_thread=False
+                )
                 on_error.callback(database.close)
                 if path is not None and not _is_outbox(database, path):
                     raise TallyringError(
@@ -184,19 +220,25 @@ def _connect(path: Path | None) -> sqlite3.Connection:
                 on_error.pop_all()
                 return database
         except sqlite3.Error as error:
+            if not is_busy(error):
+                raise Inaccessible(f"cannot open outbox {path}: {error}") from error
             # SQLite does not wait if several processes enable WAL at once.
-            if not _is_busy(error) or time.monotonic() > deadline:
-                hint = "; a client older than 0.7.0 may be using it" if _is_busy(error) else ""
+            if time.monotonic() > deadline:
+                hint = "; a client older than 0.7.0 may be using it"
                 raise TallyringError(f"cannot open outbox {path}: {error}{hint}") from error
             process.unpatched("time", "sleep")(0.01)
 
 
-def _is_busy(error: sqlite3.Error) -> bool:
-    return error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
-
-
 def _count(database: sqlite3.Connection) -> int:
     return int(database.execute("SELECT count(*) FROM entries").fetchone()[0])
+
+
+def _count_unused(path: Path) -> int:
+    """Count another outbox's entries. Raises sqlite3.Error while any client has it open."""
+    uri = f"{path.as_uri()}?mode=rw"
+    with _files.lock, closing(sqlite3.connect(uri, timeout=0, uri=True)) as database:
+        database.execute("PRAGMA locking_mode = EXCLUSIVE")
+        return _count(database) if _is_outbox(database, path) else 0
 
 
 def _bounds(database: sqlite3.Connection) -> tuple[int, int]:
