@@ -25,7 +25,7 @@ from agent.replica.received import Import
 from agent.replica.ring_changes import Announce, CaughtUp
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
-from agent.retention.vacuum import Schedule
+from agent.retention.rewrite_schedule import Schedule
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer

@@ -167,6 +167,7 @@ async def maintenance(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         await ring.stop(agent.name)
         ring.change(agent.name, "backup", "to", str(folder / "store"))
         ring.change(agent.name, "backup", "continuous", value=True)
+        ring.change(agent.name, "keeping", "rewrite_every_s", 10**9)  # only `maintain` starts one
         secret = (ring.folder / "ring.secret").read_bytes()
         token = shard_token(secret, agent.name, agent.settings["ring"]["name"])
         calls, stop_file = (ShardCalls(token, min(per_s, rate), rate),), folder / "stop-load"
