@@ -233,7 +233,7 @@ class _Outcome:
                 f"{figure} is answered for {sorted(scores)}, not {sorted(expected)}"
             )
             return
-        late = set(windows.closed) if counted else set()
+        late = set(windows.closed) if counted else self._missed(figure, windows)
         if set(note.late) != late:
             self.problems.append(f"{figure} is late in {note.late}, not in {sorted(late)}")
         self._seen["late entry"] += bool(late)
@@ -246,6 +246,18 @@ class _Outcome:
         for window, space in expected.items():
             if window in scores or window in removed or definition.rule == "mean":
                 self._scores[space, member] = (definition, scores.get(window))
+
+    def _missed(self, figure: Figure, windows: Windows) -> set[str]:
+        """The closed windows in which a repeated key is known not to have counted."""
+        if self._batch.definition(figure.board).results:
+            cell = figure.member.encode(), b"K" + (figure.key or "").encode()
+            return {
+                window
+                for window, space in windows.closed.items()
+                if (space, *cell) not in self._cells and not self._gone.collected(space)
+            }
+        spaces = [space for record, _ in self._facts(figure) for space, *_ in record.effects]
+        return {it for it in windows.closed if not any(s.endswith(it.encode()) for s in spaces)}
 
     def _stored(self, figure: Figure, note: Note | None = None) -> bool:
         """Take an entry into the history; whether it was counted now. `note`: its answer's."""

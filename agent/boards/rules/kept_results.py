@@ -94,7 +94,10 @@ class KeptResults(ScoringRule):
             effect.hlc = hybrid_clock.tick(effect.hlc, counting.writer.now_ms)
             stands = result.of(effect.hlc, score, self.letter, at_ms, data)
         elif (stands[1], *result.unpack(stands)[1:]) == (score, at_ms, data):
-            effect.notes[place] = Note((), hybrid_clock.ms_of(-stands[0]))
+            missing = (it for it, own in zip(closed, known[len(opened) :], strict=True) if not own)
+            is_expired = counting.routing.marks.collects  # then it may have had the result
+            late = tuple(it.window for it in missing if it.shown and not is_expired(it.space))
+            effect.notes[place] = Note(late, hybrid_clock.ms_of(-stands[0]))
         else:
             raise Conflict(
                 "key_conflict",

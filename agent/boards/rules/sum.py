@@ -466,7 +466,9 @@ class SumCounting:
                     hint="send the same `add` and `at` in every retry, or use a new key",
                 )
             self._count_in_missing(records, cell, amount, at_ms, content, routes.open)
-            self._effect.notes[place] = Note((), hybrid_clock.ms_of(first.hlc))
+            counted = {effect.window for _, record in records for effect in record.effects}
+            late = tuple(it.window for it in routes.closed if it.shown and it.window not in counted)
+            self._effect.notes[place] = Note(late, hybrid_clock.ms_of(first.hlc))
             windows = routes.open + routes.closed
             scores = zip(windows, self._scores(member, windows), strict=True)
             return {route.window: score for route, score in scores if route.shown}

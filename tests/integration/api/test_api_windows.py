@@ -63,6 +63,21 @@ async def windows(api: Api, board: str, query: str = "") -> list[tuple[str, str]
     return [(window["window"], window["state"]) for window in answer.body["windows"]]
 
 
+@pytest.mark.parametrize("options", [{"key_retention": "2d"}, {"results": "keep"}])
+async def test_a_retry_is_late_only_in_the_windows_that_its_key_missed(api, options):
+    await api.define("b", rule="sum", windows=[*WINDOWS[:2], {"name": "month"}], **options)
+    sunday = {"add": 5, "key": "sunday", "at": "2026-11-29T22:55:00Z"}
+    monday = {"add": 3, "key": "monday", "at": MONDAY}
+    for entry in (sunday, monday):
+        await written(api, "b", **entry)
+    await set_clock(api, "2026-12-01T01:00:00Z")
+    retries = [await written(api, "b", **entry) for entry in (sunday, monday)]
+    assert [(each["duplicate"], each.get("late")) for each in retries] == [
+        (True, ["day:2026-11-29", "week:2026-W48"]),
+        (True, None),
+    ]
+
+
 async def test_an_entry_counts_in_every_window_of_its_time(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS)
     sunday = await written(api, "b", add=5, at="2026-11-29T22:55:00Z")  # 23:55 in Berlin
