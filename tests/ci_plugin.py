@@ -1,8 +1,11 @@
-"""The pytest plugin of .ci/run: unexpected skips fail, and the slowest modules are printed."""
+"""The pytest plugin of .ci/run: unexpected skips fail, and the modules' durations are reported."""
 
 from collections import Counter
+from pathlib import Path
 
 import pytest
+
+from tests.release_cases import release_cases
 
 # The skip messages that CI accepts, and why. Do not add a dependency that .ci/run could install.
 ALLOWED_SKIPS = {
@@ -12,6 +15,18 @@ ALLOWED_SKIPS = {
 SLOWEST_MODULES = 25
 
 _module_seconds = Counter()
+
+
+def pytest_addoption(parser):
+    parser.addoption("--ordinary", action="store_true", help="omit the cases for --release")
+    parser.addoption("--module-durations", type=Path, help="append them to this file")
+
+
+def pytest_collection_modifyitems(config, items):
+    if config.getoption("ordinary"):
+        omitted = release_cases(items)
+        items[:] = [item for item in items if item not in omitted]
+        config.hook.pytest_deselected(items=[*omitted])
 
 
 def _fail_unexpected_skip(report):
@@ -37,7 +52,10 @@ def pytest_runtest_logreport(report):
     _module_seconds[report.nodeid.partition("::")[0]] += report.duration
 
 
-def pytest_terminal_summary(terminalreporter):
+def pytest_terminal_summary(terminalreporter, config):
+    if (path := config.getoption("module_durations")) and not hasattr(config, "workerinput"):
+        with path.open("a") as file:
+            file.writelines(f"{seconds} {module}\n" for module, seconds in _module_seconds.items())
     terminalreporter.section(f"slowest modules, of {_module_seconds.total():.0f} s in all workers")
     for module, seconds in _module_seconds.most_common(SLOWEST_MODULES):
         terminalreporter.line(f"{seconds:6.0f} s  {module}")

@@ -6,6 +6,7 @@ import gc
 import socket
 from collections import defaultdict
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 import structlog
@@ -17,24 +18,8 @@ from tests.virtual_time import use_virtual_time
 
 # Tests in any other folder are slow, unless they are marked `smoke`.
 QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store"}
-# These start early, so that no worker runs one alone at the end. .ci/run prints module times.
-LONG_MODULES = {
-    "test_backends",
-    "test_chaos",
-    "test_docs_growth",
-    "test_docs_install",
-    "test_docs_production",
-    "test_merged_restores",
-    "test_process_loss",
-    "test_restores",
-    "test_rollback",
-    "test_rolling_upgrade",
-    "test_simulator",
-    "test_split",
-    "test_split_procedure",
-    "test_split_restores",
-    "test_try",
-}
+DURATIONS = Path(__file__).with_name("durations.txt")  # seconds and module, longest first
+LONG_MODULES = 40  # these start early, so that no worker runs one alone at the end
 
 settings.register_profile(
     "seeded",
@@ -73,6 +58,7 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: not in `make test`")
     config.addinivalue_line("markers", "smoke: in `make test`, although it starts agent processes")
+    config.addinivalue_line("markers", "every_case: CI leaves none of its cases to --release")
     config.addinivalue_line("markers", "virtual_time(delay_seed=None): runs on a virtual clock")
     config.addinivalue_line("markers", "real_time: overrides the module's `virtual_time`")
 
@@ -87,7 +73,7 @@ def pytest_collection_modifyitems(items):
     """Spread each folder's modules over the run, and finish with the short unit tests.
 
     Workers then run CPU-bound modules while others wait for timers, and few rings run at once.
-    Long modules are spread over the first two thirds.
+    Long modules, and those without a duration, are spread over the first two thirds.
     """
     folders = defaultdict(list)
     for path in dict.fromkeys(item.path for item in items):
@@ -97,7 +83,8 @@ def pytest_collection_modifyitems(items):
         for folder, paths in folders.items()
         for index, path in enumerate(paths)
     }
-    items.sort(key=lambda item: starts[item.path] * (2 if item.path.stem in LONG_MODULES else 3))
+    short = {Path(name).name for name in DURATIONS.read_text().split()[1::2][LONG_MODULES:]}
+    items.sort(key=lambda item: starts[item.path] * (3 if item.path.name in short else 2))
 
 
 def pytest_collection_finish():

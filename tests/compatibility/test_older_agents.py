@@ -7,6 +7,7 @@ import pytest
 from tests.compatibility import cli_session
 from tests.compatibility.agent_process import RELEASES
 
+pytestmark = pytest.mark.every_case
 ROUTES_ADDED_AFTER = {"89f2fb8": ("ring dismiss", "ring discount")}
 SESSIONS = [
     pytest.param(release.name, command, exchanges, id=f"{release.name} {command}")

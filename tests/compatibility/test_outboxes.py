@@ -10,6 +10,7 @@ from tests.compatibility.outboxes import ENTRIES
 from tests.integration.fixtures.node_rig import needs_node, node
 from tests.unit.test_client_surroundings import accept, serving
 
+pytestmark = pytest.mark.every_case
 WITH_CLIENTS = sorted(path.name for path in RELEASES.iterdir() if path.name != "89f2fb8")
 FLUSH = """
 import { Client } from "tallyring-client";

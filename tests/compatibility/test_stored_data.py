@@ -12,6 +12,7 @@ from cluster.commands.terminal import CommandError
 from tests.compatibility import history
 from tests.compatibility.agent_process import RELEASES, Agent, unpack, wait_for, without_new_fields
 
+pytestmark = pytest.mark.every_case
 UPGRADED_AT = "2025-03-04T12:10:00Z"
 
 

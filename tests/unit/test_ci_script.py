@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.release_cases import RELEASES
 from tests.unit.documents import ROOT
 
 pytestmark = pytest.mark.slow
@@ -31,9 +32,38 @@ def test_call(language):
 def test_marker():
     pass
 """
+SIMILAR_CASES = """
+import pytest
+from pytest import mark
+
+@pytest.fixture(autouse=True)
+def log(request):
+    with open("tests.log", "a") as log:
+        print(request.node.name, file=log)
+
+@mark.parametrize("shards", [1, 2])
+def test_quick(shards): ...
+
+@mark.slow
+@mark.parametrize(("shards", "fault"), [(1, "kill"), (2, "kill"), (1, "freeze")])
+def test_ring(shards, fault): ...
+
+@mark.slow
+@mark.parametrize("seed", [1, 2])
+def test_seeded(seed): ...
+
+@mark.slow
+@mark.parametrize("release", ["1380ced5", "3387e5b", "b6e4c489"])
+def test_upgrade(release): ...
+
+@mark.slow
+@mark.every_case
+@mark.parametrize("shards", [1, 2])
+def test_marked(shards): ...
+"""
 STAND_INS = {
     **dict.fromkeys(("apt-get", "dpkg-deb", "npm", "faketime", "promtool"), ""),
-    "micromamba": 'mkdir -p "$3/bin"; ln -sf /bin/true "$3/bin/go"',
+    "micromamba": 'mkdir -p "$3/bin"; for it in go pip; do ln -sf /bin/true "$3/bin/$it"; done',
     "git": '[ "$1" != rev-parse ] || echo c0ffee',
     "python3": f'[ "$2" = venv ] || exec {sys.executable} "$@"\n'
     'mkdir -p "$3/bin"; ln -s /bin/true "$3/bin/pip"',
@@ -51,7 +81,8 @@ def run_ci(tmp_path):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     shutil.copy(ROOT / "Makefile", tmp_path)
     (tmp_path / "tests").mkdir()
-    shutil.copy(ROOT / "tests/ci_plugin.py", tmp_path / "tests")
+    for name in ("ci_plugin.py", "release_cases.py"):
+        shutil.copy(ROOT / "tests" / name, tmp_path / "tests")
     (tmp_path / "test_x.py").write_text(TESTS)
     for name, script in STAND_INS.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
@@ -67,7 +98,8 @@ def run_ci(tmp_path):
             command, env=environment, capture_output=True, text=True, check=False
         )
         summary = result.stdout.partition("== Commit")[2]
-        return result.returncode, summary, *(log.read_text().splitlines() for log in logs)
+        calls = re.sub(r"BIN=\S+", "BIN", logs[0].read_text())  # it differs between runs
+        return result.returncode, summary, calls.splitlines(), logs[1].read_text().splitlines()
 
     return run
 
@@ -78,7 +110,7 @@ def test_all_stages_run_and_only_their_failures_are_repeated(run_ci, tmp_path):
     assert "c0ffee" in summary
     assert "lint" in summary
     assert re.findall(r"test_x.py::.*", summary) == ["test_x.py::test_it[bad one]"] * 2
-    assert "2028-02-29" in calls[-1]
+    assert "2027-01-01" in calls[-1]
     repeat = re.search(r"\.ci/run (--failed) (\S+)", summary).groups()
     assert run_ci(*repeat)[0] == 1
 
@@ -91,6 +123,22 @@ def test_all_stages_run_and_only_their_failures_are_repeated(run_ci, tmp_path):
     assert (code, all_calls) == (0, calls)
     assert "c0ffee" in summary
     assert not [*tmp_path.glob("tmp.*")]
+
+
+def test_an_ordinary_run_omits_only_similar_cases_and_the_second_date(run_ci, tmp_path):
+    (tmp_path / "fixed").touch()
+    (tmp_path / "test_x.py").write_text(SIMILAR_CASES)
+    code, _, calls, tests = run_ci()
+    release_code, _, release_calls, release_tests = run_ci("--release")
+    assert (code, release_code, len(set(release_tests))) == (0, 0, 12)
+    assert set(release_tests) - set(tests) == {"test_ring[1-kill]", "test_upgrade[b6e4c489]"}
+    assert release_calls[:-1] == calls
+    assert "2028-02-29" in release_calls[-1]
+    assert re.fullmatch(r"\d+ test_x.py\n", (tmp_path / "build/durations.txt").read_text())
+
+
+def test_every_recorded_release_has_its_place():
+    assert {path.name for path in (ROOT / "tests/compatibility/releases").iterdir()} == {*RELEASES}
 
 
 def test_folder_that_no_run_left_is_rejected(run_ci, tmp_path):
@@ -115,7 +163,17 @@ def test_a_skip_fails_unless_it_is_listed(run_ci, tmp_path):
     [
         ("apt-get", {"system packages"}),
         ("npm", {"npm packages"}),
-        ("micromamba", {"servers", "Kubernetes", "toolchains", "oldest Node.js"}),
+        (
+            "micromamba",
+            {
+                "servers",
+                "Kubernetes",
+                "toolchains",
+                "oldest Node.js",
+                "newest runtimes",
+                "newest dependencies",
+            },
+        ),
     ],
 )
 def test_a_failed_installation_fails_the_run(run_ci, tmp_path, installer, stages):
@@ -137,7 +195,7 @@ def test_release_checks_run_on_request_or_when_their_files_differ(run_ci, tmp_pa
     def checks(*arguments):
         code, _, calls, _ = run_ci(*arguments)
         assert code == 0
-        selected = " ".join(call for call in calls if "--ignore" not in call)
+        selected = " ".join(call for call in calls if not re.search("--ignore|BIN", call))
         return set(re.findall("generated|test_cluster|test_client_tls|tls_chains", selected))
 
     (tmp_path / "git").unlink()

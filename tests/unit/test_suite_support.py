@@ -27,7 +27,8 @@ async def test_timeout_reports_the_variables_of_a_condition():
 
 def run_pytest(folder, *arguments):
     tests = Path(__file__).parents[1]
-    shutil.copy(tests / "conftest.py", folder)
+    for name in ("conftest.py", "durations.txt"):
+        shutil.copy(tests / name, folder)
     options = ["--disable-plugin-autoload", "-Werror", "-o", f"pythonpath={tests.parent}"]
     command = [sys.executable, "-m", "pytest", *options, *arguments]
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)

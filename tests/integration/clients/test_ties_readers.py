@@ -155,7 +155,7 @@ def javascript(folder: Path) -> list[str]:
 def go(folder: Path) -> list[str]:
     compiler = shutil.which("go")
     if compiler is None:
-        pytest.skip("go is not installed")
+        pytest.skip("go is not installed, so go-redis/v9 is not in the cache")
     shutil.copy(READERS / "leaderboard.go", folder)
     offline = {**os.environ, "GOPROXY": "off", "GOFLAGS": "-mod=mod", "GOTOOLCHAIN": "local"}
     for line in (

@@ -1,0 +1,53 @@
+"""Selects the slow cases that only `.ci/run --release` runs."""
+
+import re
+from collections import defaultdict
+
+# The parameters and fixtures whose value, if it is an integer, is a number of shards.
+SHARD_PARAMETERS = {"shards", "agent", "finals", "game", "region", "regions", "ring", "started"}
+# Oldest first.
+RELEASES = [
+    "89f2fb8",
+    "14b558d",
+    "4d0c380",
+    "3387e5b",
+    "a3704085",
+    "91e760db",
+    "658ff327",
+    "b6e4c489",
+    "1380ced5",
+    "c8f97a8e",
+]
+# These test the simulator's oracles. Its seeds on the unchanged product always run.
+PLANTED_BUGS = re.compile(r"/test_simulator\w*\.py::(\w+_is_detected|test_omitting_a_rule)")
+
+
+def release_cases(items):
+    """One-shard twins of sharded cases, the cases of a test's middle releases, and planted bugs."""
+    selected, tests = set(), defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("every_case") or not item.get_closest_marker("slow"):
+            continue
+        if PLANTED_BUGS.search(item.nodeid):
+            selected.add(item)
+        elif hasattr(item, "callspec"):
+            tests[item.path, item.originalname].append(item)
+    for cases in tests.values():
+        selected.update(_twins(cases), _middle(cases))
+    return selected
+
+
+def _twins(cases):
+    for name in SHARD_PARAMETERS & cases[0].callspec.params.keys():
+        parameters = [case.callspec.params for case in cases]
+        twins = [each | {name: 1} for each in parameters if each[name] in (2, 4)]
+        yield from (case for case in cases if case.callspec.params in twins)
+
+
+def _middle(cases):
+    ages = {
+        case: RELEASES.index(match[0])
+        for case in cases
+        if (match := re.search("|".join(RELEASES), case.callspec.id))
+    }
+    return [case for case, age in ages.items() if min(ages.values()) < age < max(ages.values())]
