@@ -81,7 +81,7 @@ class Layout:
         text = re.sub(r"0\.0\.0\.0:(\d+)", lambda m: f"127.0.0.1:{ports[region, m[1]]}", text)
         text = re.sub("/(etc|var/lib)/tallyring", str(self.folder / region), text)
         text = text.replace("~/ring", str(self.ring)).replace("s3://bucket/prefix", bucket)
-        assert set(re.findall(r"://([^:/]+)", text)) <= {"127.0.0.1"}
+        assert set(re.findall(r"://(?:[^/@\s]*@)?([^:/]+)", text)) <= {"127.0.0.1"}
         return text
 
     async def start(self, unit, region="eu"):

@@ -44,7 +44,7 @@ class Region:
         self.redis, self.now_s, self.batch, self.scores = self.client(url), 0.0, 0, {}
 
     def client(self, url):
-        client = RankClient(as_agent(url), 30.0, 4)
+        client = RankClient(url, 30.0, 4)
         self.stack.push_async_callback(client.close)
         return client
 
@@ -55,7 +55,7 @@ class Region:
         config = replace(self.agent.config, ring=replace(self.agent.config.ring, shards=SHARDS))
         watermarks = SimpleNamespace(watermark=None)
         return EstimatingRanks(
-            config, self.client(url or self.url), None, watermarks, clock=self.clock
+            config, self.client(as_agent(url or self.url)), None, watermarks, clock=self.clock
         )
 
     async def estimating(self, url=None, member=FAR):
