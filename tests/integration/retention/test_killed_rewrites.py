@@ -10,7 +10,7 @@ import aiohttp
 import psutil
 import pytest
 
-from agent.store.rewrite import LARGE_BYTES
+from agent.store.rewrite import LARGE_BYTES, TIMEOUT_S
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.file_damage import bytes_of
@@ -95,6 +95,7 @@ async def test_killing_the_agent_during_a_rewrite_loses_nothing(tmp_path, monkey
         assert acknowledged <= score <= acknowledged + uncertain
 
 
+@pytest.mark.timeout(450)
 async def test_one_erasure_is_purged_without_a_setting_or_a_command():
     async with LocalRing(["eu"], settings=SETTINGS) as ring, aiohttp.ClientSession() as http:
         agent = ring["eu"]
@@ -102,7 +103,9 @@ async def test_one_erasure_is_purged_without_a_setting_or_a_command():
         await add(http, agent, NAME, 1)
         await make_large(ring)
         await Cli(agent).says("erase", NAME)
-        await eventually(partial(is_purged, http, agent, NAME), poll_s=0.1)
+        await eventually(lambda: "rewrite_started" in agent.log.read_text(), poll_s=0.1)
+        # The rewrite has the lowest priority, so concurrent tests can starve it.
+        await eventually(partial(is_purged, http, agent, NAME), TIMEOUT_S, poll_s=0.1)
         assert agent.log.read_text().count("rewrite_finished") == 1
         assert NAME.encode() not in bytes_of(files_of(agent))
 
