@@ -96,6 +96,11 @@ class Part(NamedTuple):
         return Chain(self.ring, self.region, self.shards, self.shard, self.agent, self.chain_ms)
 
     @property
+    def series(self) -> tuple[str, str, int, int, str]:
+        """What all parts of one agent's shard have in common."""
+        return self.ring, self.region, self.shards, self.shard, self.agent
+
+    @property
     def latest_ms(self) -> int:
         """The last time at which the shard is known to have had this state."""
         return max(self.scheduled_ms, self.taken_ms)
@@ -250,6 +255,14 @@ def read_manifest(bucket: Bucket, part: Part) -> Manifest:
     key = part.manifest_key
     content = read_piece(bucket, key).manifest if part.number else b"".join(bucket.read(key))
     return parse_manifest(bucket, part, content)
+
+
+def lineage_of(bucket: Bucket, part: Part) -> Lineage | None:
+    """None if an older version wrote the manifest, or it cannot be read."""
+    try:
+        return read_manifest(bucket, part).lineage
+    except StoreError:
+        return None
 
 
 def parse_manifest(bucket: Bucket, part: Part, content: bytes) -> Manifest:

@@ -4,7 +4,7 @@ A chain is one full copy of a shard, and the numbered pieces with every commit s
 that copy began. The pieces from after the copy was stored are points. Until a new chain has one,
 the previous chain receives the same pieces. A region's point takes one point of each shard.
 
-Points are too many to list them all, so they are looked up by time.
+A time is looked up by the agents' clocks. Version vectors decide which backup is the newest.
 """
 
 from __future__ import annotations
@@ -12,10 +12,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property, lru_cache, partial, reduce
-from itertools import groupby
-from operator import attrgetter
-from typing import NamedTuple
+from functools import cache, cached_property, lru_cache, partial, reduce
+from operator import attrgetter, itemgetter
+from typing import NamedTuple, TypeVar
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
@@ -23,6 +22,7 @@ from agent.backups.catalog import (
     Part,
     Scheduled,
     finished_parts,
+    lineage_of,
     list_chains,
     list_pieces,
     read_manifest,
@@ -32,6 +32,8 @@ from agent.limits import TIME_MS_MAX
 
 READERS = 16  # concurrent requests
 CACHED_CHAINS = 128
+
+ItemT = TypeVar("ItemT")
 
 
 class Range(NamedTuple):
@@ -48,11 +50,15 @@ class Chains:
 
     Attributes:
         pieces: returns those of a chain, in their order.
+        lineage: `lineage_of`, cached.
     """
 
     def __init__(self, bucket: Bucket, keys: Collection[str]) -> None:
         self._bucket, self._copies = bucket, finished_parts(keys)
         self.pieces = lru_cache(CACHED_CHAINS)(partial(list_pieces, bucket))
+        self.lineage = cache(partial(lineage_of, bucket))
+        self._end = cache(self._find_end)
+        self._fetched: set[object] = set()
 
     @cached_property
     def all(self) -> list[Chain]:
@@ -97,7 +103,7 @@ class Chains:
         return [
             it
             for it in self._copies
-            if it.chain.series == chain.series and it.taken_ms >= chain.started_ms
+            if it.series == chain.series and it.taken_ms >= chain.started_ms
         ]
 
     def reachable(self, chain: Chain) -> list[Part]:
@@ -106,29 +112,80 @@ class Chains:
         points = [piece for number, piece in pieces if piece.number == number and piece.copy_ms]
         return points if points and self.copy_of(points[0]) else []
 
-    def before(self, at_ms: int) -> list[Scheduled]:
-        """For each region with chains, its newest point that has no write from after a time.
+    def newest(self, parts: Sequence[Part]) -> Part:
+        """The last of a shard's parts, unless an earlier one has all its writes and more.
 
-        A shard whose pieces end before one of its full copies contributes that copy.
+        Their order thus decides only between diverged histories, and between equal parts that can
+        both be restored.
         """
-        pieces = self._per_series(partial(self._last_point, at_ms))
-        last = {piece.chain.series: self.pieces(piece.chain)[-1] for piece in pieces}
-        copies = [
-            it
-            for it in self._copies
-            if it.taken_ms <= at_ms
-            and not (it.chain.series in last and last[it.chain.series].taken_ms >= it.taken_ms)
-        ]
-        points = _combine(sorted([*pieces, *copies], key=attrgetter("taken_ms")))
+        *earlier, best = parts
+        for part in reversed(earlier):
+            own, its = self.lineage(best), self.lineage(part)
+            if own and its and own.is_within(its.writes):
+                is_sounder = self._is_broken(best) and not self._is_broken(part)
+                best = part if is_sounder or not its.is_within(own.writes) else best
+        return best
+
+    def ends(self, at_ms: int, copies: Iterable[Part] | None = None) -> list[Part]:
+        """The newest point or full copy of each agent's shards up to a time, ordered by date.
+
+        Args:
+            copies: consider only these, and the chains of their agents' shards.
+        """
+        parts, chains = self._copies if copies is None else [*copies], self.all
+        if copies is not None:
+            series = {each.series for each in parts}
+            chains = [each for each in chains if each.series in series]
+        parts = [it for it in parts if it.taken_ms <= at_ms]
+        self._prefetch(self._end, chains)
+        parts += filter(None, (self._last_point(at_ms, each) for each in chains))
+        if at_ms == TIME_MS_MAX:
+            self._prefetch(self.lineage, parts)
+
+        def date(part: Part) -> tuple[int, bool, int, Part]:
+            """A point stays the nearest for as long as its chain continues."""
+            last = (self._end(part.chain)[0] if part.number else None) or part
+            return min(at_ms, last.latest_ms), part.number > 0, part.taken_ms, part
+
+        def slot(part: Part) -> object:
+            return date(part)[:2] if part.number else part.scheduled_ms
+
+        ends = []
+        for own in _grouped(sorted(parts, key=date), attrgetter("series")):
+            # A clock that was set back shows some times twice. These select the second occurrence.
+            rivals = [it for it in own if slot(it) == slot(own[-1])]
+            ends.append(self.newest(own if at_ms == TIME_MS_MAX else rivals))
+        return sorted(ends, key=date)
+
+    def before(self, at_ms: int) -> list[Scheduled]:
+        """Each region's newest point that has no write from after a time.
+
+        A shard whose pieces end before one of its full copies contributes that copy. In a region
+        without chains, only the copies of complete backups count.
+        """
+        continuous = {chain[:2] for chain in self.all}
+        copies = (it for it in self._copies if it.taken_ms <= at_ms and it[:2] not in continuous)
+        groups = _grouped(copies, attrgetter("ring", "region", "scheduled_ms", "shards"))
+        parts = self.ends(at_ms, (it for own in groups if combine(own) for it in own))
+        if continuous:
+            parts += [it for it in self.ends(at_ms) if it[:2] in continuous]
+        pick = self.newest if at_ms == TIME_MS_MAX else itemgetter(-1)
+        points = combine(map(pick, _grouped(parts, lambda it: it.series[:4])))
         # After a split, the shard count that was in use last.
         points.sort(key=lambda point: min(part.taken_ms for part in point.parts))
-        newest = {point.parts[0][:2]: point for point in points}
-        return [newest[place] for place in {chain[:2] for chain in self.all} if place in newest]
+        by_first = {point.parts[0]: point for point in points}
+        return [by_first[pick(own)] for own in _grouped(by_first, lambda it: it[:2])]
 
     def after(self, at_ms: int) -> list[Scheduled]:
         """Each region's oldest point with all of its writes up to a time, per shard count."""
-        pieces = self._per_series(partial(self._first_point, at_ms))
-        return _combine(sorted(pieces, key=attrgetter("taken_ms"), reverse=True))
+        self._prefetch(self._end, self.all)
+        points = [*filter(None, (self._first_point(at_ms, each) for each in self.all))]
+        points.sort(key=attrgetter("scheduled_ms"))
+        firsts = (
+            self.newest([it for it in own if it.scheduled_ms == own[0].scheduled_ms])
+            for own in _grouped(points, attrgetter("series"))
+        )
+        return combine(sorted(firsts, key=attrgetter("taken_ms"), reverse=True))
 
     def ranges(self, ring: str, region: str) -> list[Range]:
         """The periods that all shards of a region cover without a gap, oldest first."""
@@ -148,21 +205,39 @@ class Chains:
         points = self.reachable(chain)
         return [(points[0].taken_ms, points[-1].latest_ms)] if points else []
 
-    def _per_series(self, find: Callable[[list[Chain]], Part | None]) -> list[Part]:
-        series = [[*own] for _, own in groupby(self.all, attrgetter("series"))]
-        with ThreadPoolExecutor(READERS) as pool:
-            return [*filter(None, pool.map(find, series))]
+    def _prefetch(self, cached: Callable[[ItemT], object], items: Iterable[ItemT]) -> None:
+        """Fill a cache with concurrent requests."""
+        if new := {*items} - self._fetched:
+            with ThreadPoolExecutor(READERS) as pool:
+                list(pool.map(cached, new))
+            self._fetched |= new
 
-    def _last_point(self, at_ms: int, chains: Sequence[Chain]) -> Part | None:
-        begun = (chain for chain in reversed(chains) if chain.started_ms <= at_ms)
-        pieces = (piece for chain in begun for piece in reversed(self.pieces(chain)))
+    def _is_broken(self, part: Part) -> bool:
+        return part.number > 0 and part.number > self._end(part.chain)[1]
+
+    def _find_end(self, chain: Chain) -> tuple[Part | None, int]:
+        """The last point of a chain, and the number of the last one that can be restored."""
+        last = next((it for it in reversed(self.pieces(chain)) if it.copy_ms), None)
+        return last, max((it.number for it in self.reachable(chain)), default=0)
+
+    def _last_point(self, at_ms: int, chain: Chain) -> Part | None:
+        last = self._end(chain)[0] if chain.started_ms <= at_ms else None
+        if last is None or last.taken_ms <= at_ms:
+            return last
+        pieces = reversed(self.pieces(chain))
         return next((it for it in pieces if it.copy_ms and it.taken_ms <= at_ms), None)
 
-    def _first_point(self, at_ms: int, chains: Sequence[Chain]) -> Part | None:
-        earlier = self._last_point(at_ms - 1, chains)
-        later = chains[chains.index(earlier.chain) if earlier else 0 :]
-        pieces = (piece for chain in later for piece in self.pieces(chain))
+    def _first_point(self, at_ms: int, chain: Chain) -> Part | None:
+        last = self._end(chain)[0]
+        pieces = self.pieces(chain) if last and last.scheduled_ms >= at_ms else ()
         return next((it for it in pieces if it.copy_ms and it.scheduled_ms >= at_ms), None)
+
+
+def _grouped(parts: Iterable[Part], key: Callable[[Part], object]) -> Iterable[list[Part]]:
+    groups = defaultdict[object, list[Part]](list)
+    for part in parts:
+        groups[key(part)].append(part)
+    return groups.values()
 
 
 def _starts_chain(bucket: Bucket, copy: Part) -> bool | None:
@@ -174,7 +249,7 @@ def _starts_chain(bucket: Bucket, copy: Part) -> bool | None:
     return None if manifest.version == "0.7.0" else manifest.starts_chain
 
 
-def _combine(parts: Iterable[Part]) -> list[Scheduled]:
+def combine(parts: Iterable[Part]) -> list[Scheduled]:
     """Per region and shard count, the last of some parts for each shard, if none is missing."""
     groups = defaultdict[tuple[str, str, int], dict[int, Part]](dict)
     for part in parts:

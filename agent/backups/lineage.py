@@ -12,21 +12,12 @@ from collections.abc import Collection, Iterable, Sequence
 from functools import cache, cached_property
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part, Scheduled, complete_backups, part_of, read_manifest
-from agent.backups.chains import Chains
+from agent.backups.catalog import Lineage, Part, Scheduled, complete_backups, lineage_of, part_of
+from agent.backups.chains import Chains, combine
 from agent.backups.timelines import Restore, Timeline, read_timelines, restores_in
 from agent.crdt.incarnation import began_ms
-from agent.errors import StoreError
 from agent.limits import TIME_MS_MAX
 from agent.shards import ShardId
-
-
-def lineage_of(bucket: Bucket, part: Part) -> Lineage | None:
-    """None if an older version wrote the manifest, or it cannot be read."""
-    try:
-        return read_manifest(bucket, part).lineage
-    except StoreError:
-        return None
 
 
 def is_related(bucket: Bucket, part: Part, lineage: Lineage) -> bool:
@@ -42,7 +33,7 @@ def related_parts(backup: Scheduled, part: Part) -> list[Part]:
 
 
 class History:
-    """The backups and restores among `keys`. It reads manifests only after a restore.
+    """The backups and restores among `keys`.
 
     Its methods raise StoreError if the record of a restore cannot be read.
 
@@ -61,36 +52,57 @@ class History:
         self._bucket, self._keys, self._restores = bucket, keys, restores_in(keys)
         self._until_ms = until_ms
         self.chains = chains or Chains(bucket, keys)
-        self.lineage = cache(lambda part: lineage_of(bucket, part))
+        self.lineage = self.chains.lineage
         self.at = cache(self._cut)
         self._rules = cache(self._read_rules)
         self._discarded = cache(self._find_discarded)
 
     @cached_property
     def backups(self) -> list[Scheduled]:
-        """The complete backups, oldest first, with the points at which a history can end.
+        """The complete backups and the points at which a history can end, oldest first.
 
-        Those are the newest, the last before each restore, and the one to which it went back.
+        The point for a time follows every backup up to that time, whatever its own date.
         """
-        copies = complete_backups(self._keys)
-        if not self.chains.all:
-            return copies
+        order = {each: (each.taken_ms, False) for each in complete_backups(self._keys)}
+        order |= {it: (ms, True) for ms in self._ends_ms for it in self.chains.before(ms)}
+        return sorted(order, key=lambda it: (order[it], it.taken_ms, it))
+
+    @cached_property
+    def _ends_ms(self) -> list[int]:
+        """Where a history can end: at the newest point, before a restore, and at its target."""
         restores = [each for each in self._restores if each.decision_keys(self._keys)]
         times_ms = {self._until_ms, *(each.restored_ms - 1 for each in self._restores)}
         times_ms |= {each.until_ms for each in read_timelines(self._bucket, self._keys, restores)}
-        points = {(point, at_ms) for at_ms in times_ms for point in self.chains.before(at_ms)}
-        for point, at_ms in points:  # a later backup's shards may have been copied an hour apart
-            copies = [
-                each
-                for each in copies
-                if each.parts[0][:2] != point.parts[0][:2]
-                or not point.taken_ms <= each.taken_ms <= at_ms
-            ]
-        return sorted({*copies, *(it for it, _ in points)}, key=lambda it: (it.taken_ms, it))
+        return sorted(times_ms)
 
     @cached_property
-    def _heads(self) -> dict[tuple[str, str], Scheduled]:
-        return {(each.parts[0].ring, each.region): each for each in self.backups}
+    def _heads(self) -> set[Scheduled]:
+        """Each agent's newest backup, with its region's parts for the shards that it lacks."""
+        ends = self.chains.ends(self._until_ms)
+        return {
+            head
+            for agent in {part.agent for part in ends}
+            for head in combine([*ends, *(part for part in ends if part.agent == agent)])
+        }
+
+    def newest_parts(self, *, with_abandoned: bool = False) -> list[Part]:
+        """The newest part of each agent's shards that is not abandoned, newest first.
+
+        Args:
+            with_abandoned: also the very newest of each.
+        """
+        order = {part: part.taken_ms for each in self.backups for part in each.parts}
+        order |= {part: ms + 1 for ms in self._ends_ms for part in self.chains.ends(ms)}
+        chosen, done = [], set()
+        for part in sorted(order, key=lambda it: (order[it], it.taken_ms, it), reverse=True):
+            if part.series in done:
+                continue
+            if not self.abandoned_by(Scheduled((part,))):
+                done.add(part.series)
+                chosen.append(part)
+            elif with_abandoned and order[part] > self._until_ms:
+                chosen.append(part)
+        return sorted(chosen, key=lambda it: (it.taken_ms, it), reverse=True)
 
     def around(self, at_ms: int | None) -> list[Scheduled]:
         """As `backups`, also with each region's point at a time."""
@@ -124,11 +136,11 @@ class History:
         return next((it for it in reversed([*backups]) if not self.abandoned_by(it)), None)
 
     def started_ms(self, agent: str, shards: Iterable[ShardId]) -> int:
-        """When the newest incarnation of an agent's shards in the regions' last backups began."""
+        """When the newest incarnation of an agent's shards in the agents' last backups began."""
         parts = (
             head.parts[each]
             for shard in shards
-            for head in self._heads.values()
+            for head in self._heads
             for each in shard.relatives(len(head.parts))
         )
         return max(
@@ -154,11 +166,11 @@ class History:
         )
 
     def _kept_heads(self, restore: Restore) -> list[Scheduled]:
-        """The regions' newest backups that are not abandoned, and were taken after a restore."""
+        """The agents' newest backups that are not abandoned, and were taken after a restore."""
         return [
             head
-            for (ring, _), head in self._heads.items()
-            if ring == restore.ring
+            for head in self._heads
+            if head.parts[0].ring == restore.ring
             and head.taken_ms >= restore.restored_ms
             and not self._discarded(head)
         ]
@@ -179,7 +191,7 @@ class History:
             for each in self.backups
             if each.parts[0][:2] == restore[:2] and each.taken_ms < timeline.started_ms
         ]
-        for head in (it for (ring, _), it in self._heads.items() if ring == restore.ring):
+        for head in (it for it in self._heads if it.parts[0].ring == restore.ring):
             lineages = ((part, it) for part in head.parts if (it := self.lineage(part)))
             if any(
                 timeline.is_joined(part, it) and timeline.discards(it) for part, it in lineages

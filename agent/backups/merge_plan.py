@@ -7,42 +7,34 @@ from typing import NamedTuple
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, Part, Scheduled
-from agent.backups.lineage import History, is_related, related_parts
+from agent.backups.lineage import History, is_related
 from agent.replica.exchange import vv_join
+from agent.shards import ShardId
 
 IMPORT = "'tallyring import --quarantine' can add its writes"
 
 
 class Step(NamedTuple):
-    """A backup with writes that a shard lacks, and the part of it that has them.
+    """A part with writes that a shard lacks.
 
     reason: why it cannot be merged; empty if it can.
     is_abandoned: its writes were discarded on purpose, so they are not missing.
     """
 
-    backup: Scheduled
     part: Part
     reason: str
     is_abandoned: bool
 
 
-def newest_backups(history: History, *, with_abandoned: bool = False) -> list[Scheduled]:
-    """Each region's newest backup that is not abandoned, newest first.
+def age_problem(history: History, part: Part, keep_ms: int) -> str:
+    """Why a backup is too old to merge, if so: the record of a restore may have expired.
 
-    Args:
-        with_abandoned: also each region's very newest.
+    A region that still backs up deletes its old backups, so there an old date means a wrong clock.
     """
-    newest = {each.region: each for each in history.backups}
-    chosen = {
-        history.newest_kept(each for each in history.backups if each.region == region)
-        for region in newest
-    } | {*(newest.values() if with_abandoned else ())}
-    return [each for each in reversed(history.backups) if each in chosen]
-
-
-def age_problem(history: History, backup: Scheduled, keep_ms: int) -> str:
-    """Why a backup is too old to merge, if so: the record of a restore may have expired."""
-    if backup.taken_ms < history.backups[-1].taken_ms - keep_ms:
+    date_ms = max(
+        [part.latest_ms, *(it.taken_ms for it in history.backups if it.region == part.region)]
+    )
+    if any(date_ms < newest.taken_ms - keep_ms for newest in history.backups[-1:]):
         return f"it is more than backup.keep older than the newest backup; {IMPORT}"
     return ""
 
@@ -64,9 +56,10 @@ def plan_merges(
         lineage: returns that of the shard, which each merge extends.
     """
     left_behind = history.database_abandoned_by(own, lineage())
-    for backup in newest_backups(history, with_abandoned=True):
-        parts, current = related_parts(backup, own), lineage()
-        part, restore = parts[0], history.abandoned_by(backup)
+    for part in history.newest_parts(with_abandoned=True):
+        if part.shard not in ShardId(own.shard, own.shards).relatives(part.shards):
+            continue
+        current, restore = lineage(), history.abandoned_by(Scheduled((part,)))
         if left_behind:
             reason = f"this agent has writes that a restore discarded: {left_behind}"
         elif restore:
@@ -78,10 +71,10 @@ def plan_merges(
         elif not is_related(bucket, part, current):
             reason = "it belongs to an earlier ring of this name"
         else:
-            reason = age_problem(history, backup, keep_ms)
+            reason = age_problem(history, part, keep_ms)
         # Rows that were only received are worth a merge. They need no alarm, which could never end.
-        if not all(_is_covered(history.lineage(it), current, rows=not reason) for it in parts):
-            yield Step(backup, part, reason, is_abandoned=bool(restore) and not left_behind)
+        if not _is_covered(history.lineage(part), current, rows=not reason):
+            yield Step(part, reason, is_abandoned=bool(restore) and not left_behind)
 
 
 def _is_covered(stored: Lineage | None, own: Lineage, *, rows: bool) -> bool:

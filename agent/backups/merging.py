@@ -1,4 +1,4 @@
-"""Merges every region's newest backup into an agent that was restored or started empty.
+"""Merges every agent's newest backup into an agent that was restored or started empty.
 
 Its first data, from one backup or one peer, can lack writes that exist only in another backup. That
 backup is a snapshot of an agent's log, so it is read like the log of a peer, and the result does
@@ -119,7 +119,7 @@ class BackupMerge:
         history = History(bucket, bucket.objects(own.ring)).at(self._until_ms())
         if any(part.number for backup in history.backups for part in backup.parts):
             job.wait(partial(wait_for_regions, queue, self._now_ms, self._now_ms(), peers_wait_s))
-        for backup, part, reason, is_abandoned in plan_merges(
+        for part, reason, is_abandoned in plan_merges(
             bucket,
             history,
             own,
@@ -127,7 +127,7 @@ class BackupMerge:
             was_removed=self._was_removed,
             keep_ms=config.backup.keep_ms,
         ):
-            log = logger.bind(region=backup.region, taken_at=rfc3339(backup.taken_ms))
+            log = logger.bind(region=part.region, of=part.agent, taken_at=rfc3339(part.taken_ms))
             if reason and not is_abandoned:
                 skipped.append(f"{part.folder} ({reason})")
             if (part, reason) in self._done:
@@ -141,7 +141,7 @@ class BackupMerge:
                     shutil.rmtree(self._scratch, ignore_errors=True)
             self._done.add((part, reason))
         newest_ms = max([now_ms, *(each.taken_ms for each in history.backups)])
-        return skipped, min(self._until_ms(), newest_ms)
+        return sorted({*skipped}), min(self._until_ms(), newest_ms)
 
     def _merge(self, bucket: Bucket, part: Part, job: Job) -> int:
         """Merge one shard's backup; returns the number of changed cells."""

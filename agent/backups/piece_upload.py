@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from functools import cache
 from io import BytesIO
 from pathlib import Path
 
 import msgspec
 
-from agent.backups.catalog import FORMAT, Lineage, Manifest, Part
+from agent.backups.catalog import FORMAT, Lineage, ListFile, Manifest, Part
 from agent.backups.destination import Destination
 from agent.backups.piece_format import pack_piece
 from agent.backups.task_process import serve_task
@@ -33,17 +34,19 @@ class PieceTask(msgspec.Struct, frozen=True):
     commits: bytes
 
 
-def upload_piece(task: PieceTask) -> None:
-    """Store the new lists, and then the piece that may certify them. A repeat changes nothing."""
+def upload_piece(task: PieceTask, report: Callable[[ListFile], object]) -> None:
+    """Store and report the new lists, then the piece that may certify them. It can be repeated."""
     part, database, lists = task.part, Path(task.database), []
     destination = _destination(task.url, database, task.free_min_bytes, task.local_shards)
     if task.lists:
         keys = destination.bucket.objects(f"{part.ring}/{part.region}/finals")
         paths = (lists_folder(database) / name for name in task.lists)
         lists = [*destination.write_lists(part, paths, keys, ())]
+    for each in lists:
+        report(each)
     manifest = msgspec.json.encode(Manifest(FORMAT, "", lists, task.lineage, task.as_of))
     destination.write(part.data_key, BytesIO(pack_piece(part.data_key, manifest, task.commits)))
 
 
 if __name__ == "__main__":
-    sys.exit(serve_task(PieceTask, lambda task, _report: upload_piece(task), repeats=True))
+    sys.exit(serve_task(PieceTask, upload_piece, repeats=True))

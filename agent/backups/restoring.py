@@ -13,7 +13,6 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import Scheduled, choose, select
 from agent.backups.erasure_list import ErasureList
 from agent.backups.lineage import History
-from agent.backups.merge_plan import newest_backups
 from agent.backups.timelines import Decision, Restore, write_restore
 from agent.config import Config
 from agent.entry import rfc3339
@@ -33,7 +32,7 @@ class RestoreNote(msgspec.Struct, frozen=True):
     """What a restored agent applies at its next start (agent/startup/restored.py).
 
     restored_ms: 0 if the data comes from a peer instead of a backup.
-    merge_until_ms: merge each region's newest backup up to this time (merging.py); 0 merges none.
+    merge_until_ms: merge each agent's newest backup up to this time (merging.py); 0 merges none.
     """
 
     restored_ms: int
@@ -134,8 +133,7 @@ def record_restore(
     bucket, ring = Bucket(config.backup.to), ring_name(config.ring.name)
     history, shards = History(bucket, bucket.objects(ring)), config.ring.shards
     until_ms = min(until_ms, restored_ms - 1)
-    newest = newest_backups(history.at(until_ms))
-    others = (history.lineage(part) for each in newest for part in each.parts)
+    others = map(history.lineage, history.at(until_ms).newest_parts())
     kept = reduce(vv_join, [{}, *vectors, *(each.writes for each in others if each)])
     served = [ShardId(shard, shards) for shard in config.served]
     started_ms = history.started_ms(config.name, served)

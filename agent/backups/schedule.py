@@ -8,19 +8,22 @@ import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 
+import structlog
 from msgspec.structs import replace
 
 from agent.background_loop import BackgroundLoop
+from agent.backups.catalog import Lineage, Part
 from agent.backups.erasure_list import ErasureTask
 from agent.backups.merging import BackupMerge, own_lineage, own_part
+from agent.backups.position import CheckTask, Position
 from agent.backups.region_wait import wait_for_regions
 from agent.backups.shipper import OpenChain, Shipper
 from agent.backups.task_process import run_task
 from agent.backups.upload import Report, Task
 from agent.boards.erasures import Erasures
 from agent.config import Config
-from agent.entry import rfc3339
 from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint
 from agent.shards import ring_name
@@ -30,6 +33,8 @@ from agent.store.backup_format import AsOf
 from agent.store.commit_queue import CommitQueue
 from agent.store.lock import DATABASE
 
+log = structlog.get_logger("tallyring.backups")
+
 UPLOADER = "agent.backups.upload"
 RETRY_S = 60.0
 CLOCK_CHECK_S = 60.0  # the clock may be set during a pause
@@ -38,6 +43,8 @@ CHECK_S = 3_600.0  # between the rare full copies of continuous backups, for thi
 STAGGER_MS_MAX = 3_600_000  # the shards' full copies are spread over this, or a quarter interval
 RETRY_UPLOADS = 3  # a continuous backup repeats a failed full copy after this many intervals
 PENDING_S_MAX = 300.0
+POSITION_UPLOADS = 25  # intervals between checks that the store still has the position
+POSITION_OBJECTS = 10_000  # more pieces or lists than this are checked less often, in proportion
 ERASURES_POLL_S = 1.0
 ERASURES_PAUSE_MIN_S = 5.0
 ERASURES_PER_S = 1_000  # every upload has all hashes, so a longer list is uploaded less often
@@ -74,7 +81,10 @@ class BackupSchedule:
         self._merge = BackupMerge(config, queue, async_store.store.lists, now_ms)
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
-        self._misdated_ms = 0  # of a backup that `latest` selects instead of the newest
+        self._copy: Part | None = None
+        self._newest: tuple[Part, Lineage | None] | None = None  # as `latest` selects it
+        self._missing: list[str] = []
+        self._checks = count()
         self._stored_erasures = Erasures()
         self._checked_s = -math.inf
         backup, survives = config.backup, (StoreError, OSError)
@@ -87,6 +97,9 @@ class BackupSchedule:
         self._erasure_loop = BackgroundLoop(
             "erasure_backups", self._upload_erasures, retry_s=retry_s, survives=survives
         )
+        self._position_loop = BackgroundLoop(
+            "backup_checks", self._check_position, retry_s=retry_s, survives=survives
+        )
         self._shipper = None
         if backup.continuous:
             store, wake = async_store.store, self._loop.wake
@@ -96,13 +109,21 @@ class BackupSchedule:
 
     @property
     def error(self) -> str:
-        """Why the last attempt failed; empty if it did not."""
-        shipping = "" if self._shipper is None else self._shipper.error
-        misdated = self._misdated_ms and (
-            f"'latest' selects a backup dated {rfc3339(self._misdated_ms)} instead of newer ones;"
-            " fix this agent's clock, or move that backup away and restart the agent"
-        )
-        errors = shipping, self._loop.error or self._erasure_loop.error, misdated or ""
+        """Why `latest` would not restore the uploaded writes, or the last attempt failed."""
+        errors = [
+            "" if self._shipper is None else self._shipper.error,
+            self._loop.error or self._erasure_loop.error or self._position_loop.error,
+        ]
+        if self._missing and self._position() is None:
+            errors.append(
+                f"the store has lost objects such as {self._missing[0]}, so a new full copy is"
+                " needed; check its mount, its lifecycle rules and who can delete there"
+            )
+        if rival := self._rival():
+            errors.append(
+                f"'latest' selects {rival.folder}, which has writes that this agent lacks, instead"
+                " of newer backups; fix this agent's clock, or move that folder away"
+            )
         return "; ".join(filter(None, errors))
 
     @property
@@ -147,6 +168,7 @@ class BackupSchedule:
             await self._joined.wait()
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._loop.run())
+                tasks.create_task(self._position_loop.run())
                 if self._config.served[0] == 0:
                     tasks.create_task(self._erasure_loop.run())
                 if self._shipper is not None:
@@ -163,7 +185,7 @@ class BackupSchedule:
         scheduled_ms = now_ms - now_ms % every_ms
         if self._shipper is not None:
             return await self._keep_chain(self._shipper, scheduled_ms)
-        if scheduled_ms != self._done_ms:
+        if scheduled_ms != self._done_ms or self._copy is None:
             await self._run_upload(self._task(scheduled_ms, await self._as_of(scheduled_ms)))
             self._done_ms = scheduled_ms
         return min(CLOCK_CHECK_S, (scheduled_ms + every_ms - self._now_ms()) / 1_000)
@@ -173,9 +195,9 @@ class BackupSchedule:
         config, every_ms = self._config, self._config.backup.copy_every_ms
         spread_ms = min(every_ms // 4, STAGGER_MS_MAX)
         due_ms = scheduled_ms + spread_ms * config.served[0] // config.ring.shards
-        check_s = self._retry_s if self.taken_ms is None else CHECK_S
+        check_s = self._retry_s if self.taken_ms is None or self._rival() else CHECK_S
         is_due = scheduled_ms != self._done_ms and self._now_ms() >= due_ms
-        if shipper.needs_copy or is_due or 0 < self._misdated_ms < self._now_ms():
+        if shipper.needs_copy or is_due:
             task = self._task(scheduled_ms, await self._as_of(scheduled_ms))
             self._checked_s = -math.inf
             with shipper.new_chain(task.part.taken_ms) as chain:
@@ -193,20 +215,45 @@ class BackupSchedule:
 
     async def _run_upload(self, task: Task, chain: OpenChain | None = None) -> None:
         def note(report: Report) -> None:
-            if not report.is_own_copy:
-                self.taken_ms = report.taken_ms
-                return
-            self._misdated_ms = report.misdated_ms
-            if chain is not None:
-                chain.copy_ms, self._done_ms = report.taken_ms, task.part.scheduled_ms
+            self.taken_ms = report.taken_ms or self.taken_ms
+            self._copy, self._newest = report.copy or self._copy, report.newest or self._newest
+            if report.copy and chain is not None:
+                chain.copy, self._done_ms = report.copy, task.part.scheduled_ms
 
-        if task.copies != "never":
-            self._misdated_ms = 0
         try:
             await run_task(UPLOADER, task, Report, note)
         finally:
             await self._remove_copy()
         self._checked_s = time.monotonic()
+
+    def _position(self) -> Position | None:
+        return self._shipper.position if self._shipper else self._copy and Position(self._copy)
+
+    def _rival(self) -> Part | None:
+        """The backup that `latest` selects, if this database does not descend from it."""
+        part, lineage = self._newest or (None, None)
+        state = self._queue.state
+        is_own = lineage is not None and lineage.is_within({**state.vv, state.inc: state.seq})
+        return None if is_own or part == self._copy else part
+
+    async def _check_position(self) -> float:
+        """Make a new full copy if the store has lost anything that the last upload needs."""
+        pause_s = POSITION_UPLOADS * self._upload_every_s
+        if (position := self._position()) is None:
+            return pause_s
+        lists, missing = len(self._async_store.store.lists.names()), list[str]()
+        with_lists = lists > 0 and next(self._checks) % math.ceil(lists / POSITION_OBJECTS) == 0
+        task = CheckTask(self._config.backup.to, position, with_lists)
+        await run_task(UPLOADER, task, Report, lambda report: missing.extend(report.missing))
+        if missing and (current := self._position()) and current.copy == position.copy:
+            log.warning("backup_objects_lost", url=task.url, examples=missing)
+            self._missing, self._copy, self.taken_ms = missing, None, None
+            self._stored_erasures = Erasures()
+            if self._shipper is not None:
+                self._shipper.start_over(self._began_s)
+            self._loop.wake()
+            return pause_s
+        return pause_s * max(1, (position.point or position.copy).number / POSITION_OBJECTS)
 
     async def _upload_erasures(self) -> float:
         config, erasures = self._config, self._queue.state.erased
@@ -235,6 +282,7 @@ class BackupSchedule:
             lineage=replace(own_lineage(state), writes={**state.vv, state.inc: state.seq}),
             as_of=as_of,
             restored_ms=Checkpoint.RESTORED.of(state),
+            outdated_ms=self._newest[0].taken_ms if self._newest and not self._rival() else 0,
         )
 
     async def _remove_copy(self) -> None:

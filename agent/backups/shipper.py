@@ -18,14 +18,16 @@ import structlog
 from msgspec.structs import replace
 
 from agent.background_loop import BackgroundLoop
-from agent.backups.catalog import Chain, Part
+from agent.backups.catalog import Chain, ListFile, Part
 from agent.backups.kept_times import REPLAY_BYTES_MAX
 from agent.backups.merging import own_lineage
 from agent.backups.piece_format import compress
 from agent.backups.piece_upload import PieceTask
+from agent.backups.position import Position
 from agent.backups.region_wait import wait_for_regions
 from agent.backups.task_process import TaskProcess
 from agent.config import Config
+from agent.entry import rfc3339
 from agent.errors import StoreError, words_of
 from agent.limits import CLOCK_OFF_MS
 from agent.replica.state import State
@@ -40,8 +42,6 @@ log = structlog.get_logger("tallyring.backups")
 PIECE_BYTES_MAX = 16 * 2**20  # before compression; a burst is cut before the interval ends
 SIZE_CHECK_S = 1.0
 REGIONS_WAIT_SHARE = 0.3  # of the interval
-# An idle shard uploads after 1, 2, 4 and more intervals, up to this many.
-IDLE_INTERVALS_MAX = 64
 LAST_UPLOAD_S = 5.0
 TASK_BYTES = 2_000  # the memory of a waiting piece, besides its commits
 
@@ -50,15 +50,17 @@ TASK_BYTES = 2_000  # the memory of a waiting piece, besides its commits
 class OpenChain:
     """A chain that receives pieces.
 
-    copy_ms: the time of its full copy, once that is stored.
+    last: its last piece so far, at first with the number 0.
+    copy: its full copy, once that is stored.
     size_bytes: of its commits before compression.
+    list_keys: of the lists that its pieces have stored.
     """
 
-    chain: Chain
-    copy_ms: int = 0
+    last: Part
+    copy: Part | None = None
     has_point: bool = False
-    pieces: int = 0
     size_bytes: int = 0
+    list_keys: tuple[str, ...] = ()
 
 
 class _Upload(NamedTuple):
@@ -68,16 +70,17 @@ class _Upload(NamedTuple):
     task: PieceTask
     sealed_s: float
 
-    @property
-    def size_bytes(self) -> int:
-        return len(self.task.commits) + TASK_BYTES
-
 
 class Shipper:
     """Cuts the commits into pieces at every multiple of `backup.upload_every`, and uploads them.
 
+    An idle shard uploads empty pieces, so that the store alone tells it from a stopped one.
+
     Args:
         on_need: called when `needs_copy` becomes true.
+
+    Attributes:
+        position: the last point that was stored.
     """
 
     def __init__(
@@ -94,9 +97,8 @@ class Shipper:
         self._local_shards, self._on_need = local_shards, on_need
         self._chains: list[OpenChain] = []  # oldest first
         self._uploads = deque[_Upload]()
-        self._upload_bytes = 0
-        self._idle: list[_Upload] = []  # the last empty piece, if it was not worth a request
-        self._idle_intervals = self._scheduled_ms = self._taken_ms = 0
+        self.position: Position | None = None
+        self._scheduled_ms = 0
         self._list_names = self._lists.names()
         # For each piece whose writes are not restorable yet, when its first commit was synced.
         self._pending_s = deque([time.monotonic()])
@@ -125,16 +127,21 @@ class Shipper:
 
     @contextmanager
     def new_chain(self, started_ms: int) -> Iterator[OpenChain]:
-        """Start a chain. The caller makes its full copy, and sets `copy_ms` if that succeeds."""
+        """Start a chain. The caller makes its full copy, and sets `copy` if that succeeds."""
         config, self._tap.is_open = self._config, True
         ring, shard = ring_name(config.ring.name), config.served[0]
         chain = Chain(ring, config.agent.region, config.ring.shards, shard, config.name, started_ms)
-        self._chains.append(opened := OpenChain(chain))
+        self._chains.append(opened := OpenChain(chain.piece(0, 0, 0, 0)))
         try:
             yield opened
         finally:
-            if not opened.copy_ms:
+            if not opened.copy:
                 self._abandon([opened])
+
+    def start_over(self, since_s: float) -> None:
+        """Give up all chains. The writes since a monotonic time wait for the next one."""
+        self._chains, self._uploads, self.position = [], deque(), None
+        self._pending_s = deque([since_s])
 
     async def run(self) -> None:
         """Cut and upload pieces until cancelled."""
@@ -144,24 +151,31 @@ class Shipper:
 
     async def close(self) -> None:
         """Upload the last commits, within a time limit. `run` and all writes must have ended."""
-        if not self._tap.is_open:
-            return
+        reason = "no full copy is stored for them yet"
         try:
             async with asyncio.timeout(LAST_UPLOAD_S):
                 await self._cut(now_ms := self._now_ms(), self._queue.state.as_of(now_ms))
                 await self._upload_all()
         except (StoreError, OSError) as error:
-            hint = "keep the data directory; the next start makes a full copy"
-            log.warning("last_backup_upload_failed", error=words_of(error), hint=hint)
+            reason = words_of(error)
         finally:
             await self._process.aclose()
+        if pending_s := self.pending_s():
+            since = rfc3339(self._now_ms() - round(1_000 * pending_s))
+            earlier = "" if self.position else ", and any earlier ones that the store lacks"
+            log.warning(
+                "last_backup_upload_failed",
+                at_risk=f"the writes since {since}{earlier}",
+                error=reason,
+                hint="keep the data directory; the next start makes a full copy",
+            )
 
     async def _cut_if_due(self) -> float:
         every_ms, now_ms = self._config.backup.upload_every_ms, self._now_ms()
         scheduled_ms = now_ms - now_ms % every_ms
-        times_ms = self._scheduled_ms, *(each.chain.started_ms for each in self._chains)
-        if now_ms < max(times_ms) - CLOCK_OFF_MS:  # the clock was set back: see misdated.py
-            self._abandon(self._chains)
+        times_ms = self._scheduled_ms, *(each.last.chain_ms for each in self._chains)
+        if now_ms < max(times_ms) - CLOCK_OFF_MS:  # a chain's pieces are looked up by their times
+            self._end(self._chains)
         if scheduled_ms != self._scheduled_ms:
             self._scheduled_ms = scheduled_ms
             wait_s = min(self._config.gossip.replicated_s, REGIONS_WAIT_SHARE * every_ms / 1_000)
@@ -176,27 +190,35 @@ class Shipper:
         # The lists are read after the commits, because a list exists before its certificate.
         tapped, names, sealed_s = self._tap.take(), self._lists.names(), time.monotonic()
         new_lists, self._list_names = sorted(names - self._list_names), names
+        now_ms, bytes_max = self._now_ms(), self._config.backup.pending_bytes_max
         if tapped.first_s is not None and (self._chains or not self._pending_s):
             self._pending_s.append(tapped.first_s)
         if tapped.has_gap:
             self._end(self._chains)
         elif tapped.had_failure:
             self._abandon([each for each in self._chains if not each.has_point])
-        copies_ms = {each: 0 if as_of is None else each.copy_ms for each in self._chains}
-        new = [each for each, copy_ms in copies_ms.items() if copy_ms and not each.has_point]
+        if sum(len(it.task.commits) + TASK_BYTES for it in self._uploads) > bytes_max:
+            self._overflow = (
+                "the commits that awaited their upload exceeded backup.pending_bytes_max and were"
+                " dropped; writes since then are not backed up until a full copy succeeds"
+            )
+            log.warning("backup_pieces_dropped", pieces=len(self._uploads))
+            self._chains, self._uploads = [], deque()
+        copies = {each: None if as_of is None else each.copy for each in self._chains}
+        new = [each for each, copy in copies.items() if copy and not each.has_point]
         is_idle = not (tapped.commits or new_lists or new)
-        # An empty piece keeps the time of the last one, and so stands for the whole pause.
-        self._taken_ms = self._taken_ms if is_idle else self._now_ms()
 
         def finish(commits: bytes) -> None:
-            uploads = []
-            for each, copy_ms in copies_ms.items():
-                part = each.chain.piece(0, scheduled_ms, self._taken_ms, copy_ms)
-                task = self._task(part, tapped.state, as_of or {}, new_lists, commits)
-                uploads.append(_Upload(each, task, sealed_s))
+            for each in filter(copies.__contains__, self._chains):
+                last, copy_ms = each.last, copy.taken_ms if (copy := copies[each]) else 0
+                # An empty piece keeps the time of the last one, and so stands for the whole pause.
+                taken_ms = last.taken_ms if is_idle and last.number else now_ms
+                each.last = last.chain.piece(last.number + 1, scheduled_ms, taken_ms, copy_ms)
+                task = self._task(each.last, tapped.state, as_of or {}, new_lists, commits)
+                self._uploads.append(_Upload(each, task, sealed_s))
                 each.size_bytes += tapped.size_bytes
                 each.has_point |= bool(copy_ms)
-            self._enqueue(uploads, is_idle=is_idle)
+            self._uploading.wake()
             if new:
                 self._end([each for each in self._chains if each.has_point and each is not new[-1]])
             if self.needs_copy:
@@ -224,27 +246,6 @@ class Shipper:
             commits=commits,
         )
 
-    def _enqueue(self, uploads: list[_Upload], *, is_idle: bool) -> None:
-        earlier, self._idle = ([] if is_idle else self._idle), []
-        count = self._idle_intervals = self._idle_intervals + 1 if is_idle else 0
-        if is_idle and count.bit_count() > 1 and count % IDLE_INTERVALS_MAX:
-            self._idle = uploads
-            return
-        if self._upload_bytes > self._config.backup.pending_bytes_max:
-            self._overflow = (
-                "the commits that awaited their upload exceeded backup.pending_bytes_max and were"
-                " dropped; writes since then are not backed up until a full copy succeeds"
-            )
-            log.warning("backup_pieces_dropped", pieces=len(self._uploads))
-            self._abandon([*self._chains, *(each.chain for each in self._uploads)])
-        for chain, task, sealed_s in (*earlier, *uploads):
-            if chain in self._chains:
-                chain.pieces += 1
-                numbered = replace(task, part=task.part._replace(number=chain.pieces))
-                self._uploads.append(_Upload(chain, numbered, sealed_s))
-                self._upload_bytes += self._uploads[-1].size_bytes
-        self._uploading.wake()
-
     def _end(self, chains: list[OpenChain]) -> None:
         """Add no more pieces to some chains."""
         self._chains = [each for each in self._chains if each not in chains]
@@ -252,19 +253,18 @@ class Shipper:
     def _abandon(self, chains: list[OpenChain]) -> None:
         """End some chains, and drop their waiting pieces."""
         self._end(chains)
-        dropped = set(chains)
-        self._uploads = deque(each for each in self._uploads if each.chain not in dropped)
-        self._upload_bytes = sum(each.size_bytes for each in self._uploads)
+        self._uploads = deque(each for each in self._uploads if each.chain not in chains)
 
     async def _upload_all(self) -> None:
         while self._uploads:
-            upload = self._uploads[0]
-            await self._process.run(upload.task, int, lambda _: None)
-            if self._uploads and self._uploads[0] is upload:
-                self._uploads.popleft()
-                self._upload_bytes -= upload.size_bytes
-            if upload.task.part.copy_ms:
-                while self._pending_s and self._pending_s[0] <= upload.sealed_s:
+            chain, task, sealed_s = upload = self._uploads[0]
+            lists: list[ListFile] = []
+            await self._process.run(task, ListFile, lists.append)
+            if not (self._uploads and self._uploads[0] is upload):  # abandoned meanwhile
+                continue
+            self._uploads.popleft()
+            chain.list_keys += tuple(map(task.part.list_key, lists))
+            if chain.copy and task.part.copy_ms:
+                self.position, self._overflow = Position(chain.copy, task.part, chain.list_keys), ""
+                while self._pending_s and self._pending_s[0] <= sealed_s:
                     self._pending_s.popleft()
-                if upload.chain in self._chains:
-                    self._overflow = ""

@@ -19,6 +19,7 @@ from agent.backups.chains import Chains
 from agent.backups.kept_times import ALL_MS, HOUR_MS, PIECES_MS, kept_times
 from agent.backups.object_store import Stored
 from agent.backups.timelines import restores_in
+from agent.limits import TIME_MS_MAX
 
 
 def expired_keys(keys: Collection[str], now_ms: int, keep_ms: int) -> list[str]:
@@ -41,13 +42,19 @@ def thin(bucket: Bucket, prefix: str, now_ms: int, keep_ms: int) -> None:
     # An agent whose clock is far ahead must not expire everything.
     now_ms = min(now_ms, max((each.written_ms for each in objects.values()), default=0))
     chains, pieces_ms = Chains(bucket, objects), now_ms - min(keep_ms, PIECES_MS)
-    kept = _thin_chains(bucket, chains, objects, now_ms, pieces_ms)
-    needed = {copy for chain in kept for copy in chains.copies_since(chain)[:1]}
+    expired = [*expired_keys(objects, now_ms, keep_ms), *_extra_copies(objects, pieces_ms)]
+    ended = _ended_chains(chains, objects, now_ms, pieces_ms)
+    last = _last_folders(bucket, chains, objects, {*expired}, keep_ms) if expired or ended else ()
+    kept = [chain for chain in chains.all if chain not in ended or chain.folder in last]
+    for chain in ended.difference(kept):  # newest first, so an interruption leaves a shorter chain
+        bucket.delete_concurrently([each.data_key for each in reversed(chains.pieces(chain))])
+    needed = {_copy_of(chains, chain) for chain in kept} if expired else ()
     recent_ms = now_ms - min(keep_ms, HOUR_MS)  # its chain may have no piece yet
     bucket.delete([
         key
-        for key in (*expired_keys(objects, now_ms, keep_ms), *_extra_copies(objects, pieces_ms))
-        if (part := part_of(key)) and not (part in needed or (kept and part.taken_ms > recent_ms))
+        for key in expired
+        if (part := part_of(key))
+        and not (part in needed or part.folder in last or (kept and part.taken_ms > recent_ms))
     ])  # fmt: skip
     lists_ms = min([now_ms - keep_ms, *(chain.started_ms for chain in kept)])
     bucket.delete(_unused_lists(bucket, bucket.objects(prefix), lists_ms))
@@ -60,27 +67,48 @@ def thin(bucket: Bucket, prefix: str, now_ms: int, keep_ms: int) -> None:
     bucket.delete_unfinished(chains_folder(*prefix.split("/")), pieces_ms)
 
 
-def _thin_chains(
-    bucket: Bucket, chains: Chains, keys: Collection[str], now_ms: int, before_ms: int
-) -> list[Chain]:
-    """Delete the chains that ended before a time and a complete backup; returns the others."""
+def _ended_chains(chains: Chains, keys: Collection[str], now_ms: int, before_ms: int) -> set[Chain]:
+    """The chains that ended before a time and a complete backup."""
     times_ms = (each.scheduled_ms for each in complete_backups(keys) if each.scheduled_ms <= now_ms)
-    before_ms, kept = min(before_ms, max(times_ms, default=0)), []
-    for chain in chains.all:
-        if chain.started_ms >= before_ms or any(
-            piece.latest_ms >= before_ms for piece in chains.pieces(chain)
+    before_ms = min(before_ms, max(times_ms, default=0))
+    return {
+        chain
+        for chain in chains.all
+        if chain.started_ms < before_ms
+        and all(piece.latest_ms < before_ms for piece in chains.pieces(chain))
+    }
+
+
+def _last_folders(
+    bucket: Bucket, chains: Chains, objects: Mapping[str, Stored], expired: set[str], keep_ms: int
+) -> set[str]:
+    """The folders with each agent's newest parts, which may have writes that no other has.
+
+    They expire `keep_ms` after they were written, if both the agent's and the store's clock say so.
+    """
+    copies, folders = finished_parts(objects), set()
+    before_ms = max(each.written_ms for each in objects.values()) - keep_ms
+    remaining = {it.series: it for it in copies if it.data_key not in expired}
+    rivals = [*remaining.values(), *(it for it in copies if it.data_key in expired)]
+    for part in chains.ends(TIME_MS_MAX, rivals):
+        if part.latest_ms >= before_ms or any(
+            each.written_ms >= before_ms for each in bucket.objects(part.folder).values()
         ):
-            kept.append(chain)
-        else:  # newest first, so that an interrupted deletion leaves a shorter chain
-            bucket.delete_concurrently([each.data_key for each in reversed(chains.pieces(chain))])
-    return kept
+            folders.add(part.folder)
+    return folders
+
+
+def _copy_of(chains: Chains, chain: Chain) -> Part | None:
+    """The full copy that a chain continues or, before its first point, is about to."""
+    copies = (chains.copy_of(piece) for piece in chains.pieces(chain) if piece.copy_ms)
+    return next(copies, None) or next(iter(chains.copies_since(chain)), None)
 
 
 def _extra_copies(keys: Collection[str], before_ms: int) -> Iterator[str]:
     """The keys of the old full copies that an agent made only to start another chain."""
     first: dict[object, Part] = {}
     for part in finished_parts(keys):
-        is_first = first.setdefault((part.folder, part.chain.series), part) == part
+        is_first = first.setdefault((part.folder, part.series), part) == part
         if not is_first and part.taken_ms < before_ms:
             yield from (part.manifest_key, part.data_key)
 

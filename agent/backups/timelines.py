@@ -64,7 +64,7 @@ class Decision(msgspec.Struct, frozen=True):
     """What a restore of the shards `served`, out of `shards`, keeps.
 
     until_ms: the time that was requested.
-    kept: the joined version vectors of its backup, and of every region's at that time.
+    kept: the joined version vectors of its backup, and of every agent's at that time.
     started_ms: when the agent's newest incarnation in any backup of these shards began.
     """
 

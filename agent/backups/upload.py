@@ -1,4 +1,4 @@
-"""The process that uploads one shard's backup at the lowest priority, or the erasure hashes."""
+"""The process that uploads a shard's full copy or the erasure hashes, or checks a position."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from importlib.metadata import version
 from itertools import count
@@ -25,14 +25,15 @@ from agent.backups.catalog import (
     finished_parts,
     read_manifest,
 )
+from agent.backups.chains import Chains
 from agent.backups.destination import Destination, sha256_of
 from agent.backups.erasure_list import ErasureTask, upload_erasures
 from agent.backups.lineage import is_related
-from agent.backups.misdated import delete_misdated
-from agent.backups.object_store import Stored
+from agent.backups.position import CheckTask, Position, missing_objects
 from agent.backups.task_process import bucket_at, serve_task
 from agent.backups.thinning import thin
 from agent.errors import StoreError
+from agent.limits import TIME_MS_MAX
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
 from agent.store.backup_format import AsOf
 from agent.store.gradual_files import remove_gradually
@@ -40,6 +41,7 @@ from agent.store.lists.folder import list_files, lists_folder
 
 ROOM_FACTOR = 2  # a copy of the database, and the compressed file
 POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
+MISSING_NAMES_MAX = 3
 
 
 class Task(msgspec.Struct, frozen=True, tag=True):
@@ -48,6 +50,7 @@ class Task(msgspec.Struct, frozen=True, tag=True):
     every_ms: it waits for the other shards until this long after the scheduled time.
     restored_ms: when the database was restored; 0 if it never was.
     copies: whether it makes a full copy; by default only if that scheduled time has none.
+    outdated_ms: the shard's copies from before this date are known not to be its newest.
     """
 
     url: str
@@ -62,17 +65,22 @@ class Task(msgspec.Struct, frozen=True, tag=True):
     as_of: AsOf
     restored_ms: int
     copies: Literal["once", "always", "never"] = "once"
+    outdated_ms: int = 0
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The time of the region's newest complete backup, or of the copy that this task stored.
+    """One finding of a task.
 
-    misdated_ms: the time of an earlier backup that is dated after that copy, or 0.
+    taken_ms: the time of the region's newest complete backup.
+    copy: the shard's full copy for this task, which is stored.
+    newest: the part that `latest` selects among this shard's, and its lineage.
+    missing: the first few objects that a check did not find.
     """
 
-    taken_ms: int
-    is_own_copy: bool = False
-    misdated_ms: int = 0
+    taken_ms: int | None = None
+    copy: Part | None = None
+    newest: tuple[Part, Lineage | None] | None = None
+    missing: list[str] = []
 
 
 class Upload:
@@ -90,22 +98,39 @@ class Upload:
 
     def run(self) -> None:
         """Upload this shard unless that is done, wait for the other shards, and thin."""
-        keys = self._bucket.objects(self._prefix)
+        keys = {*self._bucket.objects(self._prefix)}
         self._check_related(keys)
         self._report_newest(keys)
         self._part = self._part._replace(scheduled_ms=self._time_after_restore(keys))
-        me = self._part.agent, self._part.shard, self._part.shards
-        own = [each for each in finished_parts(keys) if (each.agent, each.shard, each.shards) == me]
-        is_done = max((each.scheduled_ms for each in own), default=0) == self._part.scheduled_ms
         try:
-            if self._task.copies == "always" or (self._task.copies == "once" and not is_done):
-                self._upload(keys, own[-1] if own else None)
+            if self._task.copies != "never":
+                copy = self._ensure_copy(keys)
+                self._report(Report(copy=copy))
+                keys |= {copy.data_key, copy.manifest_key}
+            chains = Chains(self._bucket, keys)
+            for part in chains.ends(TIME_MS_MAX, self._own_copies(keys)):
+                self._report(Report(newest=(part, chains.lineage(part))))
             self._wait_for_other_shards()
         except StoreError:
             with suppress(StoreError):  # a full store needs it most
                 self._thin()
             raise
         self._thin()
+
+    def _own_copies(self, keys: Collection[str]) -> list[Part]:
+        """Those of this shard that may be its newest. Each costs a request to compare."""
+        own = [it for it in finished_parts(keys) if it.series == self._part.series]
+        since_ms = min(self._task.outdated_ms, self._part.taken_ms)
+        return [each for each in own if each.taken_ms >= since_ms] or own[-1:]
+
+    def _ensure_copy(self, keys: Collection[str]) -> Part:
+        own = self._own_copies(keys)
+        last = Chains(self._bucket, keys).newest(own) if own else None
+        if last and self._task.copies == "once" and last.scheduled_ms == self._part.scheduled_ms:
+            with suppress(StoreError):  # an unreadable manifest needs a new copy too
+                if not missing_objects(self._bucket, Position(last)):
+                    return last
+        return self._upload(keys, last)
 
     def _check_related(self, keys: Collection[str]) -> None:
         """A ring that started empty must neither become `latest` nor expire the old backups."""
@@ -150,7 +175,7 @@ class Upload:
             time.sleep(min(pause_s, left_s))
             pause_s = min(2 * pause_s, POLL_MAX_S)
 
-    def _upload(self, keys: Mapping[str, Stored], previous: Part | None) -> None:
+    def _upload(self, keys: Collection[str], previous: Part | None) -> Part:
         shutil.rmtree(self._scratch, ignore_errors=True)
         self._destination.require_room(ROOM_FACTOR * self._database.stat().st_size)
         self._scratch.mkdir()
@@ -180,9 +205,7 @@ class Upload:
             FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"), starts_chain
         )
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
-        misdated_ms = delete_misdated(self._bucket, keys, part, writes)
-        if starts_chain or misdated_ms:
-            self._report(Report(part.taken_ms, is_own_copy=True, misdated_ms=misdated_ms))
+        return part
 
     def _upload_lists(self, keys: Collection[str], previous: Part | None) -> list[ListFile]:
         hashed = []
@@ -193,13 +216,16 @@ class Upload:
         return [*self._destination.write_lists(self._part, paths, keys, hashed)]
 
 
-def _run(task: Task | ErasureTask, report: Callable[[Report], None]) -> None:
+def _run(task: Task | CheckTask | ErasureTask, report: Callable[[Report], None]) -> None:
     if isinstance(task, Task):
         os.nice(19)  # not for erasures: a restore would undo one whose hash is not stored yet
         Upload(task, report).run()
+    elif isinstance(task, CheckTask):
+        missing = missing_objects(bucket_at(task.url), task.position, with_lists=task.with_lists)
+        report(Report(missing=missing[:MISSING_NAMES_MAX]))
     else:
         upload_erasures(bucket_at(task.url), task)
 
 
 if __name__ == "__main__":
-    sys.exit(serve_task(Task | ErasureTask, _run))
+    sys.exit(serve_task(Task | CheckTask | ErasureTask, _run))

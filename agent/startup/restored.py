@@ -12,9 +12,10 @@ import msgspec
 import structlog
 
 from agent.backups.bucket import Bucket
+from agent.backups.catalog import lineage_of
 from agent.backups.download import LATEST, download_part, parse_when
 from agent.backups.erasure_list import ErasureList, download_erasures
-from agent.backups.lineage import History, lineage_of
+from agent.backups.lineage import History
 from agent.backups.restoring import (
     RestoreNote,
     choose_backup,

@@ -71,7 +71,7 @@ def restore(
 
     The agent gets a new identity and fetches newer data from its peers. It repeats the erasures
     that are recorded with the scheduled backups. After 'latest' without --region, it also merges
-    the other regions' latest backups at backup.to. An existing database is moved aside.
+    the other agents' latest backups at backup.to. An existing database is moved aside.
     """
     from agent.backups.download import LATEST, parse_when
     from agent.backups.restoring import RestoreNote
@@ -92,7 +92,7 @@ def restore(
         if when is not None:
             at_ms, region = parse_when(when), region or machine.agent.region
             backup, files = _download(stack, machine, source, at_ms, region)
-            _report_other_regions(machine, source, backup, at_ms, merges=merges)
+            _report_other_agents(machine, source, backup, at_ms, merges=merges)
         if dry_run:
             for config, file in zip(configs, files, strict=True):
                 asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
@@ -116,27 +116,33 @@ def _warn(text: str) -> None:
     say(f"warning: {safe(text)}", err=True)
 
 
-def _report_other_regions(
+def _report_other_agents(
     machine: Config, url: str, chosen: Scheduled, at_ms: int | None, *, merges: bool
 ) -> None:
     """Name the eligible backups that may have writes which the chosen one lacks."""
     from agent.backups.bucket import Bucket
+    from agent.backups.catalog import Scheduled
     from agent.backups.lineage import History
-    from agent.backups.merge_plan import age_problem, newest_backups
+    from agent.backups.merge_plan import age_problem
     from agent.entry import rfc3339
     from agent.limits import TIME_MS_MAX
 
     bucket, until_ms = Bucket(url), TIME_MS_MAX if at_ms is None else at_ms
     history = History(bucket, bucket.objects(machine.ring.name)).at(until_ms)
-    for backup in newest_backups(history):
-        if backup == chosen or history.includes(chosen, backup):
-            continue
-        fits = len(backup.parts) <= machine.ring.shards
-        if merges and fits and not age_problem(history, backup, machine.backup.keep_ms):
+    missing = (
+        part
+        for part in reversed(history.newest_parts())
+        if part not in chosen.parts and not history.includes(chosen, Scheduled((part,)))
+    )
+    for part in {part.agent: part for part in missing}.values():
+        fits = part.shards <= machine.ring.shards
+        if merges and fits and not age_problem(history, part, machine.backup.keep_ms):
             effect = "the agent merges them when it starts, or raises the 'backup' alarm"
+        elif part.region == chosen.region:
+            effect = "a restore at startup (backup.restore) merges them"
         else:
             effect = "restore that region too to keep them"
-        where = f"region {backup.region} from {rfc3339(backup.taken_ms)}"
+        where = f"region {part.region} from {rfc3339(part.taken_ms)} (agent {part.agent})"
         _warn(f"the backup of {where} may have writes that this one lacks; {effect}")
 
 

@@ -3,7 +3,8 @@
 Abandoned writes never return, and every other backed-up write is restored or reported. The backup
 store's records and all decisions come from production code. A database is modelled by its vector
 and its set of writes; tests/integration/backups merges real ones. With continuous backups, a
-process makes one full copy, and every later backup is a piece.
+process makes one full copy, and every later backup is a piece. With odd seeds, two of the three
+agents share a region.
 """
 
 from collections import Counter
@@ -17,6 +18,7 @@ import pytest
 
 from agent.backups import restoring
 from agent.backups.catalog import Chain, Lineage, Manifest, Part
+from agent.backups.chains import Chains
 from agent.backups.lineage import History
 from agent.backups.merge_plan import plan_merges
 from agent.backups.piece_format import pack_piece
@@ -24,9 +26,8 @@ from agent.backups.restoring import choose_backup, record_restore, source_region
 from agent.crdt.incarnation import began_ms, new_incarnation
 from agent.errors import StoreError
 from agent.limits import TIME_MS_MAX
-from agent.shards import ShardId
 
-REGIONS = "ap", "eu", "us"
+AGENTS = "ap", "eu", "us"
 SHARDS_MAX = 4
 KEEP_MS = 14 * 86_400_000
 
@@ -67,18 +68,19 @@ class Database:
 
 class World:
     def __init__(self, seed, bucket, is_continuous):
+        self.regions = dict(zip(AGENTS, ("eu", "eu", "us") if seed % 2 else AGENTS, strict=True))
         self.is_continuous, self.last_pieces = is_continuous, {}
         self.random, self.bucket, self.now_ms = Random(seed), bucket, 1_750_000_000_000
         self.log, self.seen = [], Counter()
-        self.shards = dict.fromkeys(REGIONS, self.random.choice([1, 2]))
+        self.shards = dict.fromkeys(AGENTS, self.random.choice([1, 2]))
         self.last_at_ms, self.took_part = 0, set()
         self.running, self.contents, self.reported = {}, {}, set()
         # The oracle: all writes, each backup's, and the abandoned ones since each rollback.
         self.written, self.backed_up, self.abandoned_since = set(), [], [(0, set())]
-        for name in REGIONS:
+        for name in AGENTS:
             self.start(name, [Database() for _ in range(self.shards[name])])
-        self.sync(REGIONS)
-        for name in REGIONS:
+        self.sync(AGENTS)
+        for name in AGENTS:
             self.back_up(name)
 
     def tick(self):
@@ -95,7 +97,7 @@ class World:
     def config(self, name, served=None):
         return SimpleNamespace(
             name=name,
-            agent=SimpleNamespace(region=name),
+            agent=SimpleNamespace(region=self.regions[name]),
             ring=SimpleNamespace(name="ring", shards=self.shards[name]),
             backup=SimpleNamespace(to="memory"),
             served=served or range(self.shards[name]),
@@ -129,13 +131,15 @@ class World:
     def back_up(self, name):
         now_ms, databases = self.tick(), self.running[name]
         for shard, database in enumerate(databases):
-            part = Part("ring", name, now_ms, shard, len(databases), now_ms + shard, name)
+            part = Part(
+                "ring", self.regions[name], now_ms, shard, len(databases), now_ms + shard, name
+            )
             manifest = msgspec.json.encode(Manifest(1, "", [], database.lineage()))
             self.contents[part] = deepcopy(database)
             if (last := self.last_pieces.get((name, shard))) is None:
                 self.bucket.write(part.data_key, b"")
                 self.bucket.write(part.manifest_key, manifest)
-                chain = Chain("ring", name, len(databases), shard, name, now_ms)
+                chain = Chain("ring", part.region, len(databases), shard, name, now_ms)
                 last = chain.piece(0, 0, 0, part.taken_ms)
             if self.is_continuous:
                 piece = last._replace(
@@ -145,7 +149,9 @@ class World:
                 self.last_pieces[name, shard], self.contents[piece] = piece, self.contents[part]
         self.took_part.add(name)
         writes = self.writes_of([name])
-        self.backed_up.append(SimpleNamespace(region=name, taken_ms=part.taken_ms, writes=writes))
+        self.backed_up.append(
+            SimpleNamespace(region=part.region, taken_ms=part.taken_ms, writes=writes)
+        )
         self.log.append(f"{name} backs up {sorted(writes)} at {part.taken_ms}")
 
     def writes_of(self, names):
@@ -165,7 +171,7 @@ class World:
             for step in plan_merges(
                 self.bucket,
                 History(self.bucket, self.bucket).at(until_ms),
-                Part("ring", name, now_ms, shard, shards, now_ms, name),
+                Part("ring", self.regions[name], now_ms, shard, shards, now_ms, name),
                 lineage=database.lineage,
                 was_removed=lambda _agent: False,
                 keep_ms=KEEP_MS,
@@ -178,9 +184,7 @@ class World:
                 else:
                     assert step.part.shards > shards, (step.reason, self.log)
                     self.seen["alarm"] += 1
-                    relatives = ShardId(shard, shards).relatives(step.part.shards)
-                    for part in (step.backup.parts[each] for each in relatives):
-                        self.reported |= self.contents[part].writes
+                    self.reported |= self.contents[step.part].writes
 
     def choose(self, name, at_ms, region=None):
         """The backup that a restore picks, and its warnings. The operator fixes the shard count."""
@@ -195,7 +199,7 @@ class World:
 
     def restore_to(self, name, at_ms):
         """Restore a region to a time, either by the command or by each shard at startup."""
-        backup, _ = self.choose(name, at_ms, name)
+        backup, _ = self.choose(name, at_ms, self.regions[name])
         databases, at_startup = self.databases_of(name, backup), self.random.random() < 0.5
         self.log.append(f"{name} is restored to {at_ms}, at startup: {at_startup}")
         self.took_part.add(name)
@@ -249,13 +253,13 @@ class World:
                 self.split(name)
             self.check()
 
-    def some_regions(self):
-        return self.random.sample(REGIONS, self.random.choice([1, 2, 2, 3, 3, 3]))
+    def some_agents(self):
+        return self.random.sample(AGENTS, self.random.choice([1, 2, 2, 3, 3, 3]))
 
     def lose_all_disks(self):
         self.log.append("all disks are lost")
         self.running = {}
-        for name in self.some_regions():
+        for name in self.some_agents():
             self.start_empty(name, from_peer=bool(self.running) and self.random.random() < 0.5)
             self.play(3)
 
@@ -263,7 +267,7 @@ class World:
         """Restore an agent with a live peer. Once it syncs and backs up, nothing is abandoned."""
         name, at_ms = self.random.choice(sorted(self.running)), self.some_time()
         peers = [it for it in self.running if it != name and self.shards[it] == self.shards[name]]
-        backup, warnings = self.choose(name, at_ms, name)
+        backup, warnings = self.choose(name, at_ms, self.regions[name])
         # A time within an abandoned attempt would ask for that attempt's writes.
         is_kept = not any(each.writes & self.abandoned() for each in self.kept_backups(at_ms))
         if peers and is_kept and not warnings and len(backup.parts) == self.shards[name]:
@@ -276,7 +280,7 @@ class World:
             self.back_up(name)
 
     def some_time(self):
-        return self.random.choice(self.backed_up[len(REGIONS) - 1 :]).taken_ms + 100
+        return self.random.choice(self.backed_up[len(AGENTS) - 1 :]).taken_ms + 100
 
     def roll_back(self):
         """Some regions are restored to one time, and the others start empty or stay down."""
@@ -285,7 +289,7 @@ class World:
             at_ms = self.last_at_ms
         kept = self.kept_backups(at_ms)
         newest = {each.region: each for each in self.backed_up if each.taken_ms <= at_ms}
-        restorable = [name for name in self.some_regions() if newest[name] in kept]
+        restorable = [name for name in self.some_agents() if newest[self.regions[name]] in kept]
         if not restorable:
             return
         if at_ms == self.last_at_ms:
@@ -311,6 +315,8 @@ class World:
 def bucket(monkeypatch):
     bucket = MemoryBucket()
     monkeypatch.setattr(restoring, "Bucket", lambda _url: bucket)
+    # Threads only slow down a store in memory.
+    monkeypatch.setattr(Chains, "_prefetch", lambda *_: None)
     return bucket
 
 

@@ -9,7 +9,7 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, Manifest, Part, complete_backups
 from agent.backups.erasure_list import download_erasures
 from agent.backups.lineage import History, is_related
-from agent.backups.merge_plan import age_problem, newest_backups
+from agent.backups.merge_plan import age_problem
 from agent.backups.thinning import thin
 from agent.backups.timelines import Decision, Restore, restores_in, write_restore
 from agent.crdt.incarnation import new_incarnation
@@ -132,7 +132,7 @@ def test_the_record_of_a_restore_expires_after_the_backups_before_it(store):
 
     store.restore("eu", 20, 0, {EU: 1})
     assert records_after_thinning() == 2
-    store.back_up("eu", 90, {EU: 1})
+    store.back_up("eu", 90, {EU: 1, NEW_EU: 1})
     records_after_thinning()
     assert records_after_thinning() == 0
 
@@ -164,7 +164,7 @@ def test_each_regions_newest_kept_backup_is_eligible_unless_too_old(store):
                 (it.scheduled_ms - NOON) // MINUTE,
                 not age_problem(history, it, 60 * MINUTE),
             )
-            for it in newest_backups(history)
+            for it in history.newest_parts()
         ]
 
     store.back_up("ap", -50, {US: 1})

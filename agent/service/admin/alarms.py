@@ -152,7 +152,7 @@ def _of_backups(services: Services, who: str) -> dict[AlarmName, str]:
         return {
             "backup": f"{who} lacks writes of backups that it cannot merge:"
             f" {'; '.join(backups.skipped)}; once you have recovered or given up these writes, move"
-            " that region's backups away"
+            " those backups away"
         }
     if backups.is_overdue():
         return {

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Scheduled, choose, read_manifest, ring_objects, select
+from agent.backups.catalog import Part, Scheduled, choose, read_manifest, ring_objects, select
+from agent.backups.chains import Chains
 from agent.backups.download import download_part
 from agent.backups.lineage import History
 from agent.entry import rfc3339, time_ms
@@ -26,6 +28,10 @@ CONSEQUENCES = {
     "--to": "bad entries that it lacks would remain",
 }
 ALTERNATIVES_MS = [5_000 * 2**power for power in range(17)]  # from the requested time
+UPLOAD_WAIT_MS = 30_000  # from a recent --to, for every shard's next upload
+POLL_S = 1.0
+ALIGN_MS_MAX = 900_000  # how far a point is widened so that its shards share a time
+ON_TIME_MS = 10_000  # from a backup's scheduled time, which includes its wait for other regions
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +40,7 @@ class Backups:
 
     url, ring, region: where the scheduled ones are; `url` is empty if there are none.
     allows_incomplete: whether a backup may lack another region's writes.
+    now_ms: the agent's time.
     """
 
     stack: ExitStack
@@ -42,6 +49,7 @@ class Backups:
     ring: str
     region: str
     allows_incomplete: bool
+    now_ms: int
 
     def open(self, option: str, text: str) -> BackupState:
         """Open the value of `--from` or `--to`."""
@@ -59,7 +67,10 @@ class Backups:
                         "pass their location with --backups, or give a backup file",
                     )
                 bucket = Bucket(self.url)
+                if option == "--to":
+                    self._wait_for_upload(bucket, at_ms)
                 backup = self._choose(bucket, option, at_ms)
+                is_late = any(_is_late_copy(bucket, part) for part in backup.parts)
                 with scratch_folder() as folder:
                     file = folder / "backup"
                     for part in backup.parts:
@@ -69,10 +80,43 @@ class Backups:
         except (OSError, sqlite3.Error) as error:
             hint = "set TMPDIR to a directory with room for both databases"
             raise CommandError(f"{option}: cannot unpack the backup: {error}", hint) from None
-        # All regions share this time, so their own backups give the rewind the same identity. The
-        # point of an idle region stands for a whole period, which includes the requested time.
-        state.time_ms = min(backup.scheduled_ms, max(at_ms, backup.taken_ms))
+        if not is_late:
+            # All regions share this time, so their own backups give the rewind the same identity.
+            # The point of an idle region stands for a whole period, which includes `at_ms`.
+            state.time_ms = min(backup.scheduled_ms, max(at_ms, backup.taken_ms))
+        if is_late or backup.taken_ms > state.time_ms + ON_TIME_MS:
+            since_ms = min([state.time_ms, *filter(None, _lacking(state.as_ofs, at_ms).values())])
+            period = f"{rfc3339(since_ms)} to {rfc3339(backup.taken_ms)}"
+            advice = "only some of them may be removed, so check before you resend them"
+            say(f"note: {option}: the backup divides the results of {period}; {advice}", err=True)
         return state
+
+    def _own(self, points: Sequence[Scheduled]) -> list[Scheduled]:
+        return [each for each in points if each.parts[0][:2] == (self.ring, self.region)]
+
+    def _wait_for_upload(self, bucket: Bucket, at_ms: int) -> None:
+        """Give a continuous backup a few intervals to reach a time that has only just passed."""
+        left_ms = UPLOAD_WAIT_MS - abs(self.now_ms - at_ms)
+        deadline_s = time.monotonic() + left_ms / 1_000
+        while time.monotonic() < deadline_s:
+            chains = Chains(bucket, ring_objects(bucket, self.ring))
+            if not chains.all or self._own(chains.after(at_ms)):
+                return
+            time.sleep(POLL_S)
+
+    def _aligned(self, history: History, nearest: Scheduled, *, is_start: bool) -> Scheduled:
+        """Widen a point until its shards share a time, if possible. A restart separates them."""
+        chains, point = history.chains, nearest
+        while any(part.number for part in point.parts) and not history.abandoned_by(point):
+            starts_ms, ends_ms = zip(*(_period(chains, part) for part in point.parts), strict=True)
+            if max(starts_ms) <= min(ends_ms):
+                return point
+            earlier_ms = min(point.taken_ms - 1, min(ends_ms) + ON_TIME_MS)
+            wider = chains.before(earlier_ms) if is_start else chains.after(max(starts_ms))
+            if not self._own(wider) or max(starts_ms) - min(ends_ms) > ALIGN_MS_MAX:
+                break
+            point = self._own(wider)[0]
+        return nearest
 
     def _choose(self, bucket: Bucket, option: str, at_ms: int) -> Scheduled:
         """The nearest backup outside the interval, so that the rewind covers all of it."""
@@ -81,15 +125,23 @@ class Backups:
         side = "earlier" if is_start else "later"
         if is_start:
             choose(self.url, backups, at_ms)  # its error names the oldest backup
+        previous = self._own(history.chains.before(at_ms))
+        find, sign = (history.chains.before, -1) if is_start else (history.chains.after, 1)
+
+        def is_outside(each: Scheduled) -> bool:
+            if is_start:
+                return each.taken_ms <= at_ms
+            # A clock that was ahead leaves backups with a later date and fewer writes.
+            return each.scheduled_ms >= at_ms and not any(
+                history.includes(it, each) and not history.includes(each, it) for it in previous
+            )
 
         def candidates(distances_ms: Sequence[int]) -> Iterator[Scheduled]:
             """Nearest first, with the points of continuous backups at these distances."""
-            find, sign = (history.chains.before, -1) if is_start else (history.chains.after, 1)
-            points = (each for ms in distances_ms for each in find(at_ms + sign * ms))
-            own = {*backups, *(it for it in points if it.parts[0][:2] == (self.ring, self.region))}
-            for each in sorted(own, key=lambda it: (it.taken_ms, it), reverse=is_start):
-                is_outside = each.taken_ms <= at_ms if is_start else each.scheduled_ms >= at_ms
-                if is_outside and not history.abandoned_by(each):
+            points = (each for ms in distances_ms for each in self._own(find(at_ms + sign * ms)))
+            own = sorted({*backups, *points}, key=lambda it: (it.taken_ms, it), reverse=is_start)
+            for each in (*previous, *own) if is_start else own:
+                if is_outside(each) and not history.abandoned_by(each):
                     yield each
 
         if (backup := next(candidates([0]), None)) is None:
@@ -99,6 +151,7 @@ class Backups:
                 if option == "--to"
                 else "earlier backups were abandoned by a restore",
             )
+        backup = self._aligned(history, backup, is_start=is_start)
 
         def as_ofs(each: Scheduled) -> list[AsOf | None]:
             return [read_manifest(bucket, part).as_of for part in each.parts]
@@ -140,6 +193,22 @@ class Backups:
         hint = f"{f'use {option} {other}' if other else remedy}, or pass --allow-incomplete"
         document = {"detail": detail, "hint": hint, "lacks": sorted(lacking), "alternative": other}
         raise CommandError(detail, hint, document)
+
+
+def _period(chains: Chains, part: Part) -> tuple[int, int]:
+    """The first and last time for which a part stands. They differ while its shard is idle."""
+    if not part.number:
+        return part.taken_ms, part.taken_ms
+    first = next(it for it in chains.pieces(part.chain) if it.taken_ms == part.taken_ms)
+    return first.scheduled_ms, part.scheduled_ms
+
+
+def _is_late_copy(bucket: Bucket, part: Part) -> bool:
+    """Whether a part is a full copy that did not begin at its scheduled time, as after a start."""
+    if part.number or (as_of := (manifest := read_manifest(bucket, part)).as_of) is None:
+        return False
+    began_ms = max(filter(None, as_of.values()), default=part.taken_ms)
+    return manifest.starts_chain or began_ms > part.scheduled_ms + ON_TIME_MS
 
 
 def _lacking(as_ofs: Sequence[AsOf | None], needed_ms: int) -> dict[str, int]:

@@ -59,8 +59,8 @@ def run_rewind(api: Api, options: Options) -> None:
     check_rule(board, definition)
     live = LiveState(api, board)
     with ExitStack() as stack:
-        url = backups_url or live.backups_url
-        backups = Backups(stack, board, url, live.ring, region or live.region, allow_incomplete)
+        url, region = backups_url or live.backups_url, region or live.region
+        backups = Backups(stack, board, url, live.ring, region, allow_incomplete, live.time_ms)
         first = backups.open("--from", start)
         last = None if end is None else backups.open("--to", end)
         _check_backups(shown, live, first, last)

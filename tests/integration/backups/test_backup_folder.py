@@ -55,7 +55,7 @@ class Machine:
         state = Lineage({1: 1}, {}), {}, 0
         task = Task(str(self.store), part, time.time(), database, 1, DAY, free_min_bytes, 1, *state)
         Upload(task, reports.append).run()
-        return [report.taken_ms for report in reports]
+        return [report.taken_ms for report in reports if report.taken_ms]
 
     def backups(self):
         return complete_backups(Bucket(str(self.store)).objects())

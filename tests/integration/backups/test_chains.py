@@ -4,12 +4,14 @@ import asyncio
 import errno
 import json
 import os
+import shutil
 from contextlib import ExitStack, closing
 from hashlib import sha256
 
 import msgspec
 import pytest
 import zstandard
+from structlog.testing import capture_logs
 
 from agent.backups.catalog import Chain, finished_parts, read_manifest
 from agent.backups.lineage import History
@@ -17,10 +19,12 @@ from agent.backups.piece_format import decompress, read_piece
 from agent.entry import rfc3339
 from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
+from agent.replica.moderation import Erase
 from agent.store.lists.folder import list_files
 from agent.store.lock import DATABASE
 from cluster.commands.rewind.backups import Backups
-from tests.integration.fixtures.chain_rig import DAY_MS, INTERVAL_MS, Site, totals
+from cluster.commands.terminal import CommandError
+from tests.integration.fixtures.chain_rig import DAY_MS, INTERVAL_MS, Shard, Site, totals
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
 
@@ -118,22 +122,155 @@ async def test_staggered_shards_are_listed_as_one_range_and_restored_to_within_s
     assert point.scheduled_ms > copies[-1].taken_ms - INTERVAL_MS
 
 
-async def test_an_idle_shard_uploads_rarely_and_widens_no_rewind(site):
+async def test_an_idle_shard_widens_no_rewind(site):
     shard = await play(site, 1)
     quiet_ms = site.now_ms + 90 * INTERVAL_MS + 1_234
     for _ in range(200):
         await site.tick()
-    assert (len(pieces(site)), shard.backups.pending_s()) == (1 + 9, 0)
+    assert (len(pieces(site)), shard.backups.pending_s()) == (201, 0)
     shard.add("ann", 10)
     assert shard.backups.pending_s() > 0
     await site.tick()
     for at_ms in (quiet_ms, site.now_ms - INTERVAL_MS - 1_234):
         for option in ("--from", "--to"):
-            with ExitStack() as stack:
-                backups = Backups(stack, "counters", site.bucket.url, "ring", "eu", False)
-                state = backups.open(option, rfc3339(at_ms))
-                ((_, ((_, score, *_),)),) = state.members("all")
-                assert (state.time_ms, score) == (at_ms, 1)
+            assert rewind_edge(site, option, at_ms) == (at_ms, 1)
+
+
+def rewind_edge(site, option, at_ms):
+    """The time that a rewind prints for one end, and the sum of the scores there."""
+    with ExitStack() as stack:
+        backups = Backups(stack, "counters", site.bucket.url, "ring", "eu", False, site.now_ms)
+        state = backups.open(option, rfc3339(at_ms))
+        return state.time_ms, sum(cell[1] for _, cells in state.members("all") for cell in cells)
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_a_rewind_across_a_restart_prints_what_it_removes(site, shards, is_killed):
+    site.now_ms += DAY_MS // 2
+    site.start(shards)
+    written_ms = []
+
+    def write():
+        site.now_ms += 1_000
+        for index, shard in enumerate(site.shards):
+            shard.add(members(index, 1)[0], 1)
+            written_ms.append(site.now_ms)
+        site.now_ms += 1_000
+
+    for shard in site.shards:
+        await shard.copy()
+    await site.tick()
+    write()
+    await site.tick()
+    for shard in site.shards:
+        shard.kill() if is_killed else await shard.stop()
+    for shard in site.start(shards):  # the full copies end in different intervals
+        write()
+        await shard.copy()
+        for _ in range(2):
+            write()
+            await site.tick()
+    for at_ms in {*written_ms}:
+        for option, sign in (("--from", -1), ("--to", 1)):
+            printed_ms, total = rewind_edge(site, option, at_ms)
+            assert total == sum(ms < printed_ms for ms in written_ms)
+            assert 0 < sign * (printed_ms - at_ms) <= 3 * INTERVAL_MS
+
+
+async def test_a_periodic_copy_after_a_start_has_its_own_time_in_a_rewind(tmp_path, monkeypatch):
+    with closing(Site(tmp_path, monkeypatch, is_continuous=False)) as site:
+        (shard,), start_ms = site.start(), site.now_ms
+        for total, (late_ms, printed_ms) in enumerate(((420_000, 420_000), (902_000, 900_000)), 1):
+            shard.add("ann", 1)
+            site.now_ms = start_ms + late_ms
+            await shard.copy()
+            assert rewind_edge(site, "--from", site.now_ms) == (start_ms + printed_ms, total)
+
+
+async def test_a_quiet_shard_neither_blocks_nor_widens_a_recent_rewind(site, monkeypatch):
+    busy, _ = site.start(2)
+    for shard in site.shards:
+        await shard.copy()
+    for _ in range(14):
+        busy.add(members(0, 1)[0], 1)
+        await site.tick()
+    tick_ms = site.now_ms // INTERVAL_MS * INTERVAL_MS
+    assert rewind_edge(site, "--to", tick_ms - 1) == (tick_ms, 14)
+    assert rewind_edge(site, "--from", site.now_ms) == (tick_ms, 14)
+    monkeypatch.setattr("cluster.commands.rewind.backups.UPLOAD_WAIT_MS", 100)
+    with pytest.raises(CommandError, match="has no backup from"):  # the wait for an upload ends
+        rewind_edge(site, "--to", site.now_ms)
+
+
+@pytest.mark.parametrize("stage", ["no copy", "copying", "unreachable", "uploaded"])
+async def test_a_stop_warns_of_writes_that_are_not_uploaded(site, stage):
+    (shard,) = site.start()
+    if stage == "copying":
+        site.during_copy = lambda _: asyncio.Event().wait()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(shard.copy(), 0.05)
+    elif stage != "no copy":
+        await shard.copy()
+    shard.add("ann", 1)
+    site.is_reachable = stage != "unreachable"
+    with capture_logs() as logs:
+        await shard.stop()
+    warnings = [each["event"] for each in logs if "at_risk" in each]
+    assert warnings == ["last_backup_upload_failed"] * (stage != "uploaded")
+
+
+@pytest.mark.parametrize("lost", ["*.backup", "*.json", "000002.*", "000004.*", "*1.b*", "*2.b*"])
+async def test_a_lost_object_raises_the_alarm_until_a_new_chain_has_a_point(site, lost):
+    (shard,) = site.start()
+    shard.write_list(1, b"in the copy")
+    await site.tick()
+    await shard.copy()
+    shard.write_list(2, b"in a piece")
+    for _ in range(4):
+        shard.add("ann", 1)
+        await site.tick()
+    assert await shard.backups._check_position() < 30 * INTERVAL_MS / 1_000
+    assert shard.backups.error == ""
+    (file,) = site.bucket.folder.rglob(lost)
+    file.unlink()
+    await shard.backups._check_position()
+    for step in (site.tick, shard.copy, site.tick):
+        assert (file.name[:6] in shard.backups.error, shard.backups.pending_s() > 0) == (True, True)
+        await step()
+    assert (shard.backups.error, shard.backups.pending_s(), ann_at(site)) == ("", 0, 4)
+    assert len(list_files(site.folder / "restored/finals")) == 2
+
+
+async def test_erasures_are_uploaded_again_to_an_emptied_store(site):
+    shard = await play(site, 1)
+    shard.backups._async_store.flush = lambda: asyncio.sleep(0, shard.store.flush())
+    shard.commit(Erase(b"eve", b"k" * 16))
+    await shard.backups._upload_erasures()
+    shutil.rmtree(site.bucket.folder)
+    await shard.backups._check_position()
+    assert shard.backups.has_stored_erasure(b"eve") is False
+    await shard.backups._upload_erasures()
+    assert [*site.bucket.objects()] == ["ring/eu/erasures/eu"]
+
+
+@pytest.mark.parametrize("is_continuous", [False, True])
+async def test_the_last_backup_of_a_stopped_agent_stays_for_keep(
+    tmp_path, monkeypatch, is_continuous
+):
+    monkeypatch.setattr("agent.backups.upload.is_related", lambda *_: True)
+    with closing(Site(tmp_path, monkeypatch, 'keep = "5d"', is_continuous=is_continuous)) as site:
+        (running,), stopped = site.start(), Shard(site, *site.configs(1, "b", "b"))
+        await running.copy()
+        site.now_ms += DAY_MS // 2
+        await stopped.copy()
+        await stopped.stop()
+        paths, days = [*site.bucket.folder.rglob("*.b.*"), *site.bucket.folder.rglob("*.b/*")], 0
+        assert len(paths) == 2 + is_continuous
+        while all(path.exists() for path in paths) and days < 9:
+            site.now_ms, days = site.now_ms + DAY_MS + 1, days + 1
+            await running.copy()
+        assert (days, any(path.exists() for path in paths)) == (5, False)
 
 
 async def test_a_short_outage_keeps_every_point_and_a_long_one_starts_a_new_chain(site):
@@ -143,7 +280,7 @@ async def test_a_short_outage_keeps_every_point_and_a_long_one_starts_a_new_chai
         for _ in range(intervals):
             shard.add("ann", 1)
             await site.tick()
-        assert shard.shipper._upload_bytes < 25_000
+        assert len(shard.shipper._uploads) <= 11
         assert ("pending_bytes_max" in shard.backups.error) == has_overflowed
         site.is_reachable = True
         await site.tick()

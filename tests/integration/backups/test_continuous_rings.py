@@ -228,3 +228,36 @@ async def test_an_unreachable_store_raises_the_alarm_and_blocks_no_write(tmp_pat
         await Cli().says("restore", store, "latest", "--config", agent.config)
         await ring.start("eu")
         await show(session, ring, {ANN: total})
+
+
+async def test_an_emptied_store_is_noticed_and_filled_again(tmp_path):
+    async with continuous_site(("eu",), 2, tmp_path) as site:
+        ring, session, agent = site.ring, site.session, site.ring["eu"]
+        for member in (ANN, BOB):
+            await add(session, agent, member, 41)
+        await all_uploaded(session, agent)
+        site.store.rename(tmp_path / "unmounted")
+        await eventually(
+            lambda: agent.log.read_text().count("backup_objects_lost") >= 2, poll_s=0.2
+        )
+        await all_uploaded(session, agent)
+        await eventually(lambda: metric(session, agent, ALARM), equals=0, poll_s=0.2)
+        lose_disk(ring, "eu")
+        await ring.start("eu")
+        await show(session, ring, {ANN: 41, BOB: 41})
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_writes_return_that_only_one_agent_of_a_region_has_uploaded(shards, tmp_path):
+    async with continuous_site(("a", "b"), shards, tmp_path, agent={"region": "eu"}) as site:
+        ring, session = site.ring, site.session
+        await ring.stop("b")
+        for member in (ANN, BOB):
+            await add(session, ring["a"], member, 20)
+        await all_uploaded(session, ring["a"])
+        lose_disk(ring, "a")
+        await ring.start("b")
+        await all_uploaded(session, ring["b"])
+        await ring.start("a")
+        await show(session, ring, {ANN: 20, BOB: 20})
+        assert [each.name for each in site.store.glob("local/*")] == ["eu"]
