@@ -23,6 +23,13 @@ from agent.text_files import TextFileError, read_limited, read_text
 T = TypeVar("T")
 
 RELOAD_S = 1.0
+EXPIRY_WARNING_S = 30 * 86_400
+RENEWAL_HINTS = {
+    "cert_file": "renew it with your CA or 'tallyring tls init NAME --dir DIR --renew', replace the"
+    " files and reload any proxy; check the other agents and readers too",
+    "ca_file": "add a new CA to the CA file of every agent, reader and client, then issue new"
+    " certificates; see docs/operations/tls.md",
+}
 TLS_REQUIRED = "Tallyring-TLS-Required"  # header of the response that rejects a plaintext request
 # By OpenSSL's X509_V_ERR_* code.
 VERIFY_ERRORS = {
@@ -121,6 +128,14 @@ class Tls:
         """When the certificates in use expire, by setting name."""
         contexts = self._files.current()
         return contexts.expiry_s if contexts else {}
+
+    def warnings(self, agent: str) -> Iterator[tuple[str, str]]:
+        """Yield a message and a suggested fix for each certificate that expires soon."""
+        for name, expiry_s in self.expiry_s().items():
+            if 0 <= expiry_s - time.time() <= EXPIRY_WARNING_S:
+                date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(expiry_s))
+                message = f"the certificate in tls.{name} of {agent} expires on {date}"
+                yield message, RENEWAL_HINTS[name]
 
     def problem(self) -> str:
         """The alarm text for expired or unusable files, otherwise ""."""

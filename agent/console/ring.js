@@ -15,7 +15,7 @@ export function Ring({ caller }) {
   const { data: ring, problem, loadedAt } = usePolled(() => get("v1/ring"), EVERY_MS);
   const reviews = usePolled(async () => (caller.boards === "*" ? listReviews() : null), REVIEWS_EVERY_MS);
   if (!ring) return html`<${ProblemBox} problem=${problem} />`;
-  const { problems, pending } = ring;
+  const { problems, pending, warnings = [] } = ring;
   const listsPending = mayListPending(caller);
   const notes = notesOf(ring, listsPending);
   return html`
@@ -24,6 +24,10 @@ export function Ring({ caller }) {
     ${problems.map(({ what, do: advice }) => html`<article class="problem" key=${what}>
       <strong>${what}</strong>
       ${advice && html`<p>${advice}</p>`}
+    </article>`)}
+    ${warnings.map(({ what, do: advice }) => html`<article key=${what}>
+      <span class="tag warning">warning</span> <strong>${what}</strong>
+      <p>${advice}</p>
     </article>`)}
     ${listsPending && ring.finals.pending > 0 && html`<${Pending} />`}
     <${CatchUp} ring=${ring} />

@@ -78,6 +78,7 @@ def status(
         document = {
             "ok": not problems,
             "problems": [problem._asdict() for problem in problems],
+            "warnings": _warnings(answers),
             "silent": {url: error.document for url, error in silent.items()},
             "agents": answers,
             "reviews": _reviews(api, ring),
@@ -156,6 +157,12 @@ def _problems(answers: dict[str, dict[str, Any]], silent: dict[str, CommandError
     return problems
 
 
+def _warnings(answers: dict[str, dict[str, Any]]) -> list[dict[str, str]]:
+    """The distinct warnings of the queried agents. Older agents report none."""
+    warnings = (each for ring in answers.values() for each in ring.get("warnings", ()))
+    return list({each["what"]: each for each in warnings}.values())
+
+
 def _reviews(api: Api, ring: dict[str, Any]) -> list[dict[str, Any]]:
     """The windows to review, unless the agent's status shows that it cannot list them."""
     itself = (each for each in ring["members"] if each["name"] == ring["agent"])
@@ -165,7 +172,7 @@ def _reviews(api: Api, ring: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
-    """Print the verdict, the problems, which regions back up, and the age of their backups."""
+    """Print the verdict, problems and warnings, which regions back up, and their backups' age."""
     answer = next(iter(answers.values()))
     if problems:
         for number, problem in enumerate(problems):
@@ -182,6 +189,9 @@ def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) ->
         ages = [age for its in answers.values() if (age := ranks_of(its)["lag_ms"]) is not None]
         ranks = f", ranks {lag_text(max(ages))} old" if ages else ", rank age unknown"
         say(f"Healthy: {plural(len(regions), 'region')} in sync{ranks}")
+    for warning in _warnings(answers):
+        say(f"Warning: {safe(warning['what'])}")
+        say(f"  {safe(warning['do'])}")
     for line in upload_lines(answer):
         say(line)
     for its in answers.values():

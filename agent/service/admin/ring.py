@@ -29,6 +29,7 @@ from agent.service.dispatch import Context, Merged, Missing, Request, action
 from agent.service.services import Services
 from agent.shards import ring_name
 from agent.store.snapshot import SqliteSnapshot
+from agent.tls import tls_of
 
 WELL = ("following", "waiting")  # states of a region's ranks
 Known = tuple[int | None, int | None, int | None]  # lag_ms, rows, age_ms
@@ -225,7 +226,7 @@ class BackupAnswer(msgspec.Struct):
     pending_ms: int | None = None
 
 
-class RingProblem(msgspec.Struct):
+class RingProblem(msgspec.Struct, frozen=True):
     """A condition that needs an operator, and the suggested fix. For alarms, `what` has both."""
 
     what: str
@@ -249,6 +250,7 @@ class RingAnswer(msgspec.Struct):
     disk_full_in_s: the estimated time until writes are rejected for lack of disk space; null unless
         the disk fills steadily.
     backup: null unless backups are scheduled.
+    warnings: future problems, such as a TLS certificate of this agent that expires within 30 days.
     """
 
     ring: str
@@ -270,6 +272,7 @@ class RingAnswer(msgspec.Struct):
     unreachable_shards: list[int] = []
     disk_full_in_s: int | None = None
     backup: BackupAnswer | None = None
+    warnings: list[RingProblem] = []
 
     def diagnosed(self) -> RingAnswer:
         """Return a copy with `problems` and `pending` derived from the other fields."""
@@ -296,6 +299,7 @@ def merge_rings(
     return msgspec.structs.replace(
         merged,
         alarms=list(dict.fromkeys(alarms)),
+        warnings=list(dict.fromkeys(warning for part in known for warning in part.warnings)),
         impossible=[value for part in known for value in part.impossible],
         refuses={cause: why for part in known for cause, why in part.refuses.items()},
         identity=msgspec.structs.replace(
@@ -441,6 +445,7 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
         agent=state.agent,
         identity=_identity(services),
         alarms=[sentence for _, sentence in alarms(services)],
+        warnings=[RingProblem(*each) for each in tls_of(services.config.tls).warnings(state.agent)],
         impossible=impossible_values(state, state.aside.values()),
         ranks=_ranks(services, now_ms),
         refuses={cause: refusal().detail for cause, refusal in refusals.items()},

@@ -15,7 +15,7 @@ from agent.errors import ConfigError, ExchangeRefused
 from agent.gossip.client import Client
 from agent.gossip.peer_connection import PeerConnection
 from agent.tls import Tls, read_certificates
-from cluster.certificate_authority import KeyPair, create_authority, issue
+from cluster.certificate_authority import CA_DAYS, KeyPair, create_authority, issue
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.tls_rig import POLL_S, one_port_ring
 from tests.waiting import eventually
@@ -212,6 +212,21 @@ def test_an_expired_certificate_is_a_problem(folder):
     assert not Tls(settings_of(folder, "eu")).problem()
     write_pair(folder, "eu", invalid_pairs(folder)["has expired"])
     assert "tls.cert_file" in Tls(settings_of(folder, "eu")).problem()
+
+
+@pytest.mark.parametrize(
+    ("days_left", "ca_days_left", "settings"),
+    [(31, 31, []), (30, 31, ["cert_file"]), (1, 1, ["cert_file", "ca_file"]), (-1, 1, ["ca_file"])],
+)
+def test_warnings_last_from_30_days_before_expiry(tmp_path, days_left, ca_days_left, settings):
+    now = datetime.now(UTC)
+    authority = create_authority(now + timedelta(days=ca_days_left - CA_DAYS))
+    issued_at = now + timedelta(days=days_left - 365)
+    write_pair(tmp_path, "ca", authority)
+    write_pair(tmp_path, "eu", issue(authority, "eu", ["127.0.0.1"], issued_at, 365))
+    warnings = Tls(settings_of(tmp_path, "eu")).warnings("eu")
+    for setting, (message, _) in zip(settings, warnings, strict=True):
+        assert f"tls.{setting}" in message
 
 
 def test_files_saved_on_windows_load(folder):

@@ -20,8 +20,10 @@ from tests.integration.api.test_api_auth import TOKENS
 from tests.integration.fixtures.api_finals_rig import certified, certifying_api, raw_export
 from tests.integration.fixtures.api_rig import running_api
 from tests.integration.fixtures.barrier import settled
+from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.console_rig import CHEATER, CHROMIUM, running_browser, small_game
 from tests.integration.fixtures.local_ring_rig import answer, send, serves
+from tests.integration.fixtures.tls_rig import one_port_ring
 
 pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),
@@ -77,6 +79,31 @@ async def test_the_ring_in_one_sentence(ring: LocalRing, page: Page) -> None:
     )
     await page.get_by_text("Show as table").click()
     await expect(page.get_by_role("row", name=re.compile(r"^us [\d.]+\ss$"))).to_be_visible()
+
+
+async def test_console_and_status_warn_until_a_certificate_is_renewed(
+    browser: Browser, tmp_path: Path
+) -> None:
+    async with (
+        one_port_ring(tmp_path, ("eu",), shards=2) as rig,
+        await browser.new_context(ignore_https_errors=True) as context,
+    ):
+        rig.enable_tls("eu")
+        renew = ("tls", "init", "eu", "--dir", tmp_path, "--renew")
+        status = ("status", "--url", rig.url("eu"), "--ca-file", rig.ca_file)
+        await Cli().says(*renew, "--days", 1)
+        await rig.start("eu")
+        page = await context.new_page()
+        await page.goto(rig.url("eu"))
+        warning = page.get_by_role("article").filter(has_text="tls.cert_file")
+        await expect(warning).to_contain_text("--renew")
+        assert "tls.cert_file" in await Cli().says(*status)
+        report = await Cli().answers(*status)
+        assert (report["ok"], len(report["warnings"])) == (True, 1)
+
+        await Cli().says(*renew)
+        await expect(warning).to_have_count(0)
+        assert (await Cli().answers(*status))["warnings"] == []
 
 
 async def test_a_board_shows_its_top_as_it_changes(
