@@ -105,6 +105,7 @@ class Live:
         try:
             async with asyncio.TaskGroup() as group:
                 self._group = group
+                group.create_task(self._staleness.pauses.run())
                 await self._staleness.run(self._wake_all)
         finally:
             self._group = None

@@ -1,7 +1,7 @@
 """Tracks whether this agent has caught up with its peers since it last could not store rows.
 
-That is after a start, or after its disk rejected writes. A partition starts no wait, because all
-regions would then be behind each other at once when it heals.
+That is after a start or a pause, or after its disk rejected writes. A partition starts no wait,
+because all regions would then be behind each other at once when it heals.
 """
 
 from __future__ import annotations
@@ -43,6 +43,12 @@ class Backlogs:
         self._passes: dict[str, _Pass] = {}
         self._finished = set[str]()
         self._has_ended = False
+        self._ignored_failures = 0
+
+    def restart_after_pause(self) -> None:
+        """Wait for all peers again, including those whose call timed out because of the pause."""
+        self.restart()
+        self._ignored_failures = 1
 
     def record(self, peer: str, chunk: Chunk, read_lsn: int, requested_s: float) -> None:
         """Record a reply's last chunk, and the position in that log after merging it."""
@@ -64,12 +70,13 @@ class Backlogs:
         now_s = asyncio.get_running_loop().time()
         self._advanced_s = self._advanced_s or now_s
         self._has_ended |= now_s - self._advanced_s > self._patience_s or all(
-            name in self._finished or (name not in self._passes and _is_failing(link))
+            name in self._finished or (name not in self._passes and self._is_failing(link))
             for name, link in links.items()
         )
         return not self._has_ended
 
-
-def _is_failing(link: PeerConnection | None) -> bool:
-    """Whether the last call failed at the peer or in the network; local errors have no code."""
-    return link is not None and bool(link.failures_in_a_row and link.last_error_code)
+    def _is_failing(self, link: PeerConnection | None) -> bool:
+        """Whether calls fail at the peer or in the network; local errors have no code."""
+        if link is None or not link.last_error_code:
+            return False
+        return link.failures_in_a_row > self._ignored_failures

@@ -18,6 +18,7 @@ from agent.gossip.unpacking import unpacked
 from agent.gossip.zone_check import PERIOD_MS, ZoneReport, zone_report
 from agent.limits import CLOCK_OFF_MS
 from agent.pace import is_busy
+from agent.pauses import PAUSE_S
 from agent.replica import exchange
 from agent.replica.admission import check_process
 from agent.replica.catch_up import awaited_peer, next_chunks, reads_ahead
@@ -171,6 +172,10 @@ class ExchangeClient:
         offset_ms = peers.heard_clock(reply.sender.agent, reply.now_ms, elapsed_ms)
         if abs(offset_ms) > CLOCK_OFF_MS >= abs(link.clock_offset_ms or 0):
             logger.warning("peer_clock_differs", peer=link.name, peer_minus_agent_ms=offset_ms)
+        # A pause that stops both local clocks shows only as suddenly falling behind a peer's clock.
+        before_ms = link.clock_offset_ms
+        if before_ms is not None and offset_ms - max(before_ms, 0) > 1_000 * PAUSE_S + elapsed_ms:
+            peers.backlogs.restart_after_pause()
         link.clock_offset_ms = offset_ms
         timeout_s = peers.config.gossip.request_timeout_s
         link.chunks = next_chunks(request, reply, elapsed_ms / 1_000, timeout_s)

@@ -59,6 +59,7 @@ class Gossip:
     async def run(self) -> None:
         """Exchange with peers until cancelled."""
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._peers.pauses.run())
             running: dict[str, asyncio.Task[None]] = {}
             while True:
                 self._refresh_links()

@@ -23,6 +23,7 @@ from agent.gossip.incidents import AlarmName, Incidents, Restarts
 from agent.gossip.peer_connection import DOWN_S, Joiner, PeerConnection
 from agent.gossip.ring_secret import Secrets
 from agent.gossip.seeds import Seeds
+from agent.pauses import Pauses
 from agent.replica.admission import RESEED, CopyRuns, Removed, consequence_of, yields_to_copy
 from agent.replica.exchange import (
     Boot,
@@ -99,6 +100,7 @@ class Peers:
         self.joining: dict[str, Joiner] = {}
         self.seeds = Seeds(config)
         self.backlogs = Backlogs(config.gossip.request_timeout_s)
+        self.pauses = Pauses(self.backlogs.restart_after_pause)
         self.joined = asyncio.Event()  # see agent/startup/joining.py
         self.joined.set()
         # By peer: the process that last reported its time zones, and those that differ here.
@@ -326,6 +328,7 @@ class Peers:
 
     def is_behind(self) -> bool:
         """Whether this agent cannot store its peers' writes, or has yet to catch up with them."""
+        self.pauses.check()
         if self.queue.refusing:
             self.backlogs.restart()
             return bool(self.others())

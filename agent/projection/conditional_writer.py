@@ -42,6 +42,7 @@ class ConditionalWriter:
     the change may or may not have been applied, so the caller must reread the watermark.
 
     is_stale: whether changes mark the ranks as stale.
+    is_behind_peers: also marks them, because a pause can end in the middle of a projector's turn.
     """
 
     def __init__(
@@ -50,7 +51,9 @@ class ConditionalWriter:
         lease_s: float,
         now_ms: Callable[[], int],
         on_move: Callable[[], None],
+        is_behind_peers: Callable[[], bool] = bool,
     ) -> None:
+        self._is_behind_peers = is_behind_peers
         self.client = client
         self._lease_ms = max(1, int(lease_s * 1000))
         self._renew_s = lease_s / RENEWALS_PER_LEASE
@@ -74,6 +77,7 @@ class ConditionalWriter:
     def next(self) -> Watermark:
         """The watermark after one more change, with the same LSN."""
         batch, until_ms = self.watermark.batch + 1, self.lease_until_ms()
+        self.is_stale |= self._is_behind_peers()
         return replace(self.watermark, batch=batch, lease_until_ms=until_ms, is_stale=self.is_stale)
 
     async def read_watermarks(self) -> tuple[Fields, Fields]:

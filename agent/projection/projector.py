@@ -124,7 +124,9 @@ class Projector:
         self._client = client
         lease_s = config.projection.lease_s
         self._pace = Pace(config.projection)
-        self._writer = ConditionalWriter(client, lease_s, now_ms, self._on_progress)
+        self._writer = ConditionalWriter(
+            client, lease_s, now_ms, self._on_progress, is_behind_peers
+        )
         self.server_clock = ServerClock(client, now_ms)
         self.memory = Memory(client)
         self.rebuild_requests = RebuildRequests(self._pace.wake)

@@ -20,6 +20,7 @@ from redis.exceptions import RedisError
 from agent.background_loop import is_set_within
 from agent.config import ProjectionSection
 from agent.errors import Unavailable
+from agent.pauses import Pauses
 from agent.ranks.sorted_sets import SortedSets
 
 POLL_S, STARTING_POLL_S = 1.0, 0.05
@@ -28,12 +29,25 @@ MISSED_RENEWALS = 3  # raises the limit where renewals are configured to be rare
 
 
 class Staleness:
-    """`shards` lists the shards with stale ranks, while `run` is running."""
+    """Tracks stale shards. The caller runs `run` and `pauses.run`."""
 
     def __init__(self, sets: SortedSets, section: ProjectionSection) -> None:
         self._sets = sets
         self._limit_s = max(STALE_S, MISSED_RENEWALS * min(section.check_s, section.lease_s))
-        self.shards: list[int] = []
+        self._shards: list[int] = []
+        self._trusted_from_s = -math.inf
+        self.pauses = Pauses(self._on_resume)
+
+    @property
+    def shards(self) -> list[int]:
+        """The shards with stale ranks."""
+        self.pauses.check()
+        return self._shards
+
+    def _on_resume(self) -> None:
+        """Require new renewals. The first ones that appear may have been sent before the pause."""
+        self._shards = [*self._sets.shards]
+        self._trusted_from_s = asyncio.get_running_loop().time() + POLL_S
 
     async def run(self, on_change: Callable[[], None]) -> NoReturn:
         """Watch all watermarks until cancelled. One that cannot be read counts as unchanged.
@@ -42,7 +56,8 @@ class Staleness:
         """
         sets, clock = self._sets, asyncio.get_running_loop().time
         renewed_s, leases = dict.fromkeys(sets.shards, -math.inf), dict[int, int]()
-        self.shards, starting_until_s = [*sets.shards], clock() + STALE_S
+        self._shards = announced = [*sets.shards]
+        starting_until_s = clock() + STALE_S
         while True:
             polled_s, moved = clock(), sets.watermarks.moved
             own = sets.watermarks.watermark if sets.own in renewed_s else None
@@ -60,9 +75,10 @@ class Staleness:
                 elif until_ms != leases.get(shard):
                     renewed_s[shard] = clock()
                 leases[shard] = until_ms
-            stale = [shard for shard in sets.shards if polled_s - renewed_s[shard] >= self._limit_s]
-            if stale != self.shards:
-                self.shards = stale
+            cutoff_s = max(polled_s - self._limit_s, self._trusted_from_s)
+            self._shards = stale = [shard for shard in sets.shards if renewed_s[shard] <= cutoff_s]
+            if stale != announced:
+                announced = stale
                 on_change()
             if stale and polled_s < starting_until_s:
                 await is_set_within(moved, STARTING_POLL_S)

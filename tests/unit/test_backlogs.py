@@ -65,3 +65,20 @@ async def test_only_a_merged_head_that_was_requested_since_the_restart_ends_the_
     assert backlogs.remain(links)
     read(backlogs, "us", 20, 20)
     assert not backlogs.remain(links)
+
+
+async def test_wait_after_a_pause_survives_one_failed_call():
+    backlogs, link = Backlogs(PATIENCE_S), PeerConnection("url")
+    backlogs.restart_after_pause()
+    for remains in (True, False):
+        link.failed(ExchangeRefused("unreachable", "timed out"), 0)
+        assert backlogs.remain({"us": link}) == remains
+
+
+@pytest.mark.parametrize(("links", "wait_s"), [({}, 0), ({"us": None}, PATIENCE_S + 1)])
+async def test_wait_after_a_pause_ends_without_a_responding_peer(links, wait_s):
+    backlogs = Backlogs(PATIENCE_S)
+    backlogs.restart_after_pause()
+    assert backlogs.remain(links) == bool(links)
+    await asyncio.sleep(wait_s)
+    assert not backlogs.remain(links)

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent import pauses
 from agent.config import ProjectionSection
 from agent.ranks.staleness import Staleness
 from agent.shards import NO_SHARD
@@ -55,3 +56,30 @@ async def test_changes_within_a_minute(second_shard, settings, expected):
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(staleness.run(lambda: changes.append(staleness.shards)), 60)
     assert changes == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "jump_s", "stale"),
+    [("monotonic", 20, [0]), ("time", 20, [0]), ("monotonic", 3, []), ("time", -20, [])],
+    ids=["frozen", "suspended", "overloaded", "clock set back"],
+)
+async def test_pause_makes_ranks_stale_until_a_later_renewal(monkeypatch, name, jump_s, stale):
+    clock, changes = asyncio.get_running_loop().time, []
+    monkeypatch.setattr(pauses, "time", SimpleNamespace(monotonic=clock, time=clock))
+    own = SimpleNamespace(moved=asyncio.Event(), watermark=watermark(0))
+    sets = SimpleNamespace(own=0, shards=(0,), watermarks=own)
+    staleness = Staleness(sets, ProjectionSection(check_s=20, lease_s=80))
+    loops = asyncio.gather(
+        staleness.pauses.run(), staleness.run(lambda: changes.append(staleness.shards))
+    )
+    await asyncio.sleep(10.2)
+    own.watermark = watermark(1)  # renewed before the pause, but not yet polled
+    setattr(pauses.time, name, lambda: clock() + jump_s)
+    assert staleness.shards == stale
+    await asyncio.sleep(3)
+    assert changes[-1] == stale
+    own.watermark = watermark(2)
+    await asyncio.sleep(2)
+    assert changes[-1] == staleness.shards == []
+    loops.cancel()
+    await asyncio.gather(loops, return_exceptions=True)

@@ -1,5 +1,6 @@
 """A region whose processes respond, but whose work does not complete, reports that."""
 
+import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
@@ -154,3 +155,25 @@ async def test_start_does_not_wait_for_a_lost_peer_and_a_heal_is_not_stale(tmp_p
         ring.heal()
         await eventually(scores, equals={211}, poll_s=0.05)
         assert marks == {CURRENT}
+
+
+async def test_paused_agent_is_stale_until_it_has_caught_up(tmp_path, shards):
+    gossip = SETTINGS["gossip"] | {"chunk_rows_max": 8}
+    async with regions_of(tmp_path, shards, gossip=gossip) as regions:
+        regions.ring.pause("eu")
+        try:
+            queued_read = asyncio.create_task(regions.ann(regions.eu))
+            for batch in range(8):
+                await regions.add(regions.us, 1, [f"m{batch}-{n}" for n in range(1_000)])
+            await regions.add(regions.us, 99)
+            await until(partial(regions.ann, regions.reader.url), equals=(10, STALE))
+        finally:
+            regions.ring.resume("eu")
+        assert await queued_read == (10, STALE)
+
+        async def views():
+            seen = {await regions.ann(url) for url in (regions.reader.url, regions.eu)}
+            assert (10, CURRENT) not in seen
+            return seen
+
+        await eventually(views, equals={(109, CURRENT)}, poll_s=0.05, steady=True)
