@@ -117,5 +117,8 @@ def _read_until_agent_exits(lines: SimpleQueue[bytes]) -> None:
 
 
 def _report(report: object) -> None:
-    sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
-    sys.stdout.buffer.flush()
+    try:
+        sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
+        sys.stdout.buffer.flush()
+    except ConnectionError:  # the agent has exited
+        os._exit(1)

@@ -262,3 +262,13 @@ def test_erasures_are_uploaded_at_the_agents_priority(machine):
         process.stdin.flush()
         assert os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT).si_status == 0
         assert os.getpriority(os.PRIO_PROCESS, process.pid) == os.nice(0)
+
+
+def test_an_uploader_exits_silently_if_its_agent_dies_before_a_report(machine):
+    task = ErasureTask(str(machine.store), "ring", "eu", "eu", str(machine.data / DATABASE))
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-m", "agent.backups.upload"], **pipes) as process:
+        process.stdout.close()
+        process.stdin.write(msgspec.json.encode(task) + b"\n")
+        process.stdin.flush()
+        assert (process.stderr.read(), process.wait()) == (b"", 1)
