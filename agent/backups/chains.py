@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, cached_property, lru_cache, partial, reduce
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
 from agent.backups.bucket import Bucket
@@ -155,7 +155,7 @@ class Chains:
             # A clock that was set back shows some times twice. These select the second occurrence.
             rivals = [it for it in own if slot(it) == slot(own[-1])]
             ends.append(self.newest(own if at_ms == TIME_MS_MAX else rivals))
-        return sorted(ends, key=date)
+        return sorted(ends, key=lambda it: (min(at_ms, it.latest_ms), it.taken_ms, it))
 
     def before(self, at_ms: int) -> list[Scheduled]:
         """Each region's newest point that has no write from after a time.
@@ -169,12 +169,11 @@ class Chains:
         parts = self.ends(at_ms, (it for own in groups if combine(own) for it in own))
         if continuous:
             parts += [it for it in self.ends(at_ms) if it[:2] in continuous]
-        pick = self.newest if at_ms == TIME_MS_MAX else itemgetter(-1)
-        points = combine(map(pick, _grouped(parts, lambda it: it.series[:4])))
+        points = combine(map(self.newest, _grouped(parts, lambda it: it.series[:4])))
         # After a split, the shard count that was in use last.
         points.sort(key=lambda point: min(part.taken_ms for part in point.parts))
         by_first = {point.parts[0]: point for point in points}
-        return [by_first[pick(own)] for own in _grouped(by_first, lambda it: it[:2])]
+        return [by_first[self.newest(own)] for own in _grouped(by_first, lambda it: it[:2])]
 
     def after(self, at_ms: int) -> list[Scheduled]:
         """Each region's oldest point with all of its writes up to a time, per shard count."""

@@ -26,6 +26,18 @@ class Step(NamedTuple):
     is_abandoned: bool
 
 
+def lacking_parts(history: History, backup: Scheduled) -> list[Part]:
+    """The agents' newest parts that may have writes which a backup lacks, newest first."""
+    others = (part for part in history.newest_parts() if part not in backup.parts)
+    return [part for part in others if not history.includes(backup, Scheduled((part,)))]
+
+
+def lacks_own_region(history: History, backup: Scheduled) -> bool:
+    """Whether another agent of its region has further writes, which only a merge can restore."""
+    parts = lacking_parts(history, backup)
+    return any(it.region == backup.region and it.agent not in backup.agents for it in parts)
+
+
 def age_problem(history: History, part: Part, keep_ms: int) -> str:
     """Why a backup is too old to merge, if so: the record of a restore may have expired.
 

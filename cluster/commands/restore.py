@@ -73,7 +73,7 @@ def restore(
     that are recorded with the scheduled backups. After 'latest' without --region, it also merges
     the other agents' latest backups at backup.to. An existing database is moved aside.
     """
-    from agent.backups.download import LATEST, parse_when
+    from agent.backups.download import parse_when
     from agent.backups.restoring import RestoreNote
     from agent.config import load
     from agent.limits import TIME_MS_MAX
@@ -88,11 +88,11 @@ def restore(
             held = f"agent {config.name} is running on this folder: stop it first"
             stack.enter_context(locked(config.agent.data_dir, held))
         backup, at_ms = None, None
-        merges = when == LATEST and region is None and bool(machine.backup.to)
+        merges = when is not None and region is None and bool(machine.backup.to)
         if when is not None:
             at_ms, region = parse_when(when), region or machine.agent.region
             backup, files = _download(stack, machine, source, at_ms, region)
-            _report_other_agents(machine, source, backup, at_ms, merges=merges)
+            merges = _plan_merge(machine, source, backup, at_ms, may_merge=merges)
         if dry_run:
             for config, file in zip(configs, files, strict=True):
                 asked = url_of(url, config.served[0]) if url and config.ring.shards > 1 else url
@@ -100,7 +100,8 @@ def restore(
             return
         erasures = _stored_erasures(machine, None if when is None else source)
         now_ms = time.time_ns() // 1_000_000 + machine.agent.clock_shift_ms
-        note = RestoreNote(now_ms, erasures, TIME_MS_MAX if merges else 0)
+        until_ms = TIME_MS_MAX if at_ms is None else min(at_ms, now_ms - 1)
+        note = RestoreNote(now_ms, erasures, until_ms if merges else 0)
         shards = [
             _restore(config, file, note, as_json)
             for config, file in zip(configs, files, strict=True)
@@ -116,25 +117,20 @@ def _warn(text: str) -> None:
     say(f"warning: {safe(text)}", err=True)
 
 
-def _report_other_agents(
-    machine: Config, url: str, chosen: Scheduled, at_ms: int | None, *, merges: bool
-) -> None:
-    """Name the eligible backups that may have writes which the chosen one lacks."""
+def _plan_merge(
+    machine: Config, url: str, chosen: Scheduled, at_ms: int | None, *, may_merge: bool
+) -> bool:
+    """Name the backups that may have writes that the chosen one lacks; return whether to merge."""
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import Scheduled
     from agent.backups.lineage import History
-    from agent.backups.merge_plan import age_problem
+    from agent.backups.merge_plan import age_problem, lacking_parts, lacks_own_region
     from agent.entry import rfc3339
     from agent.limits import TIME_MS_MAX
 
     bucket, until_ms = Bucket(url), TIME_MS_MAX if at_ms is None else at_ms
     history = History(bucket, bucket.objects(machine.ring.name)).at(until_ms)
-    missing = (
-        part
-        for part in reversed(history.newest_parts())
-        if part not in chosen.parts and not history.includes(chosen, Scheduled((part,)))
-    )
-    for part in {part.agent: part for part in missing}.values():
+    merges = may_merge and (at_ms is None or lacks_own_region(history, chosen))
+    for part in {part.agent: part for part in reversed(lacking_parts(history, chosen))}.values():
         fits = part.shards <= machine.ring.shards
         if merges and fits and not age_problem(history, part, machine.backup.keep_ms):
             effect = "the agent merges them when it starts, or raises the 'backup' alarm"
@@ -144,6 +140,7 @@ def _report_other_agents(
             effect = "restore that region too to keep them"
         where = f"region {part.region} from {rfc3339(part.taken_ms)} (agent {part.agent})"
         _warn(f"the backup of {where} may have writes that this one lacks; {effect}")
+    return merges
 
 
 def _stored_erasures(machine: Config, url: str | None) -> ErasureList:

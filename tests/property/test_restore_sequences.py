@@ -20,7 +20,7 @@ from agent.backups import restoring
 from agent.backups.catalog import Chain, Lineage, Manifest, Part
 from agent.backups.chains import Chains
 from agent.backups.lineage import History
-from agent.backups.merge_plan import plan_merges
+from agent.backups.merge_plan import lacks_own_region, plan_merges
 from agent.backups.piece_format import pack_piece
 from agent.backups.restoring import choose_backup, record_restore, source_region
 from agent.crdt.incarnation import began_ms, new_incarnation
@@ -212,7 +212,7 @@ class World:
             times_ms = [self.tick()] * len(databases)
             record_restore(self.config(name), times_ms[0], base_ms, at_ms, vectors)
         self.start(name, databases, times_ms)
-        if at_startup:
+        if at_startup or lacks_own_region(History(self.bucket, self.bucket).at(at_ms), backup):
             self.merge(name, at_ms)
 
     def start_empty(self, name, *, from_peer):
@@ -338,3 +338,8 @@ def test_abandoned_writes_never_return_and_no_other_is_dropped(seeds, is_continu
     seen = sum((run(seed, bucket, is_continuous) for seed in seeds), Counter())
     steps = {"merge", "split merge", "abandoned", "alarm"}
     assert seen.keys() == steps | {"same time again", "beside a peer"}
+
+
+@pytest.mark.parametrize(("seed", "is_continuous"), [(619, False), (1137, True)])
+def test_a_rollback_keeps_the_writes_of_both_agents_of_a_region(seed, is_continuous, bucket):
+    assert run(seed, bucket, is_continuous)["merge"]

@@ -257,7 +257,15 @@ async def test_writes_return_that_only_one_agent_of_a_region_has_uploaded(shards
         await all_uploaded(session, ring["a"])
         lose_disk(ring, "a")
         await ring.start("b")
+        await add(session, ring["b"], ANN, 1)
         await all_uploaded(session, ring["b"])
+        diverged_at = rfc3339(now_ms())
         await ring.start("a")
-        await show(session, ring, {ANN: 20, BOB: 20})
+        await show(session, ring, {ANN: 21, BOB: 20})
+
+        await add(session, ring["a"], ANN, 1_000)
+        await site.stop()
+        await site.restore("b", diverged_at)
+        await ring.start("b")
+        await eventually(partial(scores, session, ring["b"]), equals={ANN: 21, BOB: 20})
         assert [each.name for each in site.store.glob("local/*")] == ["eu"]
