@@ -186,11 +186,9 @@ class History:
     def _is_undone(self, timeline: Timeline) -> bool:
         """Whether peers gave a restored agent discarded writes, with all that it had backed up."""
         restore = timeline.restores[-1][0]
-        before = [
-            each
-            for each in self.backups
-            if each.parts[0][:2] == restore[:2] and each.taken_ms < timeline.started_ms
-        ]
+        ends = [it for it in self.chains.ends(timeline.started_ms - 1) if it[:2] == restore[:2]]
+        ends.sort(key=lambda part: part.agent == restore.agent)  # its own parts take precedence
+        before = sorted(combine(ends), key=lambda it: min(map(ends.index, it.parts)))
         for head in (it for it in self._heads if it.parts[0].ring == restore.ring):
             lineages = ((part, it) for part in head.parts if (it := self.lineage(part)))
             if any(

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, Part, Scheduled
-from agent.backups.lineage import History, is_related
+from agent.backups.lineage import History, is_related, related_parts
 from agent.replica.exchange import vv_join
 from agent.shards import ShardId
 
@@ -34,8 +34,8 @@ def lacking_parts(history: History, backup: Scheduled) -> list[Part]:
 
 def lacks_own_region(history: History, backup: Scheduled) -> bool:
     """Whether another agent of its region has further writes, which only a merge can restore."""
-    parts = lacking_parts(history, backup)
-    return any(it.region == backup.region and it.agent not in backup.agents for it in parts)
+    parts = (it for it in lacking_parts(history, backup) if it.region == backup.region)
+    return any(own.agent != it.agent for it in parts for own in related_parts(backup, it))
 
 
 def age_problem(history: History, part: Part, keep_ms: int) -> str:

@@ -340,6 +340,6 @@ def test_abandoned_writes_never_return_and_no_other_is_dropped(seeds, is_continu
     assert seen.keys() == steps | {"same time again", "beside a peer"}
 
 
-@pytest.mark.parametrize(("seed", "is_continuous"), [(619, False), (1137, True)])
+@pytest.mark.parametrize(("seed", "is_continuous"), [(619, False), (1137, True), (2591, False)])
 def test_a_rollback_keeps_the_writes_of_both_agents_of_a_region(seed, is_continuous, bucket):
     assert run(seed, bucket, is_continuous)["merge"]
