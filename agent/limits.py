@@ -49,7 +49,7 @@ SLOT_BYTES_MAX = 512
 # --- counts --------------------------------------------------------------------------------
 BATCH_ENTRIES_MAX = 10_000  # of one request
 BATCH_ERRORS_SHOWN_MAX = 20  # of one refusal: enough to see the pattern
-BOARDS_MAX = 10_000  # the catalog is kept in memory
+BOARDS_MAX = 10_000  # in use: each has open windows in Redis
 PAGE_MEMBERS_MAX = 1_000  # of one page of a board
 PAGE_DEFAULT = 100
 WINDOWS_MAX = 8  # of one board: an entry is counted in each, and its record names each

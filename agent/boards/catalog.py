@@ -8,9 +8,12 @@ with a reset belongs to the new generation, so it wins over every change of the 
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
+from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
+from operator import attrgetter
 from typing import NamedTuple, TypeAlias
 
 import msgspec
@@ -36,6 +39,7 @@ BoardCells: TypeAlias = Mapping[bytes, Value]
 
 # Spaces that were looked up: windows open and end, so they are many over time.
 CACHED_WINDOWS_MAX = 20_000
+_NAME = attrgetter("name")
 
 
 class SlidingWindow(NamedTuple):
@@ -320,23 +324,45 @@ def _slidings(
     return tuple(slidings)
 
 
+def _place(board: Board, space: bytes, window_id: str) -> BoardWindow | None:
+    name = name_of_id(window_id)
+    for counted in board.counted:
+        if counted.series.name == name and space.startswith(counted.prefix):
+            window = counted.series.window(window_id)
+            unopened = window is None or window.start_ms < counted.opens_ms
+            return None if unopened or window is None else _board_window(board, counted, window)
+    return None
+
+
 class Catalog:
     """All boards by name. `with_rows` gives a new catalog; this one never changes."""
 
-    __slots__ = ("_boards", "_by_space")
+    __slots__ = ("_boards", "_by_space", "_in_use")
 
-    def __init__(self, boards: Mapping[str, Board] | None = None) -> None:
-        self._boards = dict(boards or {})
-        self._boards.setdefault(COUNTERS, board_of(COUNTERS, {}))
-        self._by_space: dict[bytes, BoardWindow | None] = {}
+    def __init__(self) -> None:
+        self._boards = {COUNTERS: board_of(COUNTERS, {})}
+        self._in_use = [*self._boards.values()]  # sorted by name
+        # Shared by all versions. An entry is valid in those that have its board under its name.
+        self._by_space: dict[bytes, tuple[str, Board | None, BoardWindow | None]] = {}
 
     def __iter__(self) -> Iterator[Board]:
         """The boards in use, by name; retired and unreadable ones are left out."""
-        return iter([b for _, b in sorted(self._boards.items()) if b.definition is not None])
+        return iter(self._in_use)
 
     def __len__(self) -> int:
         """How many boards have cells, retired ones included."""
         return len(self._boards)
+
+    @property
+    def count_in_use(self) -> int:
+        """The number of boards that count toward BOARDS_MAX."""
+        return len(self._in_use)
+
+    def with_prefix(self, prefix: str, after: str = "") -> list[Board]:
+        """The boards in use whose names start with `prefix` and sort after `after`, by name."""
+        boards = self._in_use
+        start = max(bisect_left(boards, prefix, key=_NAME), bisect_right(boards, after, key=_NAME))
+        return boards[start : bisect_left(boards, prefix + "\x7f", key=_NAME)]  # names are ASCII
 
     def find(self, name: str) -> Board | None:
         """The board of this name in any state, or None."""
@@ -364,39 +390,37 @@ class Catalog:
     def window_of(self, space: bytes) -> BoardWindow | None:
         """The window of a board in use that a space belongs to; else None."""
         # Asked for each row that peers send: `lru_cache` takes twice the time with a key of bytes.
-        try:
-            return self._by_space[space]
-        except KeyError:
-            pass
+        cached = self._by_space.get(space)
+        if cached is not None and self._boards.get(cached[0]) is cached[1]:
+            return cached[2]
         if len(self._by_space) >= CACHED_WINDOWS_MAX:
             self._by_space.clear()
-        board_window = self._by_space[space] = self._place(space)
-        return board_window
-
-    def _place(self, space: bytes) -> BoardWindow | None:
         decoded = None if is_own(space) else decode_space(space)
-        board = None if decoded is None else self._boards.get(decoded.board)
-        if decoded is None or board is None or board.definition is None:
-            return None
-        name = name_of_id(decoded.window)
-        for counted in board.counted:
-            if counted.series.name == name and space.startswith(counted.prefix):
-                window = counted.series.window(decoded.window)
-                unopened = window is None or window.start_ms < counted.opens_ms
-                return None if unopened or window is None else _board_window(board, counted, window)
-        return None
+        name = "" if decoded is None else decoded.board
+        board = self._boards.get(name)
+        board_window = _place(board, space, decoded.window) if board and decoded else None
+        self._by_space[space] = name, board, board_window
+        return board_window
 
     def changes_since(self, before: Catalog) -> dict[str, BoardCells]:
         """The cells of each board that differs from an earlier version's."""
-        boards = self._boards.items()
-        return {name: board.cells for name, board in boards if board is not before.find(name)}
+        if self is before:
+            return {}
+        boards, old = self._boards.items(), before._boards
+        return {name: board.cells for name, board in boards if board is not old.get(name)}
 
     def with_changes(self, changes: Mapping[str, BoardCells]) -> Catalog:
         """The catalog in which some boards have other cells."""
         if not changes:
             return self
-        boards = {name: board_of(name, cells) for name, cells in changes.items()}
-        return Catalog(self._boards | boards)
+        new = copy(self)
+        new._boards, new._in_use = self._boards.copy(), self._in_use.copy()
+        for name, cells in changes.items():
+            board = new._boards[name] = board_of(name, cells)
+            start = bisect_left(new._in_use, name, key=_NAME)
+            end = bisect_right(new._in_use, name, start, key=_NAME)
+            new._in_use[start:end] = [] if board.definition is None else [board]
+        return new
 
     def with_rows(self, rows: Iterable[Row]) -> Catalog:
         """The catalog after these changed cells; rows of other spaces are passed over."""

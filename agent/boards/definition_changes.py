@@ -85,9 +85,12 @@ def next_version(
         raise _built_in()
     board = catalog.find(name)
     check_new_seasons(definition, board.definition if board else None)
+    if (board is None or board.retired) and catalog.count_in_use >= BOARDS_MAX:
+        raise TooLarge(
+            f"boards: the limit of {BOARDS_MAX} boards in use has been reached",
+            hint="retire unused boards with `tallyring board retire` or DELETE /v1/boards/{board}",
+        )
     if board is None:
-        if len(catalog) >= BOARDS_MAX:
-            raise TooLarge(f"boards: the limit of {BOARDS_MAX} boards has been reached")
         return Version(0, 1, {})
     if board.retired:
         return Version(board.generation + 1, 1, {})

@@ -180,6 +180,6 @@ def _applied(old: PolicyVersion, changes: PolicyChanges) -> PolicyVersion:
         changes.number,
         old.catalog.with_changes(changes.boards),
         old.bans.with_changes(changes.bans) if changes.bans else old.bans,
-        old.marks.with_collected(changes.collected),
+        old.marks.with_collected(changes.collected) if changes.collected else old.marks,
         old.erased.with_hashes(changes.erased) if changes.erased else old.erased,
     )

@@ -348,3 +348,52 @@ def test_catalog_is_independent_of_arrival_order(
             cells[key] = value
             catalog = catalog.with_rows([Row(*key, *value, 1, 1)])
     assert catalog.find("b") == expected
+    assert list(catalog) == list(regions["eu"].catalog)
+
+
+def test_only_boards_in_use_count_toward_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(change, "BOARDS_MAX", 2)
+    eu = Region("eu")
+    for name in ("b1", "b2", "b3"):
+        eu.put(SUM, name)
+        eu.retire(name)
+    eu.put(SUM, "b1")
+    for name in ("b2", "new"):
+        with pytest.raises(TooLarge, match="2"):
+            eu.put(SUM, name)
+    assert eu.put(DAYS, "b1")
+    assert eu.reset(BEST, "b1")
+
+
+def updated(catalog: Catalog, writes: change.Writes) -> Catalog:
+    return catalog.with_rows(Row(*key, *value, 1, 1) for key, value in writes)
+
+
+@given(st.lists(st.text("az", min_size=1, max_size=3)), st.text("az", max_size=2))
+def test_every_version_lists_its_boards_in_use(toggled: list[str], prefix: str) -> None:
+    versions = [(Catalog(), {COUNTERS})]
+    for hlc, name in enumerate(toggled, 1):
+        catalog, names = versions[-1]
+        if name in names:
+            writes = change.retire(catalog, "eu", name, hlc)
+        else:
+            writes = change.define(catalog, "eu", name, SUM, hlc)
+        versions.append((updated(catalog, writes), names ^ {name}))
+    for catalog, names in versions:
+        assert [board.name for board in catalog] == sorted(names)
+        assert catalog.count_in_use == len(names)
+        for after in ("", *toggled[:3]):
+            expected = sorted(name for name in names if name.startswith(prefix) and name > after)
+            assert [board.name for board in catalog.with_prefix(prefix, after)] == expected
+
+
+def test_cached_windows_survive_only_changes_of_other_boards() -> None:
+    empty = Catalog()
+    defined = updated(empty, change.define(empty, "eu", "b", SUM, 1))
+    space = defined.board("b").space
+    assert empty.window_of(space) is None
+    window = defined.window_of(space)
+    assert window is not None
+    assert updated(defined, change.define(defined, "eu", "c", SUM, 2)).window_of(space) is window
+    assert updated(defined, change.retire(defined, "eu", "b", 2)).window_of(space) is None
+    assert defined.window_of(space) == window
