@@ -113,6 +113,16 @@ OWN_COUNTERS_AND_CELL = _lookup(
 """The same, followed by the value, stamp and fingerprint of the member's cell in one more slot."""
 GROUPS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot >= l AND t.slot < b", "s", "m", "l", "b")
 """A member's cells in a short, half-open range of slots: see `above`."""
+RUNS_WITH = _lookup(
+    "t.id, hex(t.space)",
+    "spaces",
+    "t.space >= p AND t.space < b"
+    " AND EXISTS (SELECT 1 FROM cells WHERE space = t.id AND member = m)",
+    "p",
+    "b",
+    "m",
+)
+"""The runs in a half-open range of spaces in which a member has a cell."""
 _LOGGED = (
     f"{_numbers('t', 'major', 'minor')}, iif(t.body >= x'', hex(t.body), NULL),"
     f" {_numbers('t', 'inc', 'seq')}"

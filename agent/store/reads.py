@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Protocol
 
 from agent.crdt.cell import Key, MemberKey, Row, Value
@@ -25,6 +25,12 @@ class Snapshot(LogSnapshot, Protocol):
 
     def spaces_of(self, prefix: bytes) -> list[bytes]:
         """The spaces that begin with `prefix`, in the order of their bytes."""
+
+    def spaces_with(self, member: bytes, prefix: bytes = b"") -> list[bytes]:
+        """The boards' spaces with a prefix in which a member has a cell, in order of bytes."""
+
+    def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
+        """Each (space, member) that has a cell, among all spaces with a prefix, even own ones."""
 
     def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
         """The spaces with a prefix that have marks of some kinds, in the order of their bytes."""

@@ -7,7 +7,7 @@ takes precedence. Code that reads only a file, such as a backup, needs only tabl
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, groupby, islice
 from operator import itemgetter
@@ -211,6 +211,22 @@ class SqliteSnapshot(Tables):
 
     def _has_cells(self, space: bytes) -> bool:
         return self._view.has_cell(space) or any(self._cells(space, (b"", b"")))
+
+    def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
+        """Each (space, member) that has a cell, among all spaces with a prefix, even own ones."""
+        names = set(members)
+        changed = {
+            (space, member)
+            for memtable in self._view.memtables
+            for space, changes in memtable.spaces.copy().items()
+            if space.startswith(prefix)
+            for member in changes.members.keys() & names
+        }
+        return super().locate(names, prefix) - changed | {*filter(self._has_member, changed)}
+
+    def _has_member(self, key: MemberKey) -> bool:
+        versions = (self._view.cell((*key, slot)) for slot in self._view.slots(*key))
+        return any(each and each.lsn > 0 for each in versions) or any(self._cells_of(*key))
 
     def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
         """The spaces with a prefix and marks of some kinds, in order of bytes."""

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 from heapq import merge
 from itertools import islice
 from typing import TypeAlias
 
-from agent.crdt.cell import Key, Row, row_of
+from agent.crdt.cell import Key, MemberKey, Row, row_of
 from agent.crdt.fingerprint import Stored, fingerprint
-from agent.store.lookup import above, fetch_all
+from agent.crdt.space import is_own
+from agent.store.lookup import RUNS_WITH, above, fetch_all, look_up
 from agent.store.runs import Runs, stored_sums
 
 CELL_COLUMNS = "member, slot, major, minor, body, inc, seq, print, lsn"
@@ -47,6 +48,22 @@ class Tables:
             (prefix, above(prefix)),
         )
         return [space for (space,) in rows]
+
+    def spaces_with(self, member: bytes, prefix: bytes = b"") -> list[bytes]:
+        """The boards' spaces with a prefix in which a member has a cell, in order of bytes."""
+        return sorted(space for space, _ in self.locate([member], prefix) if not is_own(space))
+
+    def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
+        """Each (space, member) that has a cell, among all spaces with a prefix, even own ones.
+
+        This probes the primary key per space and member. An index would slow down every write.
+        """
+        keys = [(prefix, above(prefix), member) for member in members]
+        return {
+            (bytes.fromhex(space), keys[at][2])
+            for at, (_, run, space) in look_up(self._db, RUNS_WITH, keys)
+            if run not in self._runs.dropped
+        }
 
     def stored_cells(self, space: bytes) -> int:
         """How many cells the tables have in a space."""

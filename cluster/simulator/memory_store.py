@@ -374,6 +374,14 @@ class MemorySnapshot:
         """The spaces that begin with `prefix`, in the order of their bytes."""
         return [space for space in self.spaces() if space.startswith(prefix)]
 
+    def spaces_with(self, member: bytes, prefix: bytes = b"") -> list[bytes]:
+        """The boards' spaces with a prefix in which a member has a cell, in order of bytes."""
+        return sorted(space for space, _ in self.locate([member], prefix) if not is_own(space))
+
+    def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
+        """Each (space, member) that has a cell, among all spaces with a prefix, even own ones."""
+        return {key[:2] for key in self._rows if key[1] in members and key[0].startswith(prefix)}
+
     def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
         """The spaces with a prefix that have marks of some kinds, in the order of their bytes."""
         wanted = {*kinds}

@@ -228,6 +228,18 @@ def test_spaces_are_found_by_what_they_begin_with(bench: Bench) -> None:
     assert after == [*spaces, None]
 
 
+def test_spaces_with_lists_the_windows_of_a_member(bench: Bench) -> None:
+    spaces = [b"\xffa", b"\xffab", b"\xffb"]
+    bench.put(*[cell("m", 1, space=space) for space in (*spaces, b"\xff~own")])
+    bench.put(cell("mm", 1, space=b"\xffc"))
+    snapshot = bench.snapshot()
+    bench.put(cell("m", 1, space=b"\xffc"))
+    assert snapshot.spaces_with(b"m") == spaces
+    assert snapshot.spaces_with(b"m", b"\xffa") == spaces[:2]
+    assert snapshot.spaces_with(b"unknown") == []
+    assert snapshot.locate([b"m", b"mm"], b"\xff~") == {(b"\xff~own", b"m")}
+
+
 def test_what_is_dropped_is_gone_with_its_totals(bench: Bench) -> None:
     """Random writes and drops, of single cells, members and spaces, against plain dicts."""
     chance = Random(7)
@@ -271,6 +283,7 @@ def check(bench: Bench, plain: dict[Key, Row], members: list[MemberKey]) -> None
     assert len(log_of(snapshot)) == len(plain)
     spaces = sorted({key[0] for key in plain})
     assert snapshot.spaces() == spaces
+    assert snapshot.locate({name for _, name in members}) == {key[:2] for key in plain}
     assert [snapshot.space_after(space) for space in (b"", *spaces)] == [*spaces, None]
     totals = {
         member: total_of((row.slot, row.value) for row in plain.values() if row[:2] == member)
