@@ -16,9 +16,11 @@ from aiohttp import ClientError
 from rich.console import Console
 
 from agent.config import SHARDS
+from agent.limits import BOARDS_MAX
 from bench.archive import archive
 from bench.background import background
 from bench.backups import backups
+from bench.boards import LAYOUTS, boards
 from bench.catch_up import catch_up
 from bench.continuous import continuous
 from bench.counters import counters
@@ -76,6 +78,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "profiles": profiles,
     "finals": finals,
     "history": history,
+    "boards": boards,
     "rank-change": rank_change,
     "yesterday": yesterday,
 }
@@ -93,6 +96,10 @@ async def run(
             async for figure in scenario(folder / name, scale):
                 console.print(f"  {figure.name}: {figure.middle:,.1f} {figure.unit}")
                 figures.append(figure)
+
+
+def _counts(text: str) -> list[int]:
+    return [*map(int, text.split(","))]
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -173,6 +180,11 @@ def _parser() -> argparse.ArgumentParser:
         metavar="FOLDER",
         help="design-load: where generated data is kept; default %(default)s",
     )
+    parser.add_argument(
+        "--boards", type=_counts, metavar="COUNT,...", help="boards: default 10,1000"
+    )
+    parser.add_argument("--days", type=int, help="boards: midnights to pass; default 8")
+    parser.add_argument("--layout", choices=LAYOUTS, help="boards: only this one; default both")
     parser.add_argument("--json", action="store_true", help="print JSON; progress to stderr")
     parser.add_argument(
         "groups", nargs="*", metavar="GROUP", help=f"only these: {', '.join(GROUPS)}"
@@ -209,7 +221,12 @@ def main() -> int:
         design_players=options.players or preset.design_players,
         parts=options.parts,
         data_dir=options.data_dir,
+        boards=options.boards or preset.boards,
+        days=preset.days if options.days is None else options.days,
+        layout=options.layout,
     )
+    if scale.days < 0 or not all(0 < count < BOARDS_MAX for count in scale.boards):
+        parser.error(f"--boards must be from 1 to {BOARDS_MAX - 1}, and --days not negative")
     if scale.search_rounds < 0 or (scale.sustain_s or 0) < 0:
         parser.error("--search-rounds and --sustain must not be negative")
     if scale.search_rounds == 0 == scale.sustain_s:

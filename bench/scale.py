@@ -35,6 +35,9 @@ class Scale:
     parts: Sequence[str] = ()  # design-load: those to run; empty for all
     short_rounds: int = SHORT_ROUNDS  # design-load: of each kind of read
     data_dir: Path = DATA_DIR  # design-load: where generated data is kept
+    boards: Sequence[int] = (10, 1_000)  # boards: the counts to compare
+    days: int = 8  # boards: midnights to pass
+    layout: str | None = None  # boards: the one to run; None for all
 
 
 FULL = Scale(seconds=2.0, population=1_000_000, mix_population=200_000, final_rows=10_000_000)
@@ -44,5 +47,7 @@ QUICK = Scale(
     mix_population=100_000,
     final_rows=500_000,
     design_players=1_000_000,
+    boards=(10, 100),
+    days=2,
 )
 DAILY = Scale(seconds=0.3, population=50_000, mix_population=50_000, final_rows=100_000)
