@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from itertools import chain, product
+from typing import TypeAlias
 
 from agent.boards.bans import ban_in, board_in
 from agent.boards.catalog import BoardWindow
-from agent.crdt.cell import Row
+from agent.crdt.cell import MemberKey, Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import (
     BOARD_NAME,
@@ -18,13 +21,18 @@ from agent.crdt.space import (
 from agent.projection.expected import read_projected
 from agent.projection.parts import Parts
 from agent.projection.profiles import ProfileHash
-from agent.projection.window import Included
+from agent.projection.window import Included, MaterialisedWindow
 from agent.projection.windows import MaterialisedWindows
 from agent.projection.yesterday import YesterdayCopies
-from agent.ranks.scripts import Change
+from agent.ranks.group_index import INDEX_SUFFIXES
+from agent.ranks.keys import DETAILS_SUFFIX
+from agent.ranks.scripts import HOLDING, STEPS_MAX, Change
 from agent.store.snapshot import SqliteSnapshot
 
 RESTORED_MAX = 1_000  # unbanned members per read, which takes about 10 ms
+FEW_WINDOWS = 32  # writing a batch of members to so many costs less than finding theirs
+
+MemberWindow: TypeAlias = tuple[bytes, MaterialisedWindow]
 
 
 class PolicyChanges:
@@ -60,7 +68,8 @@ class PolicyChanges:
                 nameless = nameless or not name
                 if name:
                     erased_names.append(name)
-                    change = await self._erase(name, before, change)
+        if erased_names:
+            change = await self._erase(erased_names, before, change)
         if nameless:
             change = await self._fill_all(change)
         if change:
@@ -71,17 +80,41 @@ class PolicyChanges:
             await self.profiles.refill(serve=False)
         await self.profiles.apply(rows, erased_names, windows.policy.erased)
 
-    async def _erase(self, name: bytes, before: Included, change: Change) -> Change:
-        """Remove a name from all windows of players; returns the change to continue with."""
-        for window in (*self._windows.of(""), *self._windows.copies.values()):
-            if window.board_window.board.has_items:
-                continue
+    async def _erase(self, names: list[bytes], before: Included, change: Change) -> Change:
+        """Remove names from the windows of players; returns the change to continue with."""
+        windows = [*self._windows.of(""), *self._windows.copies.values()]
+        windows = [window for window in windows if not window.board_window.board.has_items]
+        pairs: Iterable[MemberWindow] = product(names, windows)
+        if not _is_bulk(names, windows):
+            pairs = await self._writer.with_lease(partial(self._find_erased, names, windows))
+        for name, window in pairs:
             self._windows.remove_member(window, name, change)
             if window.board_window.computed and window.board_window.day is None:
                 self._windows.fall_behind(window, before, change)
             change = await self._flush_if_full(change)
-        change.unlink(self._writer.client.keys.counter(name))
+        for name in names:
+            change.unlink(self._writer.client.keys.counter(name))
+            change = await self._flush_if_full(change)
         return change
+
+    async def _find_erased(
+        self, names: list[bytes], windows: list[MaterialisedWindow]
+    ) -> Iterable[MemberWindow]:
+        """The windows that may have each name. Only Redis knows, as the cells may be deleted."""
+        pairs: set[MemberWindow] = set()
+        for start in range(0, len(windows), STEPS_MAX):
+            sets, hashes = {each.key: each for each in windows[start : start + STEPS_MAX]}, {}
+            for key, window in sets.items():
+                window.shrank = True  # its only member may be erased before it was projected
+                if window.has_details:
+                    hashes[key + DETAILS_SUFFIX] = window
+                if window.board_window.definition.groups:  # which also has unranked members
+                    hashes[key + INDEX_SUFFIXES[1]] = window
+            for name, (command, keys) in product(names, [("ZMSCORE", sets), ("HMGET", hashes)]):
+                if keys:
+                    holding = await HOLDING.call(self._writer.client, [*keys], (command, name))
+                    pairs.update((name, keys[key.decode()]) for key in holding)
+        return chain(pairs, product(names, filter(_may_have_anyone, windows)))
 
     async def _fill_all(self, change: Change) -> Change:
         """Refill all windows; returns the change to continue with.
@@ -99,15 +132,14 @@ class PolicyChanges:
         """Remove newly banned members and restore unbanned ones, after members were written."""
         restored: list[tuple[BoardWindow, list[bytes]]] = []
         windows = self._windows
-        for member, scope in filter(None, map(ban_in, rows)):
-            for window in windows.of(board_in(scope)):
-                if windows.policy.hides(member, window.board_window.scope):
-                    windows.remove_member(window, member, change)
-                elif not window.board_window.computed:
-                    restored.append((window.board_window, [member]))
-                if window.board_window.computed:
-                    windows.fall_behind(window, before, change)
-                change = await self._flush_if_full(change)
+        for member, window in await self._affected_by_bans(rows):
+            if windows.policy.hides(member, window.board_window.scope):
+                windows.remove_member(window, member, change)
+            elif not window.board_window.computed:
+                restored.append((window.board_window, [member]))
+            if window.board_window.computed:
+                windows.fall_behind(window, before, change)
+            change = await self._flush_if_full(change)
         for start in range(0, len(restored), RESTORED_MAX):
             part = restored[start : start + RESTORED_MAX]
             members = await self._parts.read(read_projected, windows=part)
@@ -115,12 +147,41 @@ class PolicyChanges:
             change = await self._flush_if_full(change)
         return change
 
+    async def _affected_by_bans(self, rows: Iterable[Row]) -> Iterable[MemberWindow]:
+        """Each member whose ban has changed, with each window that may have that member."""
+        by_board: dict[str, list[bytes]] = {}
+        for member, scope in filter(None, map(ban_in, rows)):
+            by_board.setdefault(board_in(scope), []).append(member)
+        unchecked = []
+        for board, members in [*by_board.items()]:
+            if _is_bulk(members, windows := self._windows.of(board)):
+                unchecked.append(product(by_board.pop(board), windows))
+            else:
+                unchecked.append(product(members, filter(_may_have_anyone, windows)))
+        located = await self._parts.read(_locate, by_board=by_board) if by_board else ()
+        pairs = {(member, each) for space, member in located for each in self._windows.using(space)}
+        return chain(pairs, *unchecked)
+
     async def _flush_if_full(self, change: Change) -> Change:
         """Write a change if it is full; returns the change to continue with."""
         if not change.full:
             return change
         await self._writer.write(change)
         return Change()
+
+
+def _is_bulk(members: Sequence[bytes], windows: Sequence[MaterialisedWindow]) -> bool:
+    return len(windows) < min(len(members), FEW_WINDOWS)
+
+
+def _may_have_anyone(window: MaterialisedWindow) -> bool:
+    """Whether a window's sets may have members without cells: from a sketch, or an older state."""
+    return bool(window.filling or window.outdated or window.board_window.board.scoring.sketched)
+
+
+def _locate(snapshot: SqliteSnapshot, by_board: Mapping[str, list[bytes]]) -> set[MemberKey]:
+    located = (snapshot.locate(members, board_prefix(name)) for name, members in by_board.items())
+    return set(chain.from_iterable(located))
 
 
 def _spaces_of(snapshot: SqliteSnapshot, names: Sequence[str]) -> dict[str, list[bytes]]:

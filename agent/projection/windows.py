@@ -124,6 +124,19 @@ class MaterialisedWindows:
             return list(self._boards.get(board, {}).values())
         return [window for by_id in self._boards.values() for window in by_id.values()]
 
+    def using(self, space: bytes) -> Iterator[MaterialisedWindow]:
+        """The window of a space, and the sliding windows that are computed from its series."""
+        if space in self._by_space:
+            yield self._by_space[space]
+        if (bucket := self.policy.catalog.window_of(space)) is not None:
+            yield from self._sliding_over(bucket)
+
+    def _sliding_over(self, bucket: BoardWindow) -> Iterator[MaterialisedWindow]:
+        for sliding in bucket.board.slidings:
+            window = self.find((bucket.board.name, sliding.name))
+            if window is not None and sliding.counted.prefix == bucket.counted.prefix:
+                yield window
+
     def ids(self) -> list[WindowId]:
         """The ids of all windows."""
         return [(name, window_id) for name, by_id in self._boards.items() for window_id in by_id]
@@ -423,11 +436,8 @@ class MaterialisedWindows:
             board_window = self.policy.catalog.window_of(space)
             if board_window is None:
                 continue
-            for sliding in board_window.board.slidings:
-                if sliding.counted.prefix == board_window.counted.prefix:
-                    window = self.find((board_window.board.name, sliding.name))
-                    if window is not None:
-                        self.fall_behind(window, before, change)
+            for sliding in self._sliding_over(board_window):
+                self.fall_behind(sliding, before, change)
             if board_window.board.scoring.sketched:
                 window = self._window_for_change(space, change)
                 if window is not None:

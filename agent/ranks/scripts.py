@@ -52,6 +52,7 @@ class Script:
 
 
 APPLY = Script("group_index.lua", "apply.lua")
+HOLDING = Script("holding.lua")
 RANKS = Script("steps.lua", "lookups.lua", "group_ranks.lua", "ranks.lua")
 
 

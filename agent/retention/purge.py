@@ -1,6 +1,6 @@
 """Purge of erased names: finds the cells that still hold them.
 
-Cells with a known name as member are found by seeks, in every space. Where the name may be an actor
+Cells with a known name as member are found by `Snapshot.locate`. Where the name may be an actor
 or a candidate, and everywhere if the tombstone has dropped the name, each cell is read. Names are
 also in the lists of final standings, whose rows keep their digests.
 
@@ -11,17 +11,17 @@ accepted once its tombstone is here, so the part that was read stays clean.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import CHUNK_ROWS, unpack_chunk
-from agent.crdt.cell import Key, Row
-from agent.crdt.fingerprint import is_row
+from agent.crdt.cell import Key, MemberKey, Row
+from agent.crdt.fingerprint import Stored, is_row
 from agent.crdt.group import DIVISIONS_MEMBER
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import KINDS_OF_KEY, TALLIED_KINDS, Kind
-from agent.crdt.space import ERASED_SPACE, is_own
+from agent.crdt.space import ERASED_SPACE, is_own, shape_prefix
 from agent.crdt.tier import is_tiers_space
 from agent.limits import SLOT_BYTES_MAX
 from agent.pace import Pace
@@ -32,6 +32,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS = 1_000  # read in one step
 SPACES_MAX = 1_000  # searched in one step
+PROBES_PER_CELL = 10  # of `Snapshot.locate`, which cost as much as reading one cell
 LISTS_STEP_S = 0.02
 _LAST_SLOT = b"\xff" * (SLOT_BYTES_MAX + 1)
 _START = (b"", b"")
@@ -65,59 +66,64 @@ class CellSearch:
 
     def __init__(self, erased: Erasures, names: Collection[bytes] | None) -> None:
         self._erased, self._names, self._everywhere = erased, sorted(names or ()), names is None
-        self._space, self._after, self._slot = b"", _START, b""
+        self._located: list[MemberKey] = []  # still to be read, like `_unscanned` from the end
+        self._unscanned: list[bytes] = []
+        self._space_count = 0
+        self._after = _START
         self.done = False
 
     def step(self, snapshot: Snapshot) -> PurgeStep:
         """Read the next part. Call it until `done`, each time with a newer snapshot."""
-        if not self._names:
-            return self._scan(snapshot)
-        cells: list[Key] = []
-        looked, spaces = 0, snapshot.spaces()
-        while self._names and looked < SPACES_MAX:
-            found = self._seek(snapshot, spaces)
-            cells, looked = cells + found.cells, looked + found.looked + 1
-        return PurgeStep(cells, looked)
-
-    def _seek(self, snapshot: Snapshot, spaces: Sequence[bytes]) -> PurgeStep:
-        """The cells of one name as a member, in the next spaces."""
-        name = self._names[-1]
+        if not self._space_count:
+            self._plan(snapshot)
         cells: list[Key] = []
         looked = 0
-        for space in spaces:
-            if space < self._space:
-                continue
-            after = (name, self._slot if space == self._space else b"")
-            left = PAGE_CELLS - len(cells)
-            page = snapshot.stored_after(space, after, (name, _LAST_SLOT), left)
-            cells += [cell.row.key for cell in page if self._forbids(cell.row)]
-            looked += 1 + len(page)
-            self._space, self._slot = space, page[-1].row.slot if page else after[1]
-            if len(page) == left or looked >= SPACES_MAX:
-                return PurgeStep(cells, looked)
-        self._names.pop()
-        self._space, self._slot = b"", b""
+        while looked < SPACES_MAX and not self.done:
+            if self._names and not self._located:
+                count = max(1, SPACES_MAX * PROBES_PER_CELL // self._space_count)
+                names, self._names = self._names[:count], self._names[count:]
+                self._located = sorted(snapshot.locate(names), reverse=True)
+                looked += len(names) * self._space_count // PROBES_PER_CELL
+            elif self._located or self._unscanned:
+                page = self._next_page(snapshot)
+                cells += [cell.row.key for cell in page if self._forbids(cell.row)]
+                looked += 1 + len(page)
+                if cells and not self._located:  # delete them before the scan finds them again
+                    break
+            else:
+                self.done = True
         return PurgeStep(cells, looked)
 
-    def _scan(self, snapshot: Snapshot) -> PurgeStep:
-        """The next cells that may have a name in their slot or body."""
-        looked = 0
-        while looked < SPACES_MAX:
-            if self._after == _START and not self._may_name(snapshot, self._space):
-                page = []
-            else:
-                page = snapshot.stored_after(self._space, self._after, None, PAGE_CELLS)
-            looked += 1 + len(page)
-            if len(page) == PAGE_CELLS:
-                self._after = (page[-1].row.member, page[-1].row.slot)
-            else:
-                following = snapshot.space_after(self._space)
-                self.done = following is None
-                self._space, self._after = following or b"", _START
-            cells = [cell.row.key for cell in page if self._forbids(cell.row)]
-            if page or self.done:
-                return PurgeStep(cells, looked)
-        return PurgeStep([], looked)
+    def _plan(self, snapshot: Snapshot) -> None:
+        """Choose the spaces to scan. Those that appear later have no forbidden cells."""
+        spaces = snapshot.spaces()
+        skipped = {
+            counted.prefix
+            for board in snapshot.state.catalog
+            if not (self._everywhere or board.scoring.keeps_actors or board.scoring.sketched)
+            for counted in board.counted
+        }
+        self._space_count = len(spaces) + 1
+        self._unscanned = [
+            each for each in spaces[::-1] if not each or shape_prefix(each) not in skipped
+        ]
+
+    def _next_page(self, snapshot: Snapshot) -> list[Stored]:
+        """The next cells of a located member, or else those that may name an actor or candidate."""
+        if self._located:
+            space, name = self._located[-1]
+            after = name, self._after[1]
+            page = snapshot.stored_after(space, after, (name, _LAST_SLOT), PAGE_CELLS)
+        elif self._after != _START or self._may_name(snapshot, self._unscanned[-1]):
+            page = snapshot.stored_after(self._unscanned[-1], self._after, None, PAGE_CELLS)
+        else:
+            page = []
+        if len(page) == PAGE_CELLS:
+            self._after = page[-1].row[1:3]
+        else:
+            self._after = _START
+            (self._located or self._unscanned).pop()
+        return page
 
     def _may_name(self, snapshot: Snapshot, space: bytes) -> bool:
         """Whether to read each cell of a space. All have the same rule, so the first one tells."""

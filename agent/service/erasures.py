@@ -267,7 +267,7 @@ def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
     What it did to others as their actor is not counted: that can't be found by name.
     """
     counts: dict[str, int] = {}
-    for space in snapshot.spaces():
+    for space, _ in sorted(snapshot.locate([member])):
         if is_own(space) and space not in (BANS_SPACE, PROFILES_SPACE):
             continue
         decoded = decode_space(space)
