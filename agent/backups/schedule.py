@@ -241,7 +241,7 @@ class BackupSchedule:
         pause_s = POSITION_UPLOADS * self._upload_every_s
         if (position := self._position()) is None:
             return pause_s
-        lists, missing = len(self._async_store.store.lists.names()), list[str]()
+        lists, missing = self._async_store.store.lists.count(), list[str]()
         with_lists = lists > 0 and next(self._checks) % math.ceil(lists / POSITION_OBJECTS) == 0
         task = CheckTask(self._config.backup.to, position, with_lists)
         await run_task(UPLOADER, task, Report, lambda report: missing.extend(report.missing))

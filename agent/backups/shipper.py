@@ -93,13 +93,14 @@ class Shipper:
         on_need: Callable[[], None],
     ) -> None:
         self._config, self._queue, self._now_ms = config, queue, now_ms
-        self._tap, self._lists = store.tap, store.lists
+        self._tap = store.tap
         self._local_shards, self._on_need = local_shards, on_need
         self._chains: list[OpenChain] = []  # oldest first
         self._uploads = deque[_Upload]()
         self.position: Position | None = None
         self._scheduled_ms = 0
-        self._list_names = self._lists.names()
+        self._new_lists = deque[str]()
+        store.lists.on_added = self._new_lists.append
         # For each piece whose writes are not restorable yet, when its first commit was synced.
         self._pending_s = deque([time.monotonic()])
         self._overflow = ""
@@ -188,8 +189,8 @@ class Shipper:
     async def _cut(self, scheduled_ms: int, as_of: AsOf | None) -> None:
         """Queue the commits so far as the next piece of every chain: with `as_of`, as a point."""
         # The lists are read after the commits, because a list exists before its certificate.
-        tapped, names, sealed_s = self._tap.take(), self._lists.names(), time.monotonic()
-        new_lists, self._list_names = sorted(names - self._list_names), names
+        tapped, sealed_s = self._tap.take(), time.monotonic()
+        new_lists = sorted({self._new_lists.popleft() for _ in range(len(self._new_lists))})
         now_ms, bytes_max = self._now_ms(), self._config.backup.pending_bytes_max
         if tapped.first_s is not None and (self._chains or not self._pending_s):
             self._pending_s.append(tapped.first_s)

@@ -57,6 +57,17 @@ def test_erasure_rewrites_only_the_lists_with_the_name(lists, are_known):
         assert reader.find(b"p1501").rank == 1_502
 
 
+def test_only_new_lists_are_announced(lists):
+    add(lists, b"monday", [b"ann"])
+    added = []
+    lists.on_added = added.append
+    add(lists, b"monday", [b"ann"])
+    held = add(lists, b"tuesday", [b"ann"])
+    erase(lists, b"ann")
+    assert added == [lists.path(held).name]
+    assert lists.count() == 2
+
+
 def test_erasure_of_an_unlisted_member_opens_no_list(lists, tmp_path):
     for day in range(5):
         add(lists, b"day%d" % day, [b"ann", b"bob"])

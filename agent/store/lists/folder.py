@@ -132,6 +132,9 @@ class ListFolder:
 
     Args:
         missing_bytes: how much more disk space a file of a given size needs above the reserve.
+
+    Attributes:
+        on_added: called on any thread with the file name of a new list, before `of` returns it.
     """
 
     def __init__(self, folder: Path, missing_bytes: Callable[[int], int]) -> None:
@@ -141,6 +144,7 @@ class ListFolder:
         self._locks_lock = threading.Lock()
         self._windows: dict[str, dict[bytes, int]] = {}
         self._members = ListedMembers(folder / MEMBERS)
+        self.on_added: Callable[[str], None] = lambda _name: None
         for path in list_files(folder):
             self._register(path.name)
 
@@ -166,6 +170,10 @@ class ListFolder:
     def path(self, held: StoredList) -> Path:
         """The file of a list."""
         return self.folder / f"{_tag(held.space)}.{held.hash.hex()}.{held.members}.list"
+
+    def count(self) -> int:
+        """The number of lists."""
+        return sum(map(len, self._windows.copy().values()))
 
     def names(self) -> set[str]:
         """The file names of all lists."""
@@ -283,6 +291,8 @@ class ListFolder:
 
     def _register(self, name: str) -> None:
         tag, hash_, members, _ = name.split(".")
+        if bytes.fromhex(hash_) not in self._windows.get(tag, ()):
+            self.on_added(name)
         self._windows[tag] = {**self._windows.get(tag, {}), bytes.fromhex(hash_): int(members)}
 
     def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
