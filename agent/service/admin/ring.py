@@ -23,6 +23,7 @@ from agent.replica.exchange import NO_BOOT
 from agent.replica.membership import RingAgent
 from agent.replica.state import State
 from agent.service.admin.alarms import alarms
+from agent.service.admin.capacity import limit_warnings
 from agent.service.admin.faulty import ImpossibleValue, impossible_values
 from agent.service.answers import answer_from, time_text
 from agent.service.dispatch import Context, Merged, Missing, Request, action
@@ -438,6 +439,7 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
         for agent in state.ring.agents.values()
     ]
     refusals = services.queue.refusing | services.queue.refusing_clients
+    warnings = chain(tls_of(services.config.tls).warnings(state.agent), limit_warnings(state))
     return RingAnswer(
         ring=ring_name(services.config.ring.name),
         shard=shards.own,
@@ -445,7 +447,7 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
         agent=state.agent,
         identity=_identity(services),
         alarms=[sentence for _, sentence in alarms(services)],
-        warnings=[RingProblem(*each) for each in tls_of(services.config.tls).warnings(state.agent)],
+        warnings=[RingProblem(*each) for each in warnings],
         impossible=impossible_values(state, state.aside.values()),
         ranks=_ranks(services, now_ms),
         refuses={cause: refusal().detail for cause, refusal in refusals.items()},
