@@ -8,6 +8,7 @@ from agent.api.http.route import Query
 from agent.api.page_cache import PAGE_ENTRIES_MAX
 from agent.limits import NEIGHBORS_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import is_position
+from agent.service.bulk_reads import READS_MAX
 from agent.service.jumps import HISTORY_DEFAULT, HISTORY_MAX
 from agent.service.score_history import PERIODS_DEFAULT, PERIODS_MAX
 
@@ -21,6 +22,8 @@ OFFSET = Query("offset", "integer", "Number of items to skip.", 0)
 LIMIT = Query(
     "limit", "integer", "Maximum number of items to return.", PAGE_DEFAULT, 1, PAGE_MEMBERS_MAX
 )
+BOARD_PREFIX = Query("prefix", "string", "Only boards whose names start with this text.")
+BOARD_LIMIT = Query("limit", "integer", "Maximum number of boards.", READS_MAX, 1, READS_MAX)
 NAME_CURSOR = Query("cursor", "string", "The `next` value of the previous page.", least=1)
 AFTER = Query(
     "after",

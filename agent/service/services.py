@@ -42,6 +42,7 @@ from agent.store.disk_room import DiskRoom
 StateT = TypeVar("StateT")
 LARGE_ANSWER_ROWS = 100
 LARGE_ANSWERS_MAX = 16  # made at once: each holds megabytes until it is written
+BOARD_READS_MAX = 200  # for pages of boards, at once: thousands would exceed the Redis timeout
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,6 +54,9 @@ class RankServices(RankRegion):
 
     profiles: ProfileLookup
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
+    board_reads: asyncio.Semaphore = field(
+        default_factory=lambda: asyncio.Semaphore(BOARD_READS_MAX)
+    )
     large_answers: asyncio.Semaphore = field(
         default_factory=lambda: asyncio.Semaphore(LARGE_ANSWERS_MAX)
     )

@@ -272,6 +272,30 @@ class Among(Page):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class BoardRank:
+    """A member's result on one board, which has `total` ranked members.
+
+    window: the window ID; None if the board has no such window, or it has expired.
+    entry: None if the member is not ranked.
+    """
+
+    board: str
+    window: str | None
+    total: int
+    entry: Rank | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberRanks:
+    """A page of boards in name order. `next` is the following page's `cursor`, or None."""
+
+    member: str
+    boards: Sequence[BoardRank]
+    next: str | None
+    includes_after: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LiveUrl:
     """A signed path and query of a live stream. Open `region + url` before `expires_at`.
 

@@ -166,6 +166,7 @@ class Client(Blocking[AsyncClient]):
     import_tiers = waits(AsyncClient.import_tiers)
 
     rank = waits(AsyncClient.rank)
+    member_ranks = waits(AsyncClient.member_ranks)
     rank_of_score = waits(AsyncClient.rank_of_score)
     top = waits(AsyncClient.top)
     pages = iterates(AsyncClient.pages)

@@ -217,17 +217,19 @@ def _rate(text: str) -> dict[str, int]:
     return {"per_member": int(entries), "per_s": int(seconds or "1")}
 
 
-@board.command("list", epilog="Example: tallyring board list")
+@board.command("list", epilog="Example: tallyring board list --prefix level.")
+@click.option("--prefix", help="List only boards whose names start with this text.")
 @api_options
-def list_boards(api: Api) -> None:
+def list_boards(api: Api, prefix: str | None) -> None:
     """List active boards."""
     boards: list[dict[str, Any]] = []
     while True:
-        answer = api.get("/v1/boards", offset=len(boards) or None)
+        answer = api.get("/v1/boards", offset=len(boards) or None, prefix=prefix)
         boards += answer["boards"]
         if not answer["boards"] or len(boards) >= answer["total"]:
             break
-    api.show({**answer, "boards": boards, "offset": 0}, lambda: _boards(boards))
+    empty = f"No boards start with {prefix!r}." if prefix and not boards else ""
+    api.show({**answer, "boards": boards, "offset": 0}, lambda: empty or _boards(boards))
 
 
 @board.command(epilog="Example: tallyring board show trophies")

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import msgspec
 
+from agent.boards.catalog import Board
 from agent.boards.definition_changes import tag_of
+from agent.crdt.space import BOARD_NAME
+from agent.errors import Malformed
 from agent.limits import PAGE_DEFAULT
 from agent.service.boards.descriptions import BoardAnswer, describe
 from agent.service.boards.overruled import overruled_definitions
-from agent.service.dispatch import Context, Request, action
+from agent.service.dispatch import Context, RankContext, Request, action
 
 
 class BoardsAnswer(msgspec.Struct):
@@ -31,13 +36,33 @@ class ListBoards(Request):
 
     offset: int = 0
     limit: int = PAGE_DEFAULT
+    prefix: str | None = None
+
+
+def check_prefix(prefix: str | None) -> None:
+    """Reject a prefix that no board name can have, such as a glob pattern."""
+    if prefix and not BOARD_NAME.fullmatch(prefix):
+        raise Malformed(
+            f"{prefix[:80]!r} is not the start of a board name",
+            field="prefix",
+            hint="use up to 64 characters from a-z, 0-9, '.', '_' and '-', starting with a letter"
+            " or digit; wildcards are not supported",
+        )
+
+
+def accessible_boards(
+    context: RankContext, prefix: str | None, cursor: str | None = None
+) -> Iterator[Board]:
+    """The caller's boards with a prefix in name order, starting after the name `cursor`."""
+    boards = context.services.state.catalog.with_prefix(prefix or "", cursor or "")
+    return (board for board in boards if context.caller.allows(board.name))
 
 
 @action("read", boards="any")
 async def list_boards(context: Context, request: ListBoards) -> BoardsAnswer:
     """List the active boards that the caller's token can access."""
-    catalog, now_ms = context.services.queue.state.catalog, context.services.board_now_ms()
-    boards = [board for board in catalog if context.caller.allows(board.name)]
+    check_prefix(request.prefix)
+    boards, now_ms = [*accessible_boards(context, request.prefix)], context.services.board_now_ms()
     page = boards[request.offset : request.offset + request.limit]
     return BoardsAnswer([describe(board, now_ms) for board in page], request.offset, len(boards))
 

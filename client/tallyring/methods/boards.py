@@ -48,9 +48,9 @@ class BoardMethods(BaseClient):
         """A board's definition and current windows."""
         return answer(Board, await self._get({}, "boards", board))
 
-    async def boards(self) -> AsyncGenerator[Board]:
-        """Yield the boards that the token can access, in name order."""
-        async for board in self._items_by_offset("/v1/boards", "boards", {}):
+    async def boards(self, *, prefix: str | None = None) -> AsyncGenerator[Board]:
+        """Yield the boards that the token can access in name order, optionally by name prefix."""
+        async for board in self._items_by_offset("/v1/boards", "boards", {"prefix": prefix}):
             yield answer(Board, board)
 
     async def windows(

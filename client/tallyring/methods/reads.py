@@ -9,6 +9,7 @@ from tallyring.answers import (
     Among,
     GroupSize,
     LiveUrl,
+    MemberRanks,
     Page,
     Rank,
     ScoreRank,
@@ -64,6 +65,28 @@ class ReadMethods(BaseClient):
         }
         path = path_of("boards", board, "entries", to_id("member", member))
         return answer(Rank, await self._read(after, "GET", path, query))
+
+    async def member_ranks(
+        self,
+        member: Id,
+        *,
+        prefix: str | None = None,
+        window: str | None = None,
+        limit: int = 100,
+        cursor: str | None = None,
+        exact: bool | None = None,
+        after: Written | str | None = None,
+    ) -> MemberRanks:
+        """A member's scores and ranks on up to 100 boards whose names start with `prefix`.
+
+        For the following page, pass the result's `next` as `cursor`. `exact` is as in `rank`.
+        """
+        query = {"prefix": prefix, "window": window, "limit": limit, "cursor": cursor}
+        query["exact"] = None if exact is None else str(exact).lower()
+        page = await self._read(after, "GET", path_of("ranks", to_id("member", member)), query)
+        for entry in filter(None, (row["entry"] for row in page["boards"])):
+            entry["includes_after"] = page["includes_after"]
+        return answer(MemberRanks, page)
 
     async def rank_of_score(
         self,

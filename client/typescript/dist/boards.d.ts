@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6cd6a8c55a3c55f6
+// Made by `make typescript` from 8e73cb24250f1ef5
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import type { Schemas, Scored } from "./types.js";
@@ -23,8 +23,10 @@ export declare class BoardMethods extends ModerationMethods {
     update<S = number>(board: string, changes: BoardChanges): Promise<Board<S>>;
     /** A board's definition and current windows. */
     board<S = number>(board: string): Promise<Board<S>>;
-    /** Yield the boards that the token can access, in name order. */
-    boards<S = number>(): AsyncGenerator<Board<S>>;
+    /** Yield the boards that the token can access in name order, optionally by name prefix. */
+    boards<S = number>(given?: {
+        prefix?: string;
+    }): AsyncGenerator<Board<S>>;
     /** Yield a board's open and past windows, in definition order and then newest first. */
     windows(board: string, query?: {
         generation?: number;

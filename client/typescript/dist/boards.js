@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6cd6a8c55a3c55f6
+// Made by `make typescript` from 8e73cb24250f1ef5
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import { path } from "./transport.js";
@@ -26,9 +26,9 @@ export class BoardMethods extends ModerationMethods {
     async board(board) {
         return this.request("GET", path("boards", board));
     }
-    /** Yield the boards that the token can access, in name order. */
-    boards() {
-        return this.itemsByOffset("/v1/boards", "boards", {});
+    /** Yield the boards that the token can access in name order, optionally by name prefix. */
+    boards(given = {}) {
+        return this.itemsByOffset("/v1/boards", "boards", { prefix: given.prefix });
     }
     /** Yield a board's open and past windows, in definition order and then newest first. */
     async *windows(board, query = {}) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6acab0c647033921
+// Made by `make typescript` from 70826d418a68cd7a
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
@@ -30,6 +30,7 @@ type Without<Field extends string> = {
 /** Rejects misspelled fields, which TypeScript would accept in an inferred type. */
 type KnownFields<R> = R & Record<Exclude<keyof R, keyof ReadRequest>, never>;
 export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
+export type MemberRanks<S = number> = Scored<Schemas["MemberRanksAnswer"], S> & Read;
 export type GroupSize = Schemas["GroupSize"];
 export type StoredResult<S = number> = Scored<Schemas["ResultAnswer"], S>;
 /** Open `region + url`, or use the agent's public address instead of `region`. */
@@ -61,6 +62,13 @@ export type RankReading = ReadingGroup & Comparing & {
 export declare class ReadMethods extends WriteMethods {
     /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
     rank<S = number>(board: string, member: Id, given?: RankReading): Promise<Rank<S>>;
+    /** A member's scores and ranks on up to 100 boards with a name prefix. Pass `next` as `cursor` to continue. */
+    memberRanks<S = number>(member: Id, given?: Reading & {
+        prefix?: string;
+        limit?: number;
+        cursor?: string | null;
+        exact?: boolean;
+    }): Promise<MemberRanks<S>>;
     /** The rank that a score would have, without writing it. */
     rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
     /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6acab0c647033921
+// Made by `make typescript` from 70826d418a68cd7a
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";
@@ -11,6 +11,12 @@ export class ReadMethods extends WriteMethods {
         const { around, previous, exact, details } = given;
         const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
         return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
+    }
+    /** A member's scores and ranks on up to 100 boards with a name prefix. Pass `next` as `cursor` to continue. */
+    async memberRanks(member, given = {}) {
+        const { prefix, window, limit, exact } = given;
+        const query = { prefix, window, limit, exact, cursor: given.cursor ?? undefined };
+        return this.transport.read(given, "GET", path("ranks", toId("member", member)), { query });
     }
     /** The rank that a score would have, without writing it. */
     async rankOfScore(board, score, given = {}) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from da01983529572e5b
+// Made by `make typescript` from 3c30bd716f5b6713
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -25,7 +25,7 @@ export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
 export type { Ban, BanWritten, Disqualified, Erasure, Explanation, Jumps, ListedDisqualification, Outliers, } from "./moderation.js";
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
-export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
+export type { Among, GroupSize, LiveUrl, MemberRanks, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
 export type { Comparing, RankReading, ReadRequest, ReadResult, ReadResults, ReadingGroup, ReadingRows, } from "./reads.js";
 export type { WrittenEntries } from "./sender.js";
 export type { Reading, Score, Written } from "./types.js";

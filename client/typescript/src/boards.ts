@@ -41,9 +41,9 @@ export class BoardMethods extends ModerationMethods {
     return this.request("GET", path("boards", board));
   }
 
-  /** Yield the boards that the token can access, in name order. */
-  boards<S = number>(): AsyncGenerator<Board<S>> {
-    return this.itemsByOffset("/v1/boards", "boards", {});
+  /** Yield the boards that the token can access in name order, optionally by name prefix. */
+  boards<S = number>(given: { prefix?: string } = {}): AsyncGenerator<Board<S>> {
+    return this.itemsByOffset("/v1/boards", "boards", { prefix: given.prefix });
   }
 
   /** Yield a board's open and past windows, in definition order and then newest first. */

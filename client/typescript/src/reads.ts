@@ -33,6 +33,7 @@ type Without<Field extends string> = { board: string } & { [F in Field]?: false 
 /** Rejects misspelled fields, which TypeScript would accept in an inferred type. */
 type KnownFields<R> = R & Record<Exclude<keyof R, keyof ReadRequest>, never>;
 export type ScoreRank<S = number> = Scored<Schemas["ScoreRankAnswer"], S> & Read;
+export type MemberRanks<S = number> = Scored<Schemas["MemberRanksAnswer"], S> & Read;
 export type GroupSize = Schemas["GroupSize"];
 export type StoredResult<S = number> = Scored<Schemas["ResultAnswer"], S>;
 /** Open `region + url`, or use the agent's public address instead of `region`. */
@@ -64,6 +65,16 @@ export class ReadMethods extends WriteMethods {
     const { around, previous, exact, details } = given;
     const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
     return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
+  }
+
+  /** A member's scores and ranks on up to 100 boards with a name prefix. Pass `next` as `cursor` to continue. */
+  async memberRanks<S = number>(
+    member: Id,
+    given: Reading & { prefix?: string; limit?: number; cursor?: string | null; exact?: boolean } = {},
+  ): Promise<MemberRanks<S>> {
+    const { prefix, window, limit, exact } = given;
+    const query = { prefix, window, limit, exact, cursor: given.cursor ?? undefined };
+    return this.transport.read(given, "GET", path("ranks", toId("member", member)), { query });
   }
 
   /** The rank that a score would have, without writing it. */

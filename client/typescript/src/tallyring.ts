@@ -34,7 +34,7 @@ export type {
 } from "./moderation.js";
 export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
 export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
-export type { Among, GroupSize, LiveUrl, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
+export type { Among, GroupSize, LiveUrl, MemberRanks, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
 export type {
   Comparing,
   RankReading,

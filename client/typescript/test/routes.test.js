@@ -38,6 +38,11 @@ test("writes and ranks", async () => {
   const rows = [...compared.flatMap((page) => page.entries), await game.rank("b", "bob", { compare })];
   assert.deepEqual(rows.map((row) => row.compared_rank), [2, 1, 2, 1, 2]);
   assert.deepEqual(compared[2].compared, { window: DAY, state: "certified", version: 0 });
+  const levels = await game.memberRanks("bob", { limit: 1, cursor: null });
+  assert.equal(levels.boards[0].entry.rank, (await game.rank("b", "bob")).rank);
+  assert.notEqual((await game.memberRanks("bob", { cursor: levels.next })).boards[0].board, "b");
+  assert.deepEqual((await game.memberRanks("bob", { prefix: "count" })).boards.map((row) => row.entry), [null]);
+  assert.deepEqual((await all(game.boards({ prefix: "count" }))).map((row) => row.board), ["counters"]);
   assert.equal((await game.rankOfScore("b", 3)).rank, 1);
   const once = { key: "m1", at: now - 1 };
   await game.count("matches", 2, once);

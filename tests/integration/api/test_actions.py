@@ -38,6 +38,7 @@ RESTRICTED = msgspec.structs.replace(LOOPBACK, boards="other-*")
 # These serve restricted tokens, and hide other boards or reveal nothing about boards.
 FILTERING = {
     "list_boards",
+    "list_member_ranks",
     "show_several",
     "show_ban_everywhere",
     "show_rebuild",
@@ -144,6 +145,7 @@ async def use_scores(call):
         assert [(entry.member, entry.score) for entry in page.entries] == expected
     assert (await call("find_window", **after)).window == "all"
     assert (await call("show_member", **after, member=NEAR)).rank == 2
+    assert (await call("list_member_ranks", member=FAR, prefix=after["board"])).boards[0].entry
     assert (await call("show_score_rank", **after, score="1")).rank == 3
     await define(call, "clans", {"rule": "sum", "groups": [{"name": "clan"}]})
     assert (await call("list_groups", board="clans", grouping="clan")).groups == []

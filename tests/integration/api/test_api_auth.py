@@ -136,6 +136,7 @@ FOR_ANY_BOARD = {
     "GET /v1/disqualifications",
     "GET /v1/finals",  # with `board`
     "GET /v1/finals/review",  # with `board`
+    "GET /v1/ranks/{member}",
     "GET /v1/ring/keys",
     "POST /v1/rebuild",
     "GET /v1/rebuild",

@@ -115,6 +115,7 @@ def write_and_rank(game):
     }
     assert game.rank("b", "ann", compare=DAY).compared_rank == 1
     assert "compare=previous" in game.live_url("b", compare="previous").url
+    assert game.member_ranks("bob", prefix="b").boards[0].entry.rank == game.rank("b", "bob").rank
     assert game.rank_of_score("b", 3).rank == 1
     assert [(each.value, each.size) for each in game.groups("b", "team")] == [("red", 1)]
     assert next(game.live("b")).total == 2

@@ -106,6 +106,17 @@ async def test_console_and_status_warn_until_a_certificate_is_renewed(
         assert (await Cli().answers(*status))["warnings"] == []
 
 
+async def test_boards_are_filtered_by_prefix(ring: LocalRing, page: Page) -> None:
+    await page.goto(f"{ring['eu'].url}/#/boards")
+    await page.get_by_label("Prefix").fill("rophies")
+    await expect(page.get_by_role("status")).to_have_text("0 boards")
+    await page.get_by_label("Prefix").fill("troph*")
+    await expect(page.get_by_role("alert")).to_contain_text("wildcards")
+    await page.get_by_label("Prefix").fill("Troph")
+    await expect(page.get_by_role("status")).to_have_text("1 board")
+    await expect(page.get_by_role("link", name="trophies")).to_be_visible()
+
+
 async def test_a_board_shows_its_top_as_it_changes(
     ring: LocalRing, page: Page, session: aiohttp.ClientSession
 ) -> None:

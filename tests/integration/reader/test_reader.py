@@ -58,6 +58,9 @@ READS = [
     (200, f"{BOARD}/among?profiles=true", {"members": ["m9", "m7", "banned", "nobody"]}),
     (200, f"{BOARD}/lookup", {"members": ["m9", "m7", "banned", "nobody"]}),
     (200, "/v1/ranks", {"reads": BATCH}),
+    (200, "/v1/ranks/m7?limit=2"),
+    (200, "/v1/ranks/m7?cursor=counters&window=day"),
+    (404, "/v1/ranks/m7?prefix=cup&window=week"),
     (404, f"{BOARD}/entries/nobody?previous=true"),
     (404, f"{BOARD}/entries/banned"),
     (404, f"{BOARD}/entries?window=day:2020-01-01"),
@@ -163,6 +166,23 @@ async def test_reads_equal_those_of_an_agent(region):
         assert timeless([*await region.ask(*request)]) == timeless([*expected]), path
     own = await region.ok("GET", f"{BOARD}/entries/m7?profiles=true")
     assert (own["score"], own["data"], own["profile"]["name"]) == (0, {"number": 7}, "Seven")
+
+
+async def test_member_ranks_include_a_write_to_a_new_board(region):
+    for number in range(3):
+        board = f"/v1/boards/level.{number}"
+        await region.ok("PUT", board, {"rule": "best"})
+        written = await region.ok("POST", f"{board}/entries", {"member": "m1", "score": number})
+        page = await region.ok("GET", f"/v1/ranks/m1?prefix=level.&after={written['position']}")
+        assert [row["entry"]["score"] for row in page["boards"]] == [*range(number + 1)]
+
+
+async def test_member_ranks_wait_for_a_sliding_window(region):
+    await region.ok("PUT", "/v1/boards/slide", {"rule": "sum", "windows": [{"name": "last:2d"}]})
+    for score in (1, 2):
+        written = await region.ok("POST", "/v1/boards/slide/entries", {"member": "m1", "add": 1})
+        page = await region.ok("GET", f"/v1/ranks/m1?prefix=slide&after={written['position']}")
+        assert page["boards"][0]["entry"]["score"] == score
 
 
 async def test_details_that_redis_has_lost_come_from_the_shards(region):
@@ -364,5 +384,6 @@ async def test_routes_that_readers_serve_themselves():
         ("POST", "/v1/boards/{board}/live"),
         ("POST", "/v1/boards/{board}/lookup"),
         ("POST", "/v1/ranks"),
+        ("GET", "/v1/ranks/{member}"),
         *((route.method, route.path) for route in ROUTES if route.scope == "submit"),
     }
