@@ -52,6 +52,7 @@ FIRST_RECOUNT_S = 600.0  # after startup, unless `repair.recount_s` is less
 CHECK_S = 0.5  # between checks for a diverged peer or a recount that is due
 BUSY_PAGE_CELLS = 64  # of a slow pass while clients wait: about 2 ms with the interpreter lock
 PAGE_COST_CELLS = 50  # the minimum cost of a page for rate limiting
+SPACE_COST_CELLS = 200  # the same for a space's last page in a slow pass, as many may be small
 LOGGED_MAX = 20  # differences of one recount
 DROP_CELLS = 20  # per transaction, which reads all cells of each one's member
 
@@ -259,8 +260,9 @@ class CellScrubber:
             if fast:
                 await self.pace(walk.cells - before)
                 continue
-            cells = max(walk.cells - before, PAGE_COST_CELLS) * slowdown()
-            await self._rest(cells / self._settings.cells_per_s)
+            cells = walk.cells - before
+            cost = cells if cells == cells_max else max(cells, SPACE_COST_CELLS)
+            await self._rest(cost * slowdown() / self._settings.cells_per_s)
             await self._run_urgent_work()
         self.counts.passes += 1
         if repaired:

@@ -1,8 +1,8 @@
 """Redis scrubber: compares Redis with SQLite in the background, and repairs differences.
 
 Each round compares every window once: its metadata, the expiry of its keys, its size, its best
-members, and some random ones. The windows are spread over `projection.patrol_s`. The scrubber
-pauses after each window (agent/pace.py), so a round with very many windows takes longer. Once a
+members, and some random ones. The windows are spread over `projection.patrol_s`. A round takes
+longer with over ROUND_WINDOWS windows, or if their comparisons are slow (agent/pace.py). Once a
 day, at 03:00 UTC, a scan compares every member. The size of a window with many unflushed members is
 not compared, because counting them is too expensive.
 
@@ -40,6 +40,7 @@ from agent.store.async_store import AsyncStore
 
 logger = structlog.get_logger()
 
+ROUND_WINDOWS = 180  # at most so many per `patrol_s`: by default, about 1% of a core
 REWRITTEN_MAX = 100  # a window with more differing members is rebuilt instead
 LOGGED_MAX = 20  # differences per window
 LOGGED_IN_ROUND_MAX = 200  # across all windows; the rest are only counted
@@ -162,8 +163,9 @@ class RedisScrubber:
 
     def _begin_round(self, now: float) -> None:
         windows = self._windows()
+        count = min(len(windows), ROUND_WINDOWS)
         self._round.extend(
-            (now + self._round_s * number / len(windows), id_) for number, id_ in enumerate(windows)
+            (now + self._round_s * number / count, id_) for number, id_ in enumerate(windows)
         )
         self._round_ends, self._differences = now + self._round_s, 0
 

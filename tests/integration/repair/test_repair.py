@@ -17,6 +17,7 @@ from agent.crdt.fingerprint import fingerprint
 from agent.crdt.space import RING_SPACE
 from agent.entry import Entry
 from agent.errors import ExchangeRefused
+from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.page_compare import PAGE_CELLS, Findings
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
@@ -426,3 +427,16 @@ async def _walk(agent: Agent, peer: str) -> list[Findings]:
         if page := await walk.step():
             found.append(page)
     return found
+
+
+async def test_slow_pass_counts_a_small_space_as_many_cells(tmp_path, monkeypatch) -> None:
+    rests_s, rest = [], CellScrubber._rest
+
+    async def recording(self, seconds):
+        rests_s.append(seconds)
+        await rest(self, seconds)
+
+    monkeypatch.setattr(CellScrubber, "_rest", recording)
+    async with ring(tmp_path, ("eu",)):
+        await eventually(lambda: len(rests_s) > 3)
+    assert min(rests_s) >= 200 / 5_000  # the rig's `cells_per_s`
