@@ -26,6 +26,7 @@ logger = structlog.get_logger()
 
 SCAN_CELLS_MAX = 2_000  # per chunk; a chunk is read while the previous one is written
 SCAN_CHUNKS = 6  # per slice: about 100 ms between two reads of the log
+SWEPT_KEYS_MAX = 100  # checked without yielding to requests
 COUNT_WINDOWS_MAX = 1_000  # windows whose members are counted per slice, within COUNT_S
 COUNT_S = 0.05
 FILL_WINDOWS_MAX = 32  # windows filled sequentially per slice
@@ -313,7 +314,9 @@ class Backfill:
         cursor, keys = await self._writer.keys(self._sweep_cursor, self._writer.client.keys.boards)
         watermark_keys = self._writer.own_keys()
         change = Change()
-        for key in keys:
+        for count, key in enumerate(keys, 1):
+            if count % SWEPT_KEYS_MAX == 0:
+                await asyncio.sleep(0)
             if key not in watermark_keys and self.windows.is_leftover(key):
                 change.unlink(key)
                 self._counts.leftovers += 1

@@ -30,6 +30,7 @@ from agent.store.snapshot import SqliteSnapshot
 logger = structlog.get_logger()
 
 READ_ENTRIES_MAX = 5_000  # log entries per read; bounds the age of a batch
+DUE_CHANGES_MAX = 10  # per turn; requests are served between them
 
 
 class Follower:
@@ -159,10 +160,12 @@ class Follower:
 
     async def update_due(self) -> bool:
         """Add, remove and recompute the windows that are due; returns False if more are due."""
-        change = Change()
-        done = self.windows.update_due(change)
-        if change:
-            await self._writer.write(change)
+        for _ in range(DUE_CHANGES_MAX):
+            done = self.windows.update_due(change := Change())
+            if change:
+                await self._writer.write(change)
+            if done:
+                break
         await self.yesterday.update()
         if not self._writer.in_full_rebuild:
             self._computed_windows.begin_due(asyncio.get_running_loop().time())

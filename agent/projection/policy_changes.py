@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain, product
@@ -22,7 +23,7 @@ from agent.projection.expected import read_projected
 from agent.projection.parts import Parts
 from agent.projection.profiles import ProfileHash
 from agent.projection.window import Included, MaterialisedWindow
-from agent.projection.windows import MaterialisedWindows
+from agent.projection.windows import BOARDS_DUE_MAX, MaterialisedWindows
 from agent.projection.yesterday import YesterdayCopies
 from agent.ranks.group_index import INDEX_SUFFIXES
 from agent.ranks.keys import DETAILS_SUFFIX
@@ -58,9 +59,12 @@ class PolicyChanges:
             # Members read with the old definition may still be written; the backfill, which begins
             # after this, writes all of them again.
             windows.follow(names, spaces, change)
-        for row in rows:
-            if row.space == MARKS_SPACE and row.slot[0] == Kind.COLLECTED:
-                windows.collect(row, change)
+        marks = (row for row in rows if row.space == MARKS_SPACE and row.slot[0] == Kind.COLLECTED)
+        for count, row in enumerate(marks, 1):
+            windows.collect(row, change)
+            if count % BOARDS_DUE_MAX == 0:
+                change = await self._flush_if_full(change)
+                await asyncio.sleep(0)
         nameless, erased_names = False, list[bytes]()
         for row in rows:
             if row.space == ERASED_SPACE and row.slot[0] == Kind.ERASURE:
@@ -114,7 +118,7 @@ class PolicyChanges:
                 if keys:
                     holding = await HOLDING.call(self._writer.client, [*keys], (command, name))
                     pairs.update((name, keys[key.decode()]) for key in holding)
-        return chain(pairs, product(names, filter(_may_have_anyone, windows)))
+        return chain(pairs, product(names, self._windows.unverifiable().intersection(windows)))
 
     async def _fill_all(self, change: Change) -> Change:
         """Refill all windows; returns the change to continue with.
@@ -152,12 +156,12 @@ class PolicyChanges:
         by_board: dict[str, list[bytes]] = {}
         for member, scope in filter(None, map(ban_in, rows)):
             by_board.setdefault(board_in(scope), []).append(member)
-        unchecked = []
+        unchecked, unverifiable = [], self._windows.unverifiable() if by_board else set()
         for board, members in [*by_board.items()]:
             if _is_bulk(members, windows := self._windows.of(board)):
                 unchecked.append(product(by_board.pop(board), windows))
             else:
-                unchecked.append(product(members, filter(_may_have_anyone, windows)))
+                unchecked.append(product(members, unverifiable.intersection(windows)))
         located = await self._parts.read(_locate, by_board=by_board) if by_board else ()
         pairs = {(member, each) for space, member in located for each in self._windows.using(space)}
         return chain(pairs, *unchecked)
@@ -172,11 +176,6 @@ class PolicyChanges:
 
 def _is_bulk(members: Sequence[bytes], windows: Sequence[MaterialisedWindow]) -> bool:
     return len(windows) < min(len(members), FEW_WINDOWS)
-
-
-def _may_have_anyone(window: MaterialisedWindow) -> bool:
-    """Whether a window's sets may have members without cells: from a sketch, or an older state."""
-    return bool(window.filling or window.outdated or window.board_window.board.scoring.sketched)
 
 
 def _locate(snapshot: SqliteSnapshot, by_board: Mapping[str, list[bytes]]) -> set[MemberKey]:

@@ -57,7 +57,7 @@ from agent.ranks.keys import (
 )
 from agent.ranks.scripts import Change
 
-BOARDS_DUE_MAX = 100  # boards updated per turn of the projector: a few milliseconds
+BOARDS_DUE_MAX = 10  # boards updated without yielding to requests, at about 0.6 ms each
 
 
 class ClockWentBack(Exception):
@@ -136,6 +136,12 @@ class MaterialisedWindows:
             window = self.find((bucket.board.name, sliding.name))
             if window is not None and sliding.counted.prefix == bucket.counted.prefix:
                 yield window
+
+    def unverifiable(self) -> set[MaterialisedWindow]:
+        """The windows and copies that may have members without cells: stale or sketched ones."""
+        stale = *self.outdated, *(filling.id for filling in self.rebuild_queue.fillings())
+        sketched = (board.name for board in self.policy.catalog if board.scoring.sketched)
+        return {*filter(None, map(self.find, stale))}.union(*map(self.of, sketched))
 
     def ids(self) -> list[WindowId]:
         """The ids of all windows."""

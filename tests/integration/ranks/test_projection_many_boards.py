@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from agent.boards.windows.spec import WindowSpec
+from agent.projection.backfill import Backfill
 from agent.projection.conditional_writer import ConditionalWriter
 from agent.ranks.keys import Keys
+from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.retention.purge import CellSearch
 from agent.store.snapshot import SqliteSnapshot
@@ -106,3 +110,31 @@ async def test_purge_reads_only_windows_with_the_member(agent: Rig, monkeypatch)
             cells += search.step(snapshot).cells
     assert len(cells) == len(WINDOWS)
     assert {space for space in spaces if b"level" in space} == {key[0] for key in cells}
+
+
+@pytest.mark.parametrize(("windows", "compared"), [(30, 30), (1_000, 180), (10_000, 180)])
+async def test_redis_scrubber_compares_a_bounded_number_of_windows_per_minute(
+    agent: Rig, monkeypatch, windows, compared
+) -> None:
+    scrubber = RedisScrubber(
+        agent.async_store, agent.client, agent.projector, agent.now_ms, round_s=60, scan_s=3_600
+    )
+    monkeypatch.setattr(scrubber, "_windows", lambda: [("level", "all")] * windows)
+    scrubber._begin_round(0.0)
+    assert sum(due_s < 60 for due_s, _ in scrubber._round) == compared
+
+
+async def test_ban_reaches_a_member_of_a_stale_set(agent: Rig, monkeypatch) -> None:
+    """After a takeover, the served set may have members of which this agent has no cells."""
+    key = Keys().board("level-5", "all")
+    fill(agent)
+    async with agent.projecting():
+        await settled(agent)
+        monkeypatch.setattr(Backfill, "fill", AsyncMock(return_value=False))
+        agent.projector.rebuild(["level-5"])
+        await eventually(lambda: agent.projector.status().boards_rebuilding, equals=("level-5",))
+        for scope in "level-5", "":
+            await agent.redis.zadd(key, {"cheat": 1})
+            agent.ban("cheat", scope)
+            await agent.projected("level-5")
+            assert await agent.redis.zscore(key, "cheat") is None
