@@ -160,6 +160,7 @@ class Follower:
 
     async def update_due(self) -> bool:
         """Add, remove and recompute the windows that are due; returns False if more are due."""
+        done = False
         for _ in range(DUE_CHANGES_MAX):
             done = self.windows.update_due(change := Change())
             if change:
