@@ -60,6 +60,7 @@ from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges
 from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.exchange import ChunkLimits
+from agent.retention.changed_boards import ChangedBoards
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
 from agent.retention.rewrite_schedule import Schedule
@@ -192,7 +193,8 @@ def assemble(
         converter.list_of,
         on_stored=lambda held: certifying.fetched(held),  # noqa: PLW0108
     )
-    late = LateChanges(queue, final_reads, scans, shards, supply)
+    boards = ChangedBoards(queue.state)
+    late = LateChanges(queue, final_reads, scans, shards, supply, boards)
     maker = ListMaker(queue, lists, shards, scans, own, supply)
     expired_bans = ExpiredBans(queue, long_reads, lists, supply)
     certifying: CertifierLoop = CertifierLoop(
@@ -202,6 +204,7 @@ def assemble(
         final_reads,
         _confirmed_time(peers, manual_clock),
         cutoff=cutoff,
+        changes=boards,
         own=own,
         late=late,
         supply=supply,
@@ -211,7 +214,15 @@ def assemble(
     )
     league_reads = _open_readers(stack, store)
     leagues = Leagues(
-        queue, league_reads, shards, supply, board_now_ms, peers, calls.unreachable, late.counts
+        queue,
+        league_reads,
+        shards,
+        supply,
+        board_now_ms,
+        peers,
+        calls.unreachable,
+        late=late.counts,
+        changes=boards,
     )
     previews = Previews(shards, maker, expired_bans, leagues.has_seated)
     collector = Collector(
@@ -225,6 +236,8 @@ def assemble(
         cutoff=cutoff,
         needs_names=converter.needs_names,
         schedule=Schedule(config.keeping.rewrite_every_s, peers.now_ms, shards.own, shards.count),
+        changes=boards,
+        is_converted=certifying.is_converted,
         shared_expiry=certifying.certifier.expiry,
         awaited_seeds=peers.awaited_seeds,
         replacing_bans=partial(row_disqualifications, lists),
@@ -253,7 +266,7 @@ def assemble(
         supply=supply,
         converter=converter,
         previews=previews,
-        reviews=ReviewLoop(certifying, shards, lists, previews, expired_bans, peers.now_ms),
+        reviews=ReviewLoop(certifying, shards, lists, previews, expired_bans, peers.now_ms, boards),
         leagues=leagues,
         redis_scrubber=redis_scrubber,
         backups=BackupSchedule(
@@ -272,6 +285,7 @@ def assemble(
         projector.committed,
         cell_scrubber.committed,
         cutoff.committed,
+        boards.committed,
         collector.committed,
         own.committed,
         late.committed,

@@ -23,6 +23,7 @@ from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.moderation import Erase
 from agent.replica.received import Import
 from agent.replica.ring_changes import Announce, CaughtUp
+from agent.retention.changed_boards import ChangedBoards
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
 from agent.retention.rewrite_schedule import Schedule
@@ -72,7 +73,8 @@ class _Agent:
             cutoff=Cutoff(lambda: queue.state, _now_ms),
             needs_names=lambda _: False,
             schedule=Schedule(0.001, _now_ms),  # measures the rewrite, not the wait for its slot
-            shared_expiry=lambda: None,
+            changes=ChangedBoards(queue.state),  # there are no boards to follow
+            shared_expiry=lambda _: None,
         )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(collector.run())

@@ -36,9 +36,19 @@ settings.load_profile("seeded")
 # As in an agent. At the default of 700, garbage collection takes a sixth of test collection.
 gc.set_threshold(50_000)
 
+missed_wake_ups = []
+
+
+def _note_missed_wake_up(_logger, _level, event):
+    if event["event"] == "wake_up_missed":
+        missed_wake_ups.append(event["board"])
+    return event
+
+
 # In-process agents log every exchange, and the default console renderer is slow.
 structlog.configure(
     processors=[
+        _note_missed_wake_up,
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso"),
         structlog.processors.format_exc_info,
@@ -121,6 +131,14 @@ def virtual_time(request):
         if number is not None:
             inject_delays(patch, seed)
         yield
+
+
+@pytest.fixture(autouse=True)
+def no_missed_wake_ups():
+    """Fail a test in which the slow pass over all boards has found work."""
+    missed_wake_ups.clear()
+    yield missed_wake_ups
+    assert not missed_wake_ups
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from agent.boards.catalog import Catalog
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import RetentionMark, RetentionMarks, series_window_of
-from agent.boards.windows.series import KEYS, Series, Window
+from agent.boards.windows.series import KEYS, NEVER_MS, Series, Window
 from agent.boards.windows.spec import name_of_id
 from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind
@@ -55,12 +55,12 @@ NO_HOLDS = Holds()
 
 
 class _Line(NamedTuple):
-    """A series with cells here: its newest windows to close and to collect."""
+    """A series with cells here, and how long after its grace a window is closed and collected."""
 
     member: bytes
     series: Series
-    closing: Window | None
-    collecting: Window | None
+    close_after_ms: int
+    collect_after_ms: int
 
 
 def due_marks(
@@ -85,8 +85,8 @@ def due_marks(
     known_ms = now_ms if holds.known_ms is None else min(now_ms, holds.known_ms)
     removed = _for_removed(spaces, catalog, marks, agent, names, known_ms)
     due = [mark for mark in removed if not holds.keeps_removed(mark.series)]
-    for line in _lines(spaces, catalog, now_ms):
-        closing = line.closing
+    for line in _lines(spaces, catalog):
+        closing = line.series.latest_closed(now_ms - line.close_after_ms)
         if closing is not None and not marks.closed_by(agent, line.member, closing.id):
             due.append(DueMark(Kind.CLOSE, line.member, closing))
         else:
@@ -95,9 +95,10 @@ def due_marks(
         if closed is not None and closed.id > marks.window(Kind.ACK, line.member, agent):
             due.append(DueMark(Kind.ACK, line.member, closed))
         acked = _least(line, marks.of(Kind.ACK, line.member), names, None)
-        if acked is None or line.collecting is None:
+        collecting = line.series.latest_closed(now_ms - line.collect_after_ms)
+        if acked is None or collecting is None:
             continue
-        gone = min(acked, line.collecting, key=lambda window: window.id)
+        gone = min(acked, collecting, key=lambda window: window.id)
         limit = holds.limits.get(line.member, gone.id)
         if min(gone.id, limit) <= marks.collected(line.member):
             continue
@@ -116,6 +117,22 @@ def due_marks(
     return due
 
 
+def next_due_ms(
+    spaces: Sequence[bytes], catalog: Catalog, now_ms: int, known_ms: int | None = None
+) -> int | None:
+    """The next time at which `due_marks` can change although its other arguments do not."""
+    known_ms = now_ms if known_ms is None else min(now_ms, known_ms)
+    all_series = {place.series for place in map(series_window_of, spaces) if place}
+    times = [ms for each in all_series if known_ms < (ms := _removal_ms(each, catalog)) < NEVER_MS]
+    times += [
+        series.closes_ms(window) + delay_ms
+        for _, series, *delays in _lines(spaces, catalog)
+        for delay_ms in delays
+        if (window := series.upcoming(now_ms - delay_ms - series.grace_ms))
+    ]
+    return min(times, default=None)
+
+
 def _for_removed(
     spaces: Iterable[bytes],
     catalog: Catalog,
@@ -132,7 +149,7 @@ def _for_removed(
     """
     places = filter(None, map(series_window_of, spaces))
     for series, newest in dict(sorted(places)).items():
-        if newest <= marks.collected(series) or not _was_removed(series, catalog, now_ms):
+        if newest <= marks.collected(series) or now_ms < _removal_ms(series, catalog):
             continue
         missing = [name for name in agents if marks.window(Kind.ACK, series, name) < newest]
         if missing and agent not in missing:
@@ -145,24 +162,24 @@ def _for_removed(
         yield DueMark(kind, series, Window(newest, name_of_id(newest), end_ms, end_ms))
 
 
-def _was_removed(series: bytes, catalog: Catalog, now_ms: int) -> bool:
-    """Whether a series of a board's current generation is in none of its readable definitions."""
+def _removal_ms(series: bytes, catalog: Catalog) -> int:
+    """When a series of the current generation expires because no readable definition has it."""
     space = decode_space(series)
     board = None if space is None else catalog.find(space.board)
     if space is None or board is None or board.definition is None:
-        return False
+        return NEVER_MS
     if space.window in (KEYS.name, TIERS_WINDOW) or space.generation != board.generation:
-        return False
+        return NEVER_MS
     if any(counted.marks == series for counted in board.counted):
-        return False
+        return NEVER_MS
     if any(
         each.name == space.window and lost.prefix(each, board.generation) == shape_prefix(series)
         for lost in board.overruled
         for each in lost.series()
     ):
-        return False
+        return NEVER_MS
     changed = max((value[1] for value in board.cells.values()), default=0)
-    return hybrid_clock.ms_of(changed) + REMOVED_KEEP_MS <= now_ms
+    return hybrid_clock.ms_of(changed) + REMOVED_KEEP_MS
 
 
 def _uncovered(line: _Line, mine: RetentionMark | None, vv: Mapping[int, int]) -> list[DueMark]:
@@ -192,7 +209,7 @@ def _least(
     return None if least is None else line.series.window(least)
 
 
-def _lines(spaces: Iterable[bytes], catalog: Catalog, now_ms: int) -> list[_Line]:
+def _lines(spaces: Iterable[bytes], catalog: Catalog) -> list[_Line]:
     lines: dict[bytes, _Line] = {}
     for space in spaces:
         place = series_window_of(space)
@@ -206,16 +223,12 @@ def _lines(spaces: Iterable[bytes], catalog: Catalog, now_ms: int) -> list[_Line
             known = board.definition
             # A retired board may be defined again, with the longest `key_retention` allowed.
             kept_ms = KEY_RETENTION_MS_MAX if known is None else known.key_retention_ms
-            over = KEYS.latest_closed(now_ms - kept_ms)
-            lines[place.series] = _Line(place.series, KEYS, over, over)
+            lines[place.series] = _Line(place.series, KEYS, kept_ms, kept_ms)
             continue
         for counted in board.counted:
             series = counted.series
             if counted.marks == place.series and series.keep_ms is not None:
-                gone = series.latest_closed(now_ms - series.keep_ms)
-                lines[place.series] = _Line(
-                    place.series, series, series.latest_closed(now_ms), gone
-                )
+                lines[place.series] = _Line(place.series, series, 0, series.keep_ms)
     return list(lines.values())
 
 

@@ -90,6 +90,11 @@ def board_prefix(board: str) -> bytes:
     return bytes([len(name)]) + name if name else b""
 
 
+def board_name(space: bytes) -> str:
+    """The board of a space or a series, without validation; empty for an own space."""
+    return "" if is_own(space) or not space else space[1 : 1 + space[0]].decode(errors="replace")
+
+
 def shape_prefix(space: bytes) -> bytes:
     """The prefix of all spaces of one board, generation and shape; a window's id follows."""
     return space[: 1 + space[0] + 12]

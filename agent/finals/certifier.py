@@ -4,6 +4,9 @@ For each closed window, a turn carries out what steps.py decides: sum the standi
 digest, copy them, publish that the copy is frozen, and certify; or fetch the rows of a peer's
 certificate. On a sharded ring only shard 0 does this, for all shards.
 
+A window gets a turn when its marks or its board change, and at its deadline. A few pending windows
+per interval also get one without a cause, which repeats failed steps and queries of other shards.
+
 An agent publishes no digest while its clock is unconfirmed, while it awaits a seed, or while an
 older version may have certified the window. loop.py is the agent's host; the simulator has another.
 """
@@ -11,7 +14,7 @@ older version may have certified the window. loop.py is the agent's host; the si
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -19,20 +22,22 @@ from typing import Protocol, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
+from agent.agenda import Revision, Rotation, Schedule
 from agent.boards.catalog import BoardWindow
-from agent.boards.finals.protocol import Certificate, Final, Step, kind_in
+from agent.boards.finals.protocol import Certificate, Final, Step, kind_in, shared_series
 from agent.boards.windows.retention_marks import window_fields
+from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind
+from agent.crdt.space import board_name, board_prefix
 from agent.errors import TallyringError, Unavailable, words_of
 from agent.finals import obstacles
 from agent.finals.certified import CertifiedWindows, omission_marks
 from agent.finals.changes import final_marks_in
-from agent.finals.deadline import with_deadline
-from agent.finals.expiry import collected_of, shared_expiry
+from agent.finals.deadline import deadline_ms, with_deadline
 from agent.finals.parts import Part
 from agent.finals.progress import CertificationProgress, Progresses
 from agent.finals.removed import scope_of
-from agent.finals.shard_calls import LateCount, PartQuery, Report, Survey
+from agent.finals.shard_calls import BoardReport, LateCount, PartQuery, Report
 from agent.finals.steps import (
     Action,
     Copied,
@@ -54,9 +59,11 @@ from agent.finals.steps import (
     waits,
 )
 from agent.finals.supply import Need
+from agent.finals.surveys import Surveys, collected_of, report_in, shared_expiry
 from agent.replica.final_marks import AddMarks, MakeHashKey
 from agent.replica.operation import Operation
-from agent.replica.state import State
+from agent.replica.state import State, Watch
+from agent.retention.changed_boards import ChangedBoards
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import SharedExpiry, series_of_all
 from agent.store.committer import Commit
@@ -67,6 +74,7 @@ from agent.store.reads import Snapshot
 Result = TypeVar("Result")
 
 WINDOWS_AT_ONCE = 16
+BOARDS_AT_ONCE = 100
 STEPS_MAX = 16  # of one window in one round: a final has 7
 # As the log names them, beside those of `Step`.
 STEPS = {MakeKey: "make_key", SumStandings: "sum", KeepOut: "keep_out", CopyStandings: "copy"}
@@ -196,11 +204,19 @@ class Host(Protocol):
     def running_s(self, space: bytes) -> float | None:
         """For how long a window's step has been running in the background; None without one."""
 
-    async def find_closed(self, elsewhere: set[bytes]) -> set[bytes] | None:
-        """Call `closed_in`; None if that scan is not due."""
+    def expect(self, board: str, lists: Sequence[StoredList]) -> None:
+        """Set the lists with which a board's live standings are compared."""
 
-    async def survey(self, survey: Survey) -> list[Report]:
-        """The report of every other shard."""
+    def other_shards(self) -> Sequence[int]:
+        """The numbers of the region's other shards."""
+
+    async def survey(self, shard: int, since: Revision | None) -> Report:
+        """Call `Certifier.report` in another shard."""
+
+    async def read_each(
+        self, boards: Sequence[str], function: Callable[[Snapshot, str], Result]
+    ) -> dict[str, Result]:
+        """Run a function over one snapshot for each board."""
 
     async def parts(self, queries: list[PartQuery]) -> list[Sequence[Part]]:
         """For each query, the part of every other shard."""
@@ -216,23 +232,28 @@ class Host(Protocol):
 
 
 class Certifier:
-    """Call `committed` after each commit. In shard 0, also call `turn` and `survey` regularly.
+    """Call `committed` after each commit, and `survey` regularly.
+
+    In shard 0, also call `tick` regularly. Call `turn` after that, and while `agenda` has boards.
 
     Attributes:
         pending: the closed windows that are being certified, or checked again.
-        granted: in another shard, what shard 0 has let expire.
     """
 
-    def __init__(self, host: Host, cutoff: Cutoff) -> None:
+    def __init__(self, host: Host, cutoff: Cutoff, changes: ChangedBoards) -> None:
         self._host, self._cutoff, self.unreachable = host, cutoff, host.unreachable
-        self._certified = CertifiedWindows(host.log)
-        self._reports: list[Report] = []  # of one survey; empty until all shards have responded
+        self._certified, self._surveys = CertifiedWindows(host.log), Surveys(changes, host.survey)
+        self._changes, self.agenda, self._to_mark = changes, changes.agenda(), changes.agenda()
+        self._surveyed_ms = 0
         self._certificates_read = False
         self._attend: set[bytes] = set()
         self._done: set[bytes] = set()  # certified here, as of each window's last step
         self.pending: dict[bytes, PendingWindow] = {}
+        self._windows: dict[str, set[bytes]] = {}  # by board, those in any collection here
+        self._deadlines, self._rotation = Schedule[bytes](), Rotation[bytes](self.pending.keys)
+        self._conditions: object = None
+        self._moderation = Watch(host.state(), lambda its: (its.bans, its.erased, its.seated))
         self.counts = CertifyingCounts()
-        self.granted = SharedExpiry({}, known_ms=0)
         self._has_seen_all = False  # every window with a certificate
 
     def committed(self, commit: Commit) -> bool:
@@ -273,7 +294,7 @@ class Certifier:
             Counter(name for window in windows for name in window.waits),
             fetching,
             sum(window.disagrees(now) for window in windows),
-            len(dict(self._late_counts())),
+            len(self._surveys.late.union(self._host.late_counts())),
             len(self._certified.conflicts),
             self._host.trouble() or next(filter(None, blocked), ""),
             max(fetching, self._host.count_obtainable()),
@@ -294,27 +315,42 @@ class Certifier:
         window = self.pending.get(space)
         return [*waits(space, final, self._host.state(), window.others if window else ()).agents]
 
-    def windows_elsewhere(self) -> set[bytes]:
-        """The windows that have cells in another shard."""
-        return {space for report in self._reports for space in report.windows}
+    def windows_elsewhere(self, board: str) -> set[bytes]:
+        """In shard 0, the windows of a board that have cells in another shard."""
+        return {space for report in self._surveys.of(board) for space in report.windows}
+
+    def is_pending_in_first(self, space: bytes) -> bool:
+        """In another shard, whether shard 0 is certifying a window."""
+        return any(space in report.pending for report in self._surveys.of(board_name(space)))
 
     def late_members(self, stored: StoredList) -> int:
         """How many members of all shards differ from a list, as of their last comparisons."""
-        counts = (count for space, count in self._late_counts() if space == stored.space)
+        counts = self._late_counts(stored.space)
         return sum(count.members for count in counts if count.hash == stored.hash)
 
-    def _late_counts(self) -> list[tuple[bytes, LateCount]]:
-        """The windows that differ from their lists, once for each shard in which they do."""
-        shards = self._host.late_counts(), *(report.late for report in self._reports)
-        return [item for counts in shards for item in counts.items()]
+    def _late_counts(self, space: bytes) -> list[LateCount]:
+        """One count for each shard in which a window differs from its list."""
+        others = (report.late for report in self._surveys.of(board_name(space)))
+        return [each[space] for each in (self._host.late_counts(), *others) if space in each]
 
-    def current_lists(self) -> list[StoredList]:
-        """The current lists of the windows that have not expired."""
-        return self._certified.current_lists(self._host.state())
+    def _among(self, board: str, spaces: Container[bytes]) -> list[bytes]:
+        return sorted(space for space in self._windows.get(board, ()) if space in spaces)
 
-    def held_windows(self) -> list[bytes]:
-        """The windows that were held for review at their last step."""
-        return sorted(self._certified.in_review)
+    def _lists_of(self, board: str) -> list[StoredList]:
+        """A board's current lists, of the windows that have not expired."""
+        if self._host.shard:
+            return [stored for report in self._surveys.of(board) for stored in report.lists]
+        current = self._certified.current
+        return [current[space] for space in self._among(board, current)]
+
+    def held_windows(self, board: str = "") -> list[bytes]:
+        """The windows of one or all boards that were held for review at their last step."""
+        held = self._certified.in_review
+        return self._among(board, held) if board else sorted(held)
+
+    def is_held(self, space: bytes) -> bool:
+        """Whether `held_windows` has a window."""
+        return space in self._certified.in_review
 
     async def all_held_windows(self) -> list[bytes]:
         """As `held_windows`, but also complete just after a start."""
@@ -322,51 +358,100 @@ class Certifier:
 
     def windows_to_review(self) -> set[bytes]:
         """The windows that may be held, or may have a disqualified member in their list."""
-        bans, current = self._host.state().bans, (stored.space for stored in self.current_lists())
+        bans, current = self._host.state().bans, self._certified.current
         unsettled = {*self._certified.in_review, *self._attend, *self.pending}
         return unsettled.union(space for space in current if bans.disqualified(scope_of(space)))
 
-    def expiry(self) -> SharedExpiry | None:
-        """Which windows may expire as far as the other shards are concerned; None without any."""
-        if self._host.shard:
-            return self.granted
+    def expiry(self, board: str) -> SharedExpiry | None:
+        """What the other shards let expire of a board; None without shards."""
         if not self._host.is_sharded:
             return None
+        reports = self._surveys.of(board)
+        if self._host.shard:
+            return SharedExpiry(reports[0].collected if reports else {}, known_ms=self._surveyed_ms)
         if not self._host.is_converted():
             return SharedExpiry({})
-        return shared_expiry(self._host.state(), self._reports, self.pending)
-
-    def surveyed(self, survey: Survey) -> None:
-        """In another shard, record what shard 0 lets expire."""
-        self.granted = SharedExpiry(survey.collected, known_ms=self._host.confirmed_ms() or 0)
+        series = shared_series(self._host.state().catalog, board)
+        return shared_expiry(series, reports, self._among(board, self.pending))
 
     async def survey(self) -> None:
-        """Update the other shards' reports, and mark the agents that were omitted or returned."""
-        if self._host.is_sharded:
-            with suppress(Unavailable):  # its last report remains true, and status shows the shard
-                await self.survey_shards()
-        now_ms = self._host.confirmed_ms()
-        late = [(space, count) for space, count in self._late_counts() if count.writers]
-        marks = await self._host.read(partial(omission_marks, late=late)) if late else []
-        if now_ms is not None:
-            marks += self._certified.return_marks(self._reports, now_ms)
+        """Update the other shards' reports, and act on the boards that have changed."""
+        with suppress(Unavailable):  # its last report remains true, and status shows the shard
+            await self.survey_shards()
+        if self._host.shard:
+            with self.agenda.taking() as boards:
+                for board in boards:
+                    self._host.expect(board, self._lists_of(board))
+        else:
+            with self._to_mark.taking(10 * BOARDS_AT_ONCE) as boards:
+                await self._mark_agents(boards)
+
+    async def _mark_agents(self, boards: Sequence[str]) -> None:
+        """Mark the agents that were omitted or have returned."""
+        now_ms, differing = self._host.confirmed_ms(), self._host.late_counts()
+        late, marks = list[tuple[bytes, LateCount]](), list[tuple[Key, Value]]()
+        for board in boards:
+            spaces = sorted(self._windows.get(board, ()))
+            for space in spaces:
+                if space in differing or space in self._surveys.late:
+                    late += [(space, count) for count in self._late_counts(space) if count.writers]
+            returns = self._certified.return_marks(spaces, self._surveys.of(board), now_ms or 0)
+            if now_ms is not None:
+                marks += returns
+            elif returns:
+                self._to_mark.wake([board])
+        marks += await self._host.read(partial(omission_marks, late=late)) if late else []
         if marks:
             await self._host.submit(AddMarks(tuple(marks)))
 
     async def survey_shards(self) -> None:
         """Update the other shards' reports. Raises `busy` if one does not respond."""
-        # A pending window may have been certified, and held, since its last step.
-        kept = dict.fromkeys(series_of_all([*await self.all_held_windows(), *self.pending]), "")
-        survey = Survey(
-            kept | collected_of(self._host.state()), [*self.pending], self.current_lists()
-        )
-        self._reports = await self._host.survey(survey)
+        began_ms = self._host.confirmed_ms() or 0
+        await self._surveys.update([0] if self._host.shard else self._host.other_shards())
+        self._surveyed_ms = began_ms
+
+    async def report(self, since: Revision | None) -> Report:
+        """Respond to another shard's survey."""
+        host, log, state = self._host, self._changes.log, self._host.state()
+        changed = [*log.counters] if (newer := log.since(since)) is None else newer
+        if not (boards := changed[:BOARDS_AT_ONCE]):
+            return Report(log.revision, False, {})
+        report = Report((log.revision[0], log.counters[boards[-1]]), boards != changed, {})
+        if host.shard:
+            stored = await host.read_each(boards, lambda view, each: report_in(view, state, each))
+            counts = host.late_counts()
+            for board, its in stored.items():
+                spaces = (each.space for each in self._lists_of(board))
+                its.late = {space: counts[space] for space in spaces if space in counts}
+            return report._replace(boards=stored)
+        unseen = () if self._has_seen_all else boards
+        held = await host.read_each(unseen, lambda view, each: held_in(view, board_prefix(each)))
+        for board in boards:
+            # A pending window may have been certified, and held, since its last step.
+            pending, lists = self._among(board, self.pending), self._lists_of(board)
+            kept = series_of_all([*held.get(board, ()), *self.held_windows(board), *pending])
+            collected = dict.fromkeys(kept, "") | collected_of(state, board)
+            report.boards[board] = BoardReport(collected, pending=pending, lists=lists)
+        return report
 
     async def _finals(self, spaces: Sequence[bytes]) -> dict[bytes, Final]:
         return await self._host.read(lambda view: {each: final_in(view, each) for each in spaces})
 
-    async def turn(self) -> bool:
-        """Take all steps that are possible now; returns whether it looked at any window.
+    def tick(self) -> None:
+        """Attend the pending windows that may proceed for a cause outside their board."""
+        host, state, now_ms = self._host, self._host.state(), self._host.confirmed_ms()
+        due = [*self._rotation.next(WINDOWS_AT_ONCE), *self._deadlines.due(now_ms or 0)]
+        self._attend.update(space for space in due if space in self.pending)
+        peers = {*host.unreachable()}, {*host.awaited_seeds()}
+        conditions = peers, now_ms is None, host.is_converted(), state.erased.key
+        if conditions != self._conditions:
+            self._conditions = conditions
+            self._attend.update(self.pending)
+        if self._moderation.has_changed(state):  # only digests depend on it
+            self._attend.update(space for space, window in self.pending.items() if window.sum)
+
+    async def turn(self) -> None:
+        """Look at the next boards of `agenda`, and take all steps that are possible now.
 
         Raises:
             Refused, Indefinite: an operation was not stored; it is tried again in the next round.
@@ -381,19 +466,43 @@ class Certifier:
                 self._attend.update(attend[start:])
                 raise
         self._has_seen_all = self._certificates_read
-        return bool(attend)
 
     async def _find_windows(self) -> None:
-        """Look at all closed windows that are not done, and once at all with a certificate."""
-        if (closed := await self._host.find_closed(self.windows_elsewhere())) is None:
-            return
-        self._done &= closed
+        """Attend the changed boards' unfinished windows, and once all with a certificate."""
         if not self._certificates_read:
             kinds = kind_in(self._host.state().shard, Kind.CERTIFICATE), Kind.DIGEST
             self._attend.update(await self._host.read(lambda snapshot: snapshot.marked(kinds)))
             self._certificates_read = True
-        # Windows whose cells were collected meanwhile are among the pending ones alone.
-        self._attend |= (closed - self._done) | self.pending.keys()
+        with self.agenda.taking(BOARDS_AT_ONCE) as boards:
+            state = self._host.state()
+            elsewhere = {board: self.windows_elsewhere(board) for board in boards}
+            by_board = await self._host.read_each(
+                boards, lambda snapshot, each: closed_in(snapshot, state, elsewhere[each], each)
+            )
+        for board, closed in by_board.items():
+            for space in self._windows.get(board, set()) - closed:
+                self._done.discard(space)
+                if space in self._certified.current and not gets_final(space, state):
+                    del self._certified.current[space]
+                    self._changes.add([board])
+                if space not in self.pending and not self._certified.is_known(space):
+                    self._windows[board].remove(space)
+            # Windows whose cells were collected meanwhile are among the pending ones alone.
+            self._attend.update(closed - self._done, self._among(board, self.pending))
+            self._host.expect(board, self._lists_of(board))
+
+    def _window(self, space: bytes) -> PendingWindow:
+        """A window's entry in `pending`, which is added if necessary."""
+        if space not in self.pending:
+            self.pending[space] = PendingWindow(others=None if self._host.is_sharded else ())
+            self._windows.setdefault(board_name(space), set()).add(space)
+            self._changes.add([board_name(space)])
+        return self.pending[space]
+
+    def _forget(self, space: bytes) -> None:
+        self.pending.pop(space, None)
+        self._cutoff.finished(space)
+        self._changes.add([board_name(space)])
 
     async def _advance(self, spaces: Sequence[bytes]) -> None:
         """Take the steps of some windows side by side, until each waits or is done.
@@ -401,6 +510,7 @@ class Certifier:
         So they share reads and commits. All of them are looked at again after a failure.
         """
         for _ in range(STEPS_MAX):
+            self._attend.difference_update(spaces)
             if self._host.is_sharded:
                 await self._query_shards(spaces)
             state, finals = self._host.state(), await self._finals(spaces)
@@ -414,7 +524,7 @@ class Certifier:
         """Update what the other shards say about the undecided windows."""
         state, queries = self._host.state(), []
         for space, final in (await self._finals(spaces)).items():
-            window = self.pending.setdefault(space, PendingWindow(others=None))
+            window = self._window(space)
             if is_undecided(space, final, state):
                 needs_total = may_say(space, self._with_deadline(final, space, window), state)
                 cutoff_s = self._cutoff.time_for(space, final.version)
@@ -440,9 +550,15 @@ class Certifier:
         self, space: bytes, final: Final, state: State
     ) -> Callable[[], Awaitable[bool]] | None:
         """A window's next step, which returns whether another may follow at once; None to wait."""
-        window, stored = self.pending.setdefault(space, PendingWindow()), self._host.lists_of(space)
-        self._certified.note(space, final, stored, state)
-        if (running_s := self._host.running_s(space)) is not None:
+        window, stored = self._window(space), self._host.lists_of(space)
+        if self._certified.note(space, final, stored, state):
+            self._changes.add([board_name(space)])
+        running_s, due_ms = self._host.running_s(space), deadline_ms(space, state)
+        if running_s is not None or self._cutoff.time_for(space, final.version) is not None:
+            self._deadlines.put(space, 0)  # a cutoff lasts only while every tick renews it
+        elif due_ms is not None and due_ms > (self._host.confirmed_ms() or 0):
+            self._deadlines.put(space, due_ms)
+        if running_s is not None:
             self._cutoff.working(space, final.version, running_s)
             return None
         for certificate in final.lists:
@@ -478,8 +594,7 @@ class Certifier:
                 _note_wait(window, final, state, space, self._host)
                 window.obstacle = obstacles.of_wait(space, window, final, state)
                 if final.in_force is None and not gets_final(space, state):
-                    self.pending.pop(space, None)
-                    self._cutoff.finished(space)
+                    self._forget(space)
                 return None
             case CopyStandings() | KeepOut() if self._host.steady_s() < window.copy_after_s:
                 return None
@@ -489,9 +604,8 @@ class Certifier:
 
     async def _finish(self, space: bytes, kept: Collection[bytes]) -> bool:
         await self._host.keep_only(space, kept)
-        self.pending.pop(space, None)
         self._done.add(space)
-        self._cutoff.finished(space)
+        self._forget(space)
         return False
 
     async def _take(
@@ -555,9 +669,9 @@ def _stored(space: bytes, certificate: Certificate) -> StoredList:
     return StoredList(space, certificate.hash, certificate.members)
 
 
-def closed_in(snapshot: Snapshot, state: State, elsewhere: set[bytes]) -> set[bytes]:
-    """The closed windows that get a final, and have cells here or `elsewhere`."""
-    here = (group[0] for group in state.marks.grouped(snapshot.spaces()))
+def closed_in(snapshot: Snapshot, state: State, elsewhere: set[bytes], board: str) -> set[bytes]:
+    """A board's closed windows that get a final, and have cells here or `elsewhere`."""
+    here = (group[0] for group in state.marks.grouped(snapshot.spaces_of(board_prefix(board))))
     return closed_windows(elsewhere.union(here), state)
 
 

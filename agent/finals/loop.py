@@ -14,25 +14,25 @@ from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import KEY_BYTES
 from agent.errors import TallyringError
 from agent.finals import obstacles
-from agent.finals.certifier import Certifier, closed_in
+from agent.finals.certifier import Certifier
 from agent.finals.conversion.converter import Converter
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.late import LateChanges
 from agent.finals.making import ListMaker
 from agent.finals.own_part import OwnPart
 from agent.finals.peer_calls import FinalCalls
-from agent.finals.shard_calls import SHARD_SURVEY, Report, Survey, other_parts
+from agent.finals.shard_calls import SHARD_SURVEY, other_parts
 from agent.finals.supply import Supply
 from agent.gossip.peers import Peers
-from agent.pace import ScanTimer, rest_after
+from agent.pace import ScanTimer
 from agent.region.shard_client import Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
+from agent.retention.changed_boards import ChangedBoards
 from agent.retention.cutoff import Cutoff
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList
-from agent.store.repeated_read import RepeatedRead
 
 STEP_WAIT_S = 0.5  # a slower step continues in the background, so that other windows can proceed
 
@@ -63,6 +63,7 @@ class CertifierLoop:
         confirmed_ms: Callable[[], int | None],
         *,
         cutoff: Cutoff,
+        changes: ChangedBoards,
         own: OwnPart,
         late: LateChanges,
         supply: Supply,
@@ -81,31 +82,31 @@ class CertifierLoop:
         self.new_key = partial(secrets.token_bytes, KEY_BYTES)
         self.unreachable, self.awaited_seeds = calls.unreachable, peers.awaited_seeds
         self.is_paused, self.is_converted = converter.pauses, lambda: converter.is_finished
-        self.late_counts, self.lists_of = late.counts, self._lists.of
+        self.late_counts, self.lists_of = lambda: late.counts, self._lists.of
         self.request, self.has_failed = supply.request, supply.has_failed
         self.is_overdue, self.read = supply.is_overdue, async_store.read
         self.count_obtainable = supply.count_obtainable
         self.parts, self.sum = partial(other_parts, shards), own.sum
         self.keep_out, self.make_list = expired_bans.keep_out, maker.make
-        self.progress = own.progress
+        self.progress, self.expect = own.progress, late.expect
+        self.other_shards: Callable[[], list[int]] = lambda: shards.others
+        self.survey, self.read_each = partial(SHARD_SURVEY.ask, shards), async_store.read_each
 
         self._tasks: asyncio.TaskGroup  # of `run`
         self._slow: dict[bytes, tuple[asyncio.Task[bool | TallyringError], float]] = {}
         self._loop = BackgroundLoop("certifying", self._turn, retry_s=self.interval_s)
         self._surveys = BackgroundLoop("surveying_shards", self._survey, retry_s=self.interval_s)
-        self._inputs = Watch(peers.state, lambda s: (s.marks, s.bans, s.erased, s.ring, s.catalog))
-        self._finds, self._closed_read = (
-            ScanTimer(self.interval_s),
-            RepeatedRead[set[bytes]](async_store),
-        )
-        self.certifier = Certifier(self, cutoff)
+        self._inputs = Watch(peers.state, lambda its: (its.bans, its.erased, its.seated))
+        self._ticks = ScanTimer(self.interval_s)
+        self.certifier = Certifier(self, cutoff, changes)
+        self.certifier.agenda.on_wake = self._loop.wake
 
     def committed(self, commit: Commit) -> None:
         """Wake the loop if a commit has made work for it."""
         if self.certifier.committed(commit):
             self._loop.wake()
-        if self._inputs.has_changed(commit.state) or commit.repaired:
-            self._finds.is_requested = True
+        if self._inputs.has_changed(commit.state):
+            self._ticks.is_requested = True
             self._loop.wake()
 
     def fetched(self, stored: StoredList) -> None:
@@ -115,10 +116,10 @@ class CertifierLoop:
 
     async def run(self) -> None:
         """Certify until cancelled. Raises StoreError if the file can no longer be read."""
-        loops = [self._late.loop, self._converter.loop]
+        loops = [self._late.loop, self._converter.loop, self._surveys]
         if not self.shard:
             self._lists.remove_unfinished()
-            loops += [self._loop, self._surveys, *self._supply.loops]
+            loops += [self._loop, *self._supply.loops]
         async with asyncio.TaskGroup() as self._tasks:
             for run in (self._async_store.watch, self._own.run, *(loop.run for loop in loops)):
                 self._tasks.create_task(run())
@@ -126,22 +127,19 @@ class CertifierLoop:
     async def _turn(self) -> float:
         if self.state().ring.was_removed(self.state().agent):
             return self.interval_s
-        try:
-            self._collect_slow_steps()
-            await self._converter.keep_frozen_copies(self._supply)
-            if await self.certifier.turn():
-                self._late.expect(self.certifier.current_lists())
-        except TallyringError:  # the writer is busy, or the file can't be read now
-            self._finds.is_requested = True
-            raise
-        return self._finds.due_in_s()
+        self._collect_slow_steps()
+        await self._converter.keep_frozen_copies(self._supply)
+        if not self._ticks.due_in_s():
+            with self._ticks.scanning():
+                self.certifier.tick()
+        await self.certifier.turn()
+        return 0.0 if self.certifier.agenda else self._ticks.due_in_s()
 
     async def _survey(self) -> float:
         """This has its own loop, so that a long copy delays neither expiry nor late changes."""
-        began_s = time.monotonic()
-        self._late.expect(self.certifier.current_lists())
         await self.certifier.survey()
-        return max(self.interval_s, rest_after(time.monotonic() - began_s))
+        self._own.keep_only(self.certifier.is_pending_in_first)
+        return self.interval_s
 
     def trouble(self) -> str:
         """See `Host`."""
@@ -185,19 +183,3 @@ class CertifierLoop:
                 del self._slow[space]
                 if _may_continue(task):
                     self.certifier.attend(space)
-
-    async def find_closed(self, elsewhere: set[bytes]) -> set[bytes] | None:
-        """See `Host`."""
-        if self._finds.due_in_s():
-            return None
-        with self._finds.scanning():
-            return await self._closed_read.run(closed_in, self.state().updated(times={}), elsewhere)
-
-    async def survey(self, survey: Survey) -> list[Report]:
-        """See `Host`."""
-        known = self.certifier.windows_elsewhere()
-        reports = await SHARD_SURVEY.ask_others(self._shards, survey)
-        if {space for report in reports for space in report.windows} != known:
-            self._finds.is_requested = True
-            self._loop.wake()
-        return reports

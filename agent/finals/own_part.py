@@ -16,24 +16,21 @@ from typing import NamedTuple
 
 import structlog
 
+from agent.agenda import Rotation
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.rows import Ranked
 from agent.boards.windows.retention_marks import window_fields
 from agent.errors import StoreError, TallyringError, Unavailable
-from agent.finals.expiry import report_in
 from agent.finals.parts import SUM_BYTES, Part, basis_of, part_of
 from agent.finals.progress import CertificationProgress, Progresses
 from agent.finals.scans import Lanes, Scans, is_large, portable
 from agent.finals.shard_calls import (
     PAGE_ROWS,
-    LateCount,
     PartQuery,
     Release,
-    Report,
     Sorted,
     Sorting,
-    Survey,
 )
 from agent.finals.sorted_pages import SortedPages, sort_members
 from agent.finals.standings import Summed
@@ -53,6 +50,7 @@ SORT_WAIT_S = 5.0  # below the timeout of calls between shards
 MARK_WAIT_S = 1.0
 SUM_KEPT_S = 5.0  # after its last query, once shard 0 has finished with the window
 SORT_KEPT_S = 900.0  # without a request; a shard's first row can be the last of a long list
+CHECKED_AT_ONCE = 500
 RETRY_S, EXPIRY_S = 1.0, 10.0
 
 
@@ -114,6 +112,7 @@ class OwnPart:
         self._scans, self._lanes = scans, Lanes()
         self._unreachable, self._awaited_seeds = unreachable, awaited_seeds
         self._windows: dict[bytes, PendingWindow] = {}
+        self._rotation = Rotation[bytes](self._windows.keys)
         self._queried_s: dict[bytes, float] = {}
         self._sums: dict[bytes, _Sum] = {}  # unfinished ones, by window
         self._sorts: dict[str, _Sort] = {}  # by `Sorting.agent`
@@ -137,14 +136,12 @@ class OwnPart:
         """Update the sums. Call after each commit."""
         follow(self._windows, commit)
 
-    async def report(self, survey: Survey, late: dict[bytes, LateCount]) -> Report:
-        """List this shard's windows, and forget those that are no longer being certified."""
-        for space in self._windows.keys() - {*survey.pending}:
-            if time.monotonic() - self._queried_s[space] > SUM_KEPT_S:
+    def keep_only(self, is_pending: Callable[[bytes], bool]) -> None:
+        """Forget the next windows that shard 0 is no longer certifying."""
+        for space in self._rotation.next(CHECKED_AT_ONCE):
+            if not is_pending(space) and time.monotonic() - self._queried_s[space] > SUM_KEPT_S:
                 del self._windows[space], self._queried_s[space]
                 self._cutoff.finished(space)
-        state = self._queue.state  # first, so that the snapshot has all that it acknowledges
-        return await self._async_store.read(partial(report_in, state=state, late=late))
 
     async def parts(self, queries: Sequence[PartQuery]) -> list[Part]:
         """Describe some windows, and start reading the sums that are needed."""

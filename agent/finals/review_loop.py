@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from cachetools import TTLCache
 
+from agent.agenda import Agenda, Rotation
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
@@ -24,6 +25,7 @@ from agent.finals.supply import Need
 from agent.finals.unrevisable import moderated_after
 from agent.pace import rest_after
 from agent.region.shard_client import Shards
+from agent.retention.changed_boards import ChangedBoards
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import ListReader, StoredList
 
@@ -33,6 +35,8 @@ WAIT_S = 2.0  # of a request; `status` waits longer than this
 RETRY_S = 10.0  # an approval that is repeated within this time continues its wait
 APPROVALS_MAX = 1_000
 REST_MAX_S = 600.0
+# Windows that a turn checks without a cause: those past their deadline, and any held ones.
+DUE_AT_ONCE, HELD_AT_ONCE = 32, 4
 
 
 class ReviewLoop:
@@ -50,6 +54,7 @@ class ReviewLoop:
         previews: Previews,
         expired_bans: ExpiredBans,
         wall_ms: Callable[[], int],
+        changes: ChangedBoards,
     ) -> None:
         self._host, self._shards, self._lists = host, shards, lists
         self.state, self.read = host.state, host.read
@@ -61,12 +66,17 @@ class ReviewLoop:
         self.loop = BackgroundLoop("reviewing", self._turn, retry_s=host.interval_s)
         self._reviews = Reviews(self)
         self._timer = ReviewTimer(host, self._reviews, wall_ms)
+        self._boards, self._requested = changes.agenda(), Agenda[bytes]()
+        self._requested.on_wake = self.loop.wake
+        self._due = Rotation[bytes](self._timer.due.keys)
+        self._held = Rotation[bytes](host.certifier.held_windows)
+        self._checked: dict[str, list[bytes]] = {}  # by board, the windows that were last held
         self.last_known, self.committed = self._reviews.review, self._reviews.committed
 
     def late_releases(self) -> list[str]:
         """A sentence for each timed window that is late, with the cause."""
-        late, held = [*self._timer.late()], self._host.certifier.held_windows()
-        return [self._cause(space, due) for space, due in late if space in held]
+        is_held = self._host.certifier.is_held
+        return [self._cause(space, due) for space, due in self._timer.late() if is_held(space)]
 
     def _cause(self, space: bytes, due: DueWindow) -> str:
         where, review = "{board} {window}".format_map(window_fields(space)), due.review
@@ -100,7 +110,7 @@ class ReviewLoop:
             unchecked = [space for space in unchecked if reviews[space].blocked_by == "unchecked"]
             if not shards or all(map(self._is_resting, unchecked)) or time.monotonic() > deadline_s:
                 return reviews
-            self.loop.wake()
+            self._requested.wake(unchecked)
             await is_set_within(turn_ended, deadline_s - time.monotonic())
 
     async def for_approval(self, space: bytes, final: Final) -> Review:
@@ -139,10 +149,24 @@ class ReviewLoop:
         others = await SHARD_PROGRESS.ask_others(self._shards, [*spaces])
         return [progress_of(self.state(), self._host.awaited_seeds(), spaces), *others]
 
+    def _next_windows(self) -> list[bytes]:
+        """The windows that are newly held, requested or due, and a few others."""
+        certifier = self._host.certifier
+        with self._boards.taking() as boards, self._requested.taking() as spaces:
+            for board in boards:
+                before, held = {*self._checked.pop(board, ())}, certifier.held_windows(board)
+                self._checked |= {board: held} if held else {}
+                spaces.extend({*held} - before)
+                for space in before.difference(held):
+                    self._reviews.forget(space)
+                    self._timer.due.pop(space, None)
+                    self.errors.pop(space, None)
+        spaces += self._timer.deadlines.due(self._host.confirmed_ms() or 0)
+        spaces += self._due.next(DUE_AT_ONCE) + self._held.next(HELD_AT_ONCE)
+        return sorted(filter(certifier.is_held, {*spaces}))
+
     async def _turn(self) -> float:
-        spaces, began_s = self._host.certifier.held_windows(), time.monotonic()
-        self._reviews.keep_only(spaces)
-        self._timer.keep_only(spaces)
+        spaces, began_s = self._next_windows(), time.monotonic()
         self._rests_until_s = {s: at_s for s, at_s in self._rests_until_s.items() if at_s > began_s}
         shards, errors = list[Progress](), dict[bytes, str]()
         try:
@@ -160,5 +184,8 @@ class ReviewLoop:
             if (took_s := time.monotonic() - started_s) > WAIT_S:
                 self._rests_until_s[space] = time.monotonic() + rest_after(took_s, REST_MAX_S)
         self._turn_ended.set()
-        self._turn_ended, self.errors = asyncio.Event(), errors
+        self._turn_ended = asyncio.Event()
+        for space in spaces:
+            self.errors.pop(space, None)
+        self.errors |= errors
         return max(self._host.interval_s, rest_after(time.monotonic() - began_s))

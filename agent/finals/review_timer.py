@@ -19,6 +19,7 @@ from typing import Protocol, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
+from agent.agenda import Schedule
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.finals.deadline import deadline_ms, left_out, waits_until_ms
@@ -81,21 +82,18 @@ class ReviewTimer:
 
     def __init__(self, host: Host, reviews: Reviews, wall_ms: Callable[[], int]) -> None:
         self._host, self._reviews, self._wall_ms = host, reviews, wall_ms
-        self._due: dict[bytes, DueWindow] = {}
-
-    def keep_only(self, spaces: Sequence[bytes]) -> None:
-        """Forget the windows that are no longer held."""
-        self._due = {space: self._due[space] for space in spaces if space in self._due}
+        self.due: dict[bytes, DueWindow] = {}
+        self.deadlines = Schedule[bytes]()  # of the held windows that are not due yet
 
     def unheard(self, space: bytes, shards: Sequence[Progress]) -> list[str]:
         """The agents that some shard has not heard from since a window's deadline."""
-        seen_ms = self._due[space].seen_ms if space in self._due else 0
+        seen_ms = self.due[space].seen_ms if space in self.due else 0
         return sorted({name for each in shards for name, ms in each.heard.items() if ms < seen_ms})
 
     def late(self) -> Iterator[tuple[bytes, DueWindow]]:
         """The windows that are still held an hour after they could have been released."""
         now_ms, tried_ms = self._host.confirmed_ms() or 0, self._wall_ms() - ATTEMPT_MS
-        for space, due in self._due.items():
+        for space, due in self.due.items():
             if due.expected_ms + LATE_MS <= now_ms and due.seen_ms <= tried_ms:
                 yield space, due
 
@@ -106,7 +104,7 @@ class ReviewTimer:
         if not final.is_held:
             return
         # `shards` is older than this moment, so a new deadline has to wait for the next call.
-        due = self._due.get(space)
+        due = self.due.get(space)
         self._note_deadline(space, final)
         await self._reviews.refresh(space, final, shards)
         if due is None:
@@ -122,9 +120,10 @@ class ReviewTimer:
     def _note_deadline(self, space: bytes, final: Final) -> None:
         now_ms, release_ms = self._host.confirmed_ms(), final.release_ms
         if now_ms is None or release_ms is None or now_ms < release_ms:
+            self.deadlines.put(space, release_ms)
             return
         new = DueWindow(self._wall_ms(), release_ms, final, Review(False, "unchecked"))
-        due = self._due.setdefault(space, new)
+        due = self.due.setdefault(space, new)
         due.seen_ms = min(due.seen_ms, new.seen_ms)
         if unreachable := self._host.unreachable():
             until_ms = waits_until_ms(final, space, self._host.state(), unreachable)

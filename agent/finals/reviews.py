@@ -136,9 +136,9 @@ class Reviews:
         self._checks: dict[bytes, _Check] = {}
         self.dry_runs = 0
 
-    def keep_only(self, spaces: Sequence[bytes]) -> None:
-        """Forget the windows that are no longer held."""
-        self._checks = {space: self._checks[space] for space in spaces if space in self._checks}
+    def forget(self, space: bytes) -> None:
+        """Forget a window that is no longer held."""
+        self._checks.pop(space, None)
 
     def committed(self, commit: Commit) -> None:
         """Note the changed bans. Their history counts too, because it shows the expired ones."""

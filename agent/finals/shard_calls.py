@@ -6,6 +6,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import msgspec
+
+from agent.agenda import Revision
 from agent.boards.finals.rows import Ranked
 from agent.finals.parts import Part
 from agent.finals.standings import Late
@@ -13,20 +16,6 @@ from agent.region.shard_client import ShardCall, Shards
 from agent.store.lists.list_file import StoredList
 
 PAGE_ROWS = 1_000
-
-
-class Survey(NamedTuple):
-    """What shard 0 tells the others at every interval.
-
-    collected: by series, the newest window that has expired in shard 0. A series that was removed
-        from its board is listed while it may have a held window.
-    pending: the windows that it is certifying.
-    lists: the current ones, of windows that have not expired.
-    """
-
-    collected: dict[bytes, str]
-    pending: list[bytes]
-    lists: list[StoredList]
 
 
 class LateCount(NamedTuple):
@@ -37,19 +26,32 @@ class LateCount(NamedTuple):
     writers: list[str]
 
 
-class Report(NamedTuple):
-    """A shard's response to a survey.
+class BoardReport(msgspec.Struct, array_like=True):
+    """A board in one shard. Shard 0 reports only `collected`, `pending` and `lists`.
 
+    collected: by series, the newest window that has expired. Shard 0 also lists a
+        series that was removed from its board while it may have a held window.
     windows: those with cells.
     acknowledged: by series, the newest window for which it has the entries of all agents.
-    collected: by series, the newest window that has expired.
     late: by window, if any member differs.
+    pending: the windows that are being certified.
+    lists: the current ones, of windows that have not expired.
     """
 
-    windows: list[bytes]
-    acknowledged: dict[bytes, str]
-    collected: dict[bytes, str]
-    late: dict[bytes, LateCount]
+    collected: dict[bytes, str] = {}
+    windows: list[bytes] = []
+    acknowledged: dict[bytes, str] = {}
+    late: dict[bytes, LateCount] = {}
+    pending: list[bytes] = []
+    lists: list[StoredList] = []
+
+
+class Report(NamedTuple):
+    """A shard's response to a survey: the next changed boards, and where to continue."""
+
+    revision: Revision
+    has_more: bool
+    boards: dict[str, BoardReport]
 
 
 class PartQuery(NamedTuple):
@@ -120,7 +122,8 @@ SHARD_MODERATED: ShardCall[tuple[bytes, bytes], Moderated]
 SHARD_MODERATED = ShardCall("final_moderated", tuple[bytes, bytes], Moderated)
 SHARD_PROGRESS: ShardCall[list[bytes], Progress]
 SHARD_PROGRESS = ShardCall("final_progress", list[bytes], Progress)
-SHARD_SURVEY: ShardCall[Survey, Report] = ShardCall("final_survey", Survey, Report)
+SHARD_SURVEY: ShardCall[Revision | None, Report]
+SHARD_SURVEY = ShardCall("final_boards", Revision | None, Report)
 SHARD_PARTS: ShardCall[list[PartQuery], list[Part]]
 SHARD_PARTS = ShardCall("final_parts", list[PartQuery], list[Part])
 SHARD_SORT: ShardCall[Sorting, Sorted | None] = ShardCall("final_sort", Sorting, Sorted | None)

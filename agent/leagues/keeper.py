@@ -24,19 +24,20 @@ are recorded only in memory, so a new process repeats them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from typing import NamedTuple, Protocol, TypeVar
 
-from agent.boards.catalog import Catalog
+from agent.agenda import Schedule
 from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.windows.series import Window
 from agent.crdt import tier
 from agent.crdt.cell import Key, Row
 from agent.crdt.slot import Kind
-from agent.crdt.space import MARKS_SPACE
+from agent.crdt.space import board_name
 from agent.errors import TallyringError, Unavailable
 from agent.finals.steps import gets_final, is_closed
 from agent.leagues.moves import Decision, Moves, MovesQuery
@@ -45,6 +46,7 @@ from agent.replica.final_marks import changed_since
 from agent.replica.leagues import ApplyMoves, MarkSeated, OpenSeating, SeatMembers
 from agent.replica.operation import Operation
 from agent.replica.state import State
+from agent.retention.changed_boards import ChangedBoards
 from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList
 from agent.store.reads import Snapshot
@@ -79,8 +81,8 @@ class Host(Protocol):
     def has_bridged(self) -> bool:
         """Whether all peers' rows have arrived during a split, in which no new shard catches up."""
 
-    def late_windows(self) -> Collection[bytes]:
-        """The certified windows that may have members without a seat."""
+    def is_late(self, space: bytes) -> bool:
+        """Whether a certified window may have members without a seat."""
 
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         """Run a function over a snapshot."""
@@ -118,7 +120,6 @@ class _Progress:
 
     applied: the progress keys of the lists that are fully applied.
     after: windows up to this one have expired, so their decisions are not requested.
-    upcoming: the current window, or the next if none is current.
     windows: the windows that have cells in this shard.
     changed: members whose tier or score an administrator has set since the last turn.
     searches: the last search of each window. To invalidate them, assign a new dict: a running
@@ -129,7 +130,6 @@ class _Progress:
     league: BoardLeague
     applied: set[Key] = field(default_factory=set)
     after: bytes = b""
-    upcoming: Window | None = None
     windows: set[bytes] = field(default_factory=set)
     changed: set[bytes] = field(default_factory=set)
     searches: dict[bytes, _Search] = field(default_factory=dict)
@@ -137,21 +137,21 @@ class _Progress:
 
 
 class Keeper:
-    """Call `committed` after each commit, and `turn` soon after it returns true.
+    """Call `committed` after each commit, and `turn` soon after `agenda` gets a board.
 
     While `has_leagues`, also call `turn` regularly. It returns at once if nothing is due.
     """
 
-    def __init__(self, host: Host, page_rows: int = PAGE_ROWS) -> None:
+    def __init__(self, host: Host, changes: ChangedBoards, page_rows: int = PAGE_ROWS) -> None:
         self._host, self._page_rows = host, page_rows
-        self._leagues: dict[tuple[bytes, str], _Progress] = {}
-        self._catalog: Catalog | None = None
+        self._leagues: dict[str, list[_Progress]] = {}  # by board
         self._seen = host.state()
         self._agents: set[str] = set()
-        self._late: set[bytes] = set()
-        self.is_due = True
-        self._is_waiting = False  # for something that no commit signals, so every turn checks it
-        self._find_leagues(self._seen.catalog)
+        self._is_reported = True
+        self.agenda = changes.agenda()
+        # A deadline of 0 is for a wait that no commit ends, so that every turn checks it.
+        self._deadlines = Schedule[str]()
+        self._find_leagues(board.name for board in self._seen.catalog)
 
     @property
     def has_leagues(self) -> bool:
@@ -162,7 +162,7 @@ class Keeper:
         """Whether all members of a late window have seats; None if it has no valid search."""
         searches = [
             progress.searches.get(space)
-            for progress in self._leagues.values()
+            for progress in self._leagues.get(board_name(space), ())
             if space in progress.windows
         ]
         if None in searches:
@@ -172,47 +172,46 @@ class Keeper:
             each.others or changed_since(state, space, each.lsn) for each in searches if each
         )
 
-    def _find_leagues(self, catalog: Catalog) -> None:
-        """Follow a new catalog. A league keeps its progress unless its own definition changed."""
-        known, self._leagues, self._catalog = self._leagues, {}, catalog
-        for league in (league for board in catalog for league in leagues_of(board)):
-            progress = known.get(key := (league.space, league.grouping.name))
-            if progress is None or progress.league[1:] != league[1:]:
-                progress = _Progress(league)
-            progress.league, self._leagues[key] = league, progress
+    def _find_leagues(self, boards: Iterable[str]) -> None:
+        """Follow changed boards. A league keeps its progress unless its own definition changed."""
+        for name in boards:
+            known, board = self._leagues.pop(name, []), self._seen.catalog.find(name)
+            for league in leagues_of(board) if board else ():
+                same = (each for each in known if each.league[1:] == league[1:])
+                progress = next(same, _Progress(league))
+                progress.league = league
+                self._leagues.setdefault(name, []).append(progress)
 
-    def committed(self, commit: Commit) -> bool:
-        """Invalidate the searches that a commit has outdated; return whether a turn is due."""
+    def _search_again(self) -> None:
+        for progress in chain(*self._leagues.values()):
+            progress.searches = {}
+        self.agenda.wake(self._leagues)
+
+    def committed(self, commit: Commit) -> None:
+        """Invalidate the searches that a commit has outdated, and wake their boards."""
         state, before, self._seen = commit.state, self._seen, commit.state
-        if state.catalog is not self._catalog:
-            self._find_leagues(state.catalog)
-            self.is_due = True
-        for progress in self._leagues.values():
-            if commit.repaired or (state.inc, state.caught_up) != (before.inc, before.caught_up):
-                progress.searches, self.is_due = {}, True
-            # Erasures delete cells, which changes or empties windows without any outcome.
-            self.is_due |= state.erased is not before.erased or any(
-                search.is_closed and changed_since(state, space, search.lsn)
-                for space, search in progress.searches.items()
-            )
-            league = progress.league
-            for outcome in commit.outcomes:
-                spaces = {each for each in outcome.spaces if each.startswith(league.prefix)}
-                if MARKS_SPACE in outcome.spaces or spaces - progress.windows:
-                    self.is_due = True
-                if spaces or league.space in outcome.spaces:
-                    self._note_changed(progress, spaces, outcome.rows)
-        return self.is_due and self.has_leagues
+        if state.catalog is not before.catalog:
+            self._find_leagues(state.catalog.changes_since(before.catalog))
+        if commit.repaired or (state.inc, state.caught_up) != (before.inc, before.caught_up):
+            self._search_again()
+        if state.touched_floor != before.touched_floor:
+            self.agenda.wake(self._leagues)
+        for outcome in commit.outcomes if self._leagues else ():
+            self.agenda.wake(sorted(self._leagues.keys() & map(board_name, outcome.late)))
+            for board in sorted(self._leagues.keys() & map(board_name, outcome.spaces)):
+                for progress in self._leagues[board]:
+                    self._note_changed(progress, outcome.rows)
 
-    def _note_changed(self, progress: _Progress, spaces: set[bytes], rows: Sequence[Row]) -> None:
+    def _note_changed(self, progress: _Progress, rows: Sequence[Row]) -> None:
         slot = progress.league.tier_slot
         progress.changed.update(
             row[1]
             for row in rows
             if (row[2] == slot and tier.is_assigned(row[4]) and row[0] == progress.league.space)
-            or (row[2][0] in _CORRECTIONS and row[0] in spaces)
+            or (row[2][0] in _CORRECTIONS and row[0].startswith(progress.league.prefix))
         )
-        self.is_due |= bool(progress.changed)
+        if progress.changed:
+            self.agenda.wake([progress.league.board.name])
         if len(progress.changed) > CHANGED_MAX:
             progress.changed, progress.searches = set(), {}
 
@@ -225,40 +224,37 @@ class Keeper:
         ):
             return
         agents = {*state.ring.names()} - {*self._host.unreachable()}
-        for progress in self._leagues.values():
-            if self._agents - agents:  # members left to an unreachable agent must be reassigned
-                progress.searches, self.is_due = {}, True
-            upcoming = progress.league.counted.series.upcoming(self._host.now_ms())
-            self.is_due |= upcoming != progress.upcoming
-            progress.upcoming = upcoming
-        late = {*self._host.late_windows()}
-        self.is_due |= not late <= self._late
-        self._agents, self._late = agents, late
-        if not self.is_due and not self._is_waiting:
-            return
-        self.is_due = self._is_waiting = False
-        errors = []
-        for progress in [*self._leagues.values()]:
-            try:
-                await self._advance(progress)
-            except TallyringError as error:  # such as a missing list; other leagues continue
-                progress.searches, self.is_due = {}, True
-                errors.append(error)
-        is_waiting, self._is_waiting = self._is_waiting, True  # retry if the report fails
-        await self._report_seated()
-        self._is_waiting = is_waiting
+        if self._agents - agents:  # members left to an unreachable agent must be reassigned
+            self._search_again()
+        self._agents, errors = agents, []
+        with self.agenda.taking() as boards:
+            for board in sorted({*boards, *self._deadlines.due(self._host.now_ms())}):
+                for progress in self._leagues.get(board, ()):
+                    self._is_reported = False
+                    try:
+                        await self._advance(progress)
+                    except TallyringError as error:  # such as a missing list; others continue
+                        progress.searches = {}
+                        self._deadlines.put(board, 0)
+                        errors.append(error)
+        if not self._is_reported:
+            await self._report_seated()
+            self._is_reported = True
         if errors:
             raise errors[0]
 
     async def _advance(self, progress: _Progress) -> None:
         """Run steps 1 to 3 for one league."""
         host, league = self._host, progress.league
+        if upcoming := league.counted.series.upcoming(host.now_ms()):
+            self._deadlines.put_if_earlier(league.board.name, upcoming.end_ms)
         collected = host.state().marks.collected(league.counted.marks)
         decisions = await host.decisions(league.prefix, progress.after)
         for decision in decisions:
             for source in (decision.current, *decision.replaced):
                 await self._apply(progress, decision, source)
-        self._is_waiting |= any(each.lacks_lists for each in decisions)
+        if any(each.lacks_lists for each in decisions):
+            self._deadlines.put(league.board.name, 0)
         progress.after = league.counted.prefix + collected.encode()
         progress.windows = {*await host.read(lambda snapshot: snapshot.spaces_of(league.prefix))}
         decided = {each.current.space: each for each in decisions}
@@ -267,7 +263,7 @@ class Keeper:
         progress.due = {space: decided.get(space) for space in windows}
         progress.searches = {at: each for at, each in progress.searches.items() if at in windows}
         uncertified = (window for space, window in windows.items() if space not in decided)
-        if (newest := next(uncertified, progress.upcoming)) is not None:
+        if (newest := next(uncertified, upcoming)) is not None:
             await host.submit(OpenSeating(league, newest.start_ms))
         for space, window in reversed(windows.items()):
             await self._seat(progress, window, () if space in decided else changed)
@@ -281,7 +277,7 @@ class Keeper:
             board_window, decision = state.catalog.window_of(space), decisions.get(space)
             if board_window is None or not gets_final(space, state):
                 continue
-            if decision is None or decision.is_revising or space in self._late:
+            if decision is None or decision.is_revising or self._host.is_late(space):
                 windows[space] = board_window.window
             if decision is None:
                 break
@@ -339,7 +335,8 @@ class Keeper:
             patience_s = PATIENCE_S * (1 + sorted(self._agents).index(state.agent))
             if host.steady_s() - last.ended_s >= patience_s:
                 await self._search(progress, window, {state.agent})
-        self._is_waiting |= closed and bool((now := progress.searches.get(space)) and now.others)
+        if closed and (search := progress.searches.get(space)) and search.others:
+            self._deadlines.put(league.board.name, 0)
 
     def _among(
         self, league: BoardLeague, window: Window, members: Sequence[bytes], snapshot: Snapshot
@@ -391,8 +388,8 @@ class Keeper:
         therefore waits for a further search that finds nobody.
         """
         seated = {
-            (space, name): search.lsn
-            for (_, name), progress in self._leagues.items()
+            (space, progress.league.grouping.name): search.lsn
+            for progress in chain(*self._leagues.values())
             for space, search in progress.searches.items()
             if search.is_closed and not search.others
             # A turn that has seen the revision has also applied all earlier windows' lists.

@@ -11,8 +11,8 @@ from typing import TypeVar
 from cachetools import TTLCache
 
 from agent.background_loop import BackgroundLoop, is_set_within
+from agent.crdt.space import board_name
 from agent.errors import Unavailable
-from agent.finals.shard_calls import Survey
 from agent.finals.supply import Need, Supply
 from agent.gossip.peers import Peers
 from agent.job import Job, run_job
@@ -29,9 +29,9 @@ from agent.pace import Pace
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State
+from agent.retention.changed_boards import ChangedBoards
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
-from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList
 from agent.store.reads import Snapshot
 
@@ -53,10 +53,10 @@ class Leagues:
 
     Args:
         async_store: of its own.
-        late: returns the certified windows whose live standings differ in this shard.
+        late: a live view of the certified windows whose standings differ in this shard.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         queue: CommitQueue,
         async_store: AsyncStore,
@@ -65,7 +65,9 @@ class Leagues:
         now_ms: Callable[[], int],
         peers: Peers,
         unreachable: Callable[[], Collection[str]],
-        late: Callable[[], Collection[bytes]],
+        *,
+        late: Collection[bytes],
+        changes: ChangedBoards,
     ) -> None:
         self._queue, self._async_store, self._shards, self._supply = (
             queue,
@@ -81,9 +83,9 @@ class Leagues:
         self._lists, self._pace = async_store.store.lists, Pace(REST_TIMES_MAX)
         self._lines: TTLCache[tuple[StoredList, str], DivisionLines]
         self._lines = TTLCache(CACHED_LISTS_MAX, CACHED_S)
-        self._surveyed: object = None
-        self._keeper = Keeper(self)
+        self._keeper = Keeper(self, changes)
         self._loop = BackgroundLoop("leagues", self._turn, retry_s=CHECK_S)
+        self._keeper.agenda.on_wake, self.committed = self._loop.wake, self._keeper.committed
 
     async def run(self) -> None:
         """Keep the leagues until cancelled."""
@@ -91,29 +93,14 @@ class Leagues:
             tasks.create_task(self._async_store.watch())
             tasks.create_task(self._loop.run())
 
-    def committed(self, commit: Commit) -> None:
-        """Wake the loop if a commit has made work for it."""
-        if self._keeper.committed(commit):
-            self._loop.wake()
-
-    def surveyed(self, survey: Survey) -> None:
-        """Wake the loop while shard 0 is certifying a window, and when it has finished.
-
-        The end of one version and the start of the next can give equal surveys.
-        """
-        now = survey.pending, survey.lists
-        if (survey.pending or self._surveyed != now) and self._keeper.has_leagues:
-            self._surveyed, self._keeper.is_due = now, True
-            self._loop.wake()
-
     async def has_seated(self, space: bytes) -> bool:
         """Wait briefly until a certified window's late members in this shard have their seats.
 
         Raises:
             Unavailable: they cannot be seated now, so a revision would wait too.
         """
-        self._previewed_s[space], self._keeper.is_due = time.monotonic(), True
-        self._loop.wake()
+        self._previewed_s[space] = time.monotonic()
+        self._keeper.agenda.wake([board_name(space)])
         if not await is_set_within(self._next_turn, SEATING_WAIT_S):
             return False
         if (has_seated := self._keeper.has_seated(space)) is None:
@@ -154,11 +141,11 @@ class Leagues:
         """See `Host`."""
         return self._peers.has_bridged()
 
-    def late_windows(self) -> Collection[bytes]:
+    def is_late(self, space: bytes) -> bool:
         """See `Host`. A comparison can lag, and ignores banned members, so previews count too."""
         since_s = time.monotonic() - PREVIEWED_S
-        self._previewed_s = {space: at for space, at in self._previewed_s.items() if at > since_s}
-        return {*self._late(), *self._previewed_s}
+        self._previewed_s = {each: at for each, at in self._previewed_s.items() if at > since_s}
+        return space in self._late or space in self._previewed_s
 
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:
         """See `Host`."""

@@ -71,7 +71,7 @@ def decisions_in(
 ) -> list[Decision]:
     """The certified windows of a series that follow the space `after`, oldest first."""
     decisions = []
-    for space in snapshot.marked([kind_in(snapshot.state.shard, Kind.CERTIFICATE)], prefix):
+    for space in snapshot.marked([kind_in(snapshot.state.shard, Kind.CERTIFICATE)], prefix, after):
         if space <= after:
             continue
         final = final_in(snapshot, space)

@@ -7,13 +7,13 @@ until then the meta hash records what the old set includes.
 
 from __future__ import annotations
 
+from agent.agenda import Schedule
 from agent.boards.catalog import BoardWindow
 from agent.crdt.fingerprint import is_value
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.projection.expected import Members
 from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
-from agent.projection.schedule import Schedule
 from agent.projection.window import Filling, MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
 from agent.store.snapshot import SqliteSnapshot

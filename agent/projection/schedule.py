@@ -8,13 +8,9 @@ its current windows must be removed.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from heapq import heappop, heappush
-from typing import Generic, TypeVar
 
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.windows.series import Series, Window
-
-Item = TypeVar("Item", str, tuple[str, str])
 
 # A window is created this long before it begins, so that no reader finds it missing.
 AHEAD_MS = 5_000
@@ -61,34 +57,3 @@ def next_update_ms(
         elif board_window.ends:
             times.append(board_window.closes_ms)
     return min((time for time in times if time > now_ms), default=None)
-
-
-class Schedule(Generic[Item]):
-    """Items with the time at which each is due, by the board's clock."""
-
-    def __init__(self) -> None:
-        self._due_ms: dict[Item, int] = {}
-        self._heap: list[tuple[int, Item]] = []
-
-    def put(self, item: Item, at_ms: int | None) -> None:
-        """Set when an item is due, replacing any previous time. None unschedules it."""
-        if at_ms is None:
-            self._due_ms.pop(item, None)
-        elif self._due_ms.get(item) != at_ms:
-            self._due_ms[item] = at_ms
-            heappush(self._heap, (at_ms, item))
-
-    def put_if_earlier(self, item: Item, at_ms: int | None) -> None:
-        """Make an item due at this time, unless it is due earlier."""
-        if at_ms is not None and at_ms < self._due_ms.get(item, at_ms + 1):
-            self.put(item, at_ms)
-
-    def due(self, now_ms: int, limit: int) -> list[Item]:
-        """Remove and return the items that are due, at most `limit`."""
-        items: list[Item] = []
-        while self._heap and self._heap[0][0] <= now_ms and len(items) < limit:
-            at_ms, item = heappop(self._heap)
-            if self._due_ms.get(item) == at_ms:
-                del self._due_ms[item]
-                items.append(item)
-        return items

@@ -11,6 +11,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 
+from agent.agenda import Schedule
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.boards.score_encoding import WEIGHTS_SUFFIX
@@ -23,7 +24,7 @@ from agent.projection.memory import Memory
 from agent.projection.policy import Policy
 from agent.projection.projected import Projected
 from agent.projection.rebuild_queue import RebuildQueue
-from agent.projection.schedule import AHEAD_MS, Schedule, next_update_ms, open_windows
+from agent.projection.schedule import AHEAD_MS, next_update_ms, open_windows
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Included, MaterialisedWindow, WindowId
 from agent.projection.window_index import window_index

@@ -13,6 +13,7 @@ import msgspec
 from agent.boards.finals.protocol import PASSING_KINDS
 from agent.boards.possible import ASIDE
 from agent.boards.rules.base import Buckets, EntryKey, ReadSet, Writer
+from agent.boards.windows.retention_marks import KINDS
 from agent.crdt import idempotency_record
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value, row_of
 from agent.crdt.idempotency_record import IdempotencyRecord
@@ -231,7 +232,7 @@ class WriteBatch(msgspec.Struct):
             self.grouped.setdefault((space, member, prefix), {})[slot] = row
             if slot[0] == Kind.COMPENSATION:  # these are also read by key
                 self.grouped.setdefault((space, member, slot[:-8]), {})[slot] = row
-        elif space in (MARKS_SPACE, BANS_SPACE, ERASED_SPACE):
+        elif space in (BANS_SPACE, ERASED_SPACE) or (space == MARKS_SPACE and slot[0] in KINDS):
             self.writable_state(space).note(row)  # later operations in the batch must see it
         elif slot[0] == ASIDE:
             self.state = self.state.with_quarantined(row)

@@ -1,33 +1,37 @@
 """Garbage collection: closes windows, deletes their cells and erased names, lifts expired bans.
 
-due.py decides what expires, and eraser.py has the stages of an erasure. The loop is woken by a
-timer, and by commits that change marks, bans, erasures or the ring. It submits operations to the
-commit queue like a client. If one is refused (a full disk, a busy writer), the next turn tries
-again. An agent that was removed from the ring does nothing.
+due.py decides what expires, expiry.py which boards to check, and eraser.py has the stages of an
+erasure. The loop is woken by a timer, and by changes of boards, bans, erasures or the ring. It
+submits operations to the commit queue like a client. If one is refused (a full disk, a busy
+writer), a later turn tries again. An agent that was removed from the ring does nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 import structlog
 
+from agent.agenda import Rotation
 from agent.background_loop import BackgroundLoop
+from agent.boards.due_marks import DueMark
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.crdt.space import BANS_SPACE
 from agent.errors import Conflict, TallyringError, TooLarge
 from agent.pace import Pace, ScanTimer
-from agent.replica.collection import DeleteCells, SetRetentionMarks
+from agent.replica.collection import DeleteCells
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
+from agent.retention.changed_boards import ChangedBoards
 from agent.retention.cutoff import Cutoff
-from agent.retention.due import DueWork, SharedExpiry, find_due, removal
+from agent.retention.due import SharedExpiry, is_whole, lift_operations, mark_operations, removal
 from agent.retention.eraser import Eraser
+from agent.retention.expiry import Expiry
 from agent.retention.heard_time import HeardTime
 from agent.retention.rewrite_schedule import Schedule
 from agent.retention.vacuum import Vacuum
@@ -35,11 +39,12 @@ from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
 from agent.store.reads import Snapshot
-from agent.store.repeated_read import RepeatedRead
 
 logger = structlog.get_logger()
 
 REST_MIN_S = 0.02  # between two chunks
+BOARDS_AT_ONCE = 100
+PASS_S = 3.0  # between two boards of the pass over all boards
 
 
 @dataclass(slots=True)
@@ -89,7 +94,7 @@ class Collector:
         wall_ms: the clock by which agents report how far they have replicated.
         cutoff, needs_names: see `Eraser`.
         schedule: when a large database is rewritten.
-        shared_expiry: returns what the other shards let expire; None without shards.
+        shared_expiry: see `Expiry`. Its result for every board depends on `is_converted`.
         replacing_bans: returns what to commit before the bans of erased members are deleted.
     """
 
@@ -106,7 +111,9 @@ class Collector:
         cutoff: Cutoff,
         needs_names: Callable[[bytes], bool],
         schedule: Schedule,
-        shared_expiry: Callable[[], SharedExpiry | None],
+        changes: ChangedBoards,
+        shared_expiry: Callable[[str], SharedExpiry | None],
+        is_converted: Callable[[], bool] = lambda: True,
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
         replacing_bans: Callable[[set[bytes], Snapshot], Sequence[Operation]] = lambda *_: (),
     ) -> None:
@@ -114,13 +121,15 @@ class Collector:
         self._async_store = async_store
         self._confirmed_ms = confirmed_ms
         self._heard, self._wall_ms = HeardTime(), wall_ms
-        self._shared_expiry, self._awaited_seeds = shared_expiry, awaited_seeds
+        self._is_converted, self._awaited_seeds = is_converted, awaited_seeds
         self._replacing_bans = replacing_bans
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
-        self._inputs = Watch(queue.state, lambda its: (its.marks, its.bans, its.erased, its.ring))
+        self._inputs = Watch(queue.state, lambda its: (its.bans, its.erased, its.ring))
         self._looks = ScanTimer(interval_s)
-        self._due_work, self._due_work_read = DueWork(), RepeatedRead[DueWork](async_store)
-        self._collecting: Sequence[bytes] = ()
+        self._changes, self._expiry = changes, Expiry(changes, shared_expiry, async_store.read_each)
+        self._expiry.agenda.on_wake, self._is_looking = self._loop.wake, False
+        self._pass = Rotation[str](lambda: changes.log.counters)
+        self._pass_timer = ScanTimer(PASS_S)
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         vacuum = Vacuum(queue, async_store, missing_bytes, schedule)
         self.eraser = Eraser(
@@ -132,6 +141,7 @@ class Collector:
     def committed(self, commit: Commit) -> None:
         """Wake the loop if a commit changed something for it. Called after each commit."""
         self._damaged.update(commit.damaged)
+        self._expiry.committed(commit)
         if self._inputs.has_changed(commit.state):
             self._looks.is_requested = True
             self._loop.wake()
@@ -139,8 +149,8 @@ class Collector:
     def status(self) -> CollectorStatus:
         """What is left to do, as of the last turn."""
         return CollectorStatus(
-            len(self._collecting),
-            self._due_work.held,
+            len(self._expiry.collecting),
+            self._expiry.held,
             self.eraser.purging(),
             self.eraser.unconfirmed,
             self._loop.error or self.eraser.vacuum.error,
@@ -148,7 +158,8 @@ class Collector:
 
     def dropping(self) -> bool:
         """Whether cells of collected spaces or of erased names may still be here."""
-        return self._looks.is_requested or bool(self._collecting) or self.eraser.has_cells()
+        is_unknown = self._is_looking or self._expiry.agenda
+        return bool(is_unknown or self._expiry.collecting) or self.eraser.has_cells()
 
     async def run(self) -> None:
         """Collect garbage for ever; StoreError if the file itself can't be read any more."""
@@ -172,49 +183,72 @@ class Collector:
             with self._looks.scanning():
                 return False
         self._rest_s = REST_MIN_S
-        if not self._looks.due_in_s():
-            await self._set_marks(state)
+        if is_tick := not self._looks.due_in_s():
+            await self._lift_bans(state)
             await self.eraser.advance()
+        await self._set_marks(self._queue.state, is_tick=is_tick)
         collected = await self.eraser.vacuum.unless_running(self._collect)  # it needs the tables
         purge_rest_s = await self.eraser.purge()
         self._rest_s = max(self._rest_s, purge_rest_s or 0.0)
         self.counts.confirmed = self.eraser.confirmed
         self.counts.forgotten = self.eraser.forgotten
-        return bool(collected) or purge_rest_s is not None
+        return bool(collected or self._expiry.agenda) or purge_rest_s is not None
 
-    async def _set_marks(self, state: State) -> None:
-        """Set the marks that are due, lift expired bans, and find the collected spaces."""
-        now_ms, heard_ms = self._confirmed_ms(), 0
-        if not self._queue.is_revising:
-            heard_ms = self._heard.at(state, self._wall_ms(), now_ms or 0)
+    async def _lift_bans(self, state: State) -> None:
+        """Lift the expired bans, and forget the corrupt cells that have been repaired."""
         with self._looks.scanning():
-            self._due_work = due = await self._due_work_read.run(
-                find_due,
-                state.updated(times={}),  # they change with every exchange
-                now_ms,
-                heard_ms,
-                damaged=frozenset(self._damaged),
-                shared=self._shared_expiry(),
-                awaits_seeds=bool(self._awaited_seeds()),
-            )
-        self._damaged -= due.mended
-        self._collecting = due.collected
-        for operation in due.operations:
-            answer = await self._queue.submit(operation)
-            if isinstance(operation, SetRetentionMarks):
-                self.counts.marks += len(operation.marks)
-                for mark in operation.marks:
-                    place = window_fields(mark.series) | {"window": mark.window.id}
-                    logger.debug("retention_mark_set", **place, kind=mark.kind.name.lower())
-            elif answer.changed:
+            operations = lift_operations(state, self._confirmed_ms())
+            if damaged := [*self._damaged]:
+                self._damaged -= await self._async_store.read(
+                    lambda snapshot: {key for key in damaged if is_whole(snapshot, key)}
+                )
+        for operation in operations:
+            if (await self._queue.submit(operation)).changed:
                 self.counts.lifted += len(operation.bans)
                 logger.debug("expired_bans_lifted", bans=len(operation.bans))
 
+    async def _set_marks(self, state: State, *, is_tick: bool = True) -> None:
+        """Set the due marks of the next boards on the agenda, and find their collected spaces."""
+        expiry, now_ms, heard_ms = self._expiry, self._confirmed_ms(), 0
+        if not self._queue.is_revising:
+            heard_ms = self._heard.at(state, self._wall_ms(), now_ms or 0)
+        expiry.note_conditions(awaits_seeds := bool(self._awaited_seeds()), self._is_converted())
+        if is_tick:
+            expiry.tick(now_ms, heard_ms)
+        look = partial(
+            expiry.look, state=state, now_ms=now_ms, heard_ms=heard_ms, awaits_seeds=awaits_seeds
+        )
+        if not expiry.agenda:
+            if is_tick and not self._pass_timer.due_in_s():
+                await self._continue_pass(look)
+            return
+        self._is_looking = True
+        with expiry.agenda.taking(BOARDS_AT_ONCE) as boards:
+            marks = await look(boards)
+        self._is_looking = False
+        for operation in mark_operations(marks):
+            await self._queue.submit(operation)
+            self.counts.marks += len(operation.marks)
+            for mark in operation.marks:
+                place = window_fields(mark.series) | {"window": mark.window.id}
+                logger.debug("retention_mark_set", **place, kind=mark.kind.name.lower())
+
+    async def _continue_pass(self, look: Callable[[list[str]], Awaitable[list[DueMark]]]) -> None:
+        """Wake all loops for one unchanged board, so that a missed wake-up only delays work."""
+        boards, known = self._pass.next(1), len(self._expiry.collecting)
+        before = self._queue.state.lsn, self._queue.cells
+        with self._pass_timer.scanning():
+            has_work = await look(boards) or len(self._expiry.collecting) > known
+        view = self._async_store.store.current_view()
+        if has_work and (view.state.lsn, view.cells) == before and not self._expiry.agenda:
+            logger.warning("wake_up_missed", board=boards[0])
+        self._changes.add(boards)
+
     async def _collect(self) -> bool:
         """Drop the next collected spaces; returns whether there are more."""
-        if not self._collecting:
+        if not (collected := [*self._expiry.collecting]):
             return False
-        deletions, drop = await self._async_store.read(partial(removal, collected=self._collecting))
+        deletions, drop = await self._async_store.read(partial(removal, collected=collected))
         for deletion in deletions:
             await self._drop(deletion.keys)
         spaces = drop.spaces
@@ -224,8 +258,8 @@ class Collector:
         self.counts.dropped += (await self._queue.submit(drop)).changed
         for space, cells in zip(spaces, sizes, strict=True):
             logger.debug("cells_deleted", cells=cells, **window_fields(space))
-        self._collecting = [space for space in self._collecting if space not in spaces]
-        return bool(self._collecting)
+        self._expiry.dropped(spaces)
+        return bool(self._expiry.collecting)
 
     async def _drop(self, cells: Iterable[Key]) -> bool:
         """Delete cells that are not damaged; returns whether anything changed."""

@@ -11,13 +11,13 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.due_marks import DueMark, Holds, due_marks
+from agent.boards.due_marks import DueMark, Holds, due_marks, next_due_ms
 from agent.boards.finals.protocol import PASSING_KINDS, Final, certifiable, shared_series
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.cell import Key
 from agent.crdt.fingerprint import Stored, is_intact
 from agent.crdt.slot import Kind
-from agent.crdt.space import MARKS_SPACE, shape_prefix
+from agent.crdt.space import MARKS_SPACE, board_prefix
 from agent.replica.collection import DeleteCells, DropSpaces, SetRetentionMarks
 from agent.replica.features import ONE_LIST
 from agent.replica.moderation import LiftExpiredBans
@@ -31,12 +31,12 @@ BATCH_MAX = 200  # marks, lifted bans or spaces in one transaction
 
 
 class SharedExpiry(NamedTuple):
-    """What the other shards allow for the series of `shared_series`; see agent/finals/expiry.py.
+    """What the other shards allow for the series of `shared_series`; see agent/finals/surveys.py.
 
     limits: by series, the newest window that may expire. Nothing of a missing series may.
     windows: those without cells here whose final standings also count. Only in shard 0.
     expired: by series, the newest window that can no longer be certified. Only in shard 0.
-    known_ms: when shard 0 sent `limits`; 0 until it has, and None in shard 0. They omit a series
+    known_ms: when `limits` were requested; 0 until then, and None in shard 0. They omit a series
         that was defined later, so only what was due for deletion by then may be deleted.
     """
 
@@ -47,17 +47,20 @@ class SharedExpiry(NamedTuple):
 
 
 class DueWork(NamedTuple):
-    """What is due, and the state of collection; see CollectorStatus.
+    """What is due, and when that can next change without a commit.
 
-    operations: to be committed in this order.
     collected: the collected spaces of which cells or passing marks are still here.
-    mended: cells that were corrupt, and have been repaired.
+    unmarked: the collected windows of `marked` whose passing marks are gone.
+    held: by agent, the number of closed spaces that wait for it.
+    next_ms, next_heard_ms: values of `now_ms` and `heard_ms`; None for never.
     """
 
-    operations: Sequence[SetRetentionMarks | LiftExpiredBans] = ()
-    collected: Sequence[bytes] = ()
-    held: Mapping[str, int] = {}
-    mended: frozenset[Key] = frozenset()
+    marks: Sequence[DueMark]
+    collected: Sequence[bytes]
+    unmarked: Collection[bytes]
+    held: Counter[str]
+    next_ms: int | None
+    next_heard_ms: int | None
 
 
 def find_due(
@@ -66,45 +69,55 @@ def find_due(
     now_ms: int | None,
     heard_ms: int,
     *,
-    damaged: Iterable[Key] = (),
+    board: str = "",
+    marked: Iterable[bytes] = (),
     shared: SharedExpiry | None = None,
     awaits_seeds: bool = False,
 ) -> DueWork:
-    """Compare spaces with marks. An agent that has not caught up sets no marks.
+    """Compare the spaces of one board, or of all, with their marks.
+
+    An agent that has not caught up sets no marks.
 
     Args:
         state: no newer than the snapshot, which thus has every write that its vector acknowledges.
         now_ms: None while the time is not confirmed, because none of this can be undone.
         heard_ms: up to when this agent has all agents' writes (heard_time.py).
+        marked: the windows that may have passing marks.
     """
     marks, agents = state.marks, state.ring.names()
-    groups = [*marks.grouped(snapshot.spaces())]
+    groups = [*marks.grouped(snapshot.spaces_of(board_prefix(board)))]
     spaces = [group[0] for group in groups]
-    due: list[DueMark] = []
+    due, expiries = list[DueMark](), list[int]()
+    next_ms = 1 if now_ms is None else None  # any confirmed time
+
+    def waiting(series: bytes, upto: str) -> str:
+        """The oldest window of a series, up to `upto`, whose cells its final may still need."""
+        for board_window in _certifiable(spaces, state, shared or SharedExpiry({}), series, upto):
+            final = final_in(snapshot, board_window.space)
+            if (at_ms := _expires_ms(board_window, final, state)) is None or at_ms > heard_ms:
+                expiries.extend(() if at_ms is None else [at_ms])
+                return board_window.window.id
+        return ""
+
     if now_ms is not None and state.caught_up and state.agent in agents:
         # Shard 0 needs every shard's marks for these, even if it has no cells.
-        series = set() if shared is None else shared_series(state.catalog)
-        due = due_marks(
-            [*spaces, *sorted(series)],
-            state.catalog,
-            marks,
-            state.agent,
-            agents,
-            state.vv,
-            now_ms,
-            Holds(
-                partial(_waiting, snapshot, spaces, state, heard_ms, shared or SharedExpiry({})),
-                {} if shared is None else {each: shared.limits.get(each, "") for each in series},
-                partial(_may_be_held, snapshot, shared),
-                None if shared is None else shared.known_ms,
-            ),
+        series = set() if shared is None else shared_series(state.catalog, board)
+        holds = Holds(
+            waiting,
+            {} if shared is None else {each: shared.limits.get(each, "") for each in series},
+            partial(_may_be_held, snapshot, shared),
+            None if shared is None else shared.known_ms,
         )
+        named = [*spaces, *sorted(series)]
+        due = due_marks(named, state.catalog, marks, state.agent, agents, state.vv, now_ms, holds)
+        next_ms = next_due_ms(named, state.catalog, now_ms, holds.known_ms)
         # An unknown agent may have entries, and an older one would expire its shard on its own.
         if awaits_seeds or state.ring.agents_lacking(ONE_LIST):
             due = [mark for mark in due if mark.kind != Kind.ACK or mark.series not in series]
     # Of a window whose members were all erased, nothing but such marks may be left here.
-    collected = set(filter(marks.collects, snapshot.marked(PASSING_KINDS)))
-    held: Counter[str] = Counter()
+    expired = set(filter(marks.collects, marked))
+    collected = {space for space in expired if _passing_marks(snapshot, space)}
+    unmarked, held = expired - collected, Counter[str]()
     for group in groups:
         place = series_window_of(group[0])
         if place is None:
@@ -112,24 +125,31 @@ def find_due(
         if marks.collects(group[0]):
             collected.update(filter(marks.collects, group))
         elif marks.closed_by(state.agent, place.series, place.window):
-            held.update(dict.fromkeys(marks.behind(place.series, place.window, agents), len(group)))
-    mended = frozenset(key for key in damaged if _is_whole(snapshot, key))
-    lifts = map(LiftExpiredBans, _batches(state.bans.over(now_ms or 0)))
-    return DueWork(
-        [*map(SetRetentionMarks, _batches(due)), *lifts], sorted(collected), held, mended
-    )
+            for name in marks.behind(place.series, place.window, agents):
+                held[name] += len(group)
+    return DueWork(due, sorted(collected), unmarked, held, next_ms, min(expiries, default=None))
+
+
+def mark_operations(marks: Sequence[DueMark]) -> list[SetRetentionMarks]:
+    """The operations that set some marks, to be committed in this order."""
+    return [*map(SetRetentionMarks, _batches(marks))]
+
+
+def lift_operations(state: State, now_ms: int | None) -> list[LiftExpiredBans]:
+    """The operations that lift the next expired bans."""
+    return [*map(LiftExpiredBans, _batches(state.bans.over(now_ms or 0)))]
 
 
 def removal(snapshot: Snapshot, collected: Sequence[bytes]) -> tuple[list[DeleteCells], DropSpaces]:
     """The operations that delete the first collected spaces: passing marks first, then cells."""
     spaces = tuple(collected[:BATCH_MAX])
-    marks = [
-        (MARKS_SPACE, space, slot)
-        for space in spaces
-        for slot, _ in snapshot.slots_of(MARKS_SPACE, space)
-        if slot[0] in PASSING_KINDS
-    ]
+    marks = [key for space in spaces for key in _passing_marks(snapshot, space)]
     return [*map(DeleteCells, _batches(marks))], DropSpaces(spaces)
+
+
+def _passing_marks(snapshot: Snapshot, space: bytes) -> list[Key]:
+    slots = snapshot.slots_of(MARKS_SPACE, space)
+    return [(MARKS_SPACE, space, slot) for slot, _ in slots if slot[0] in PASSING_KINDS]
 
 
 def _batches(items: Sequence[Item]) -> Iterator[tuple[Item, ...]]:
@@ -145,43 +165,31 @@ def _may_be_held(snapshot: Snapshot, shared: SharedExpiry | None, series: bytes)
     """Whether a removed series may have a held window, whose cells show the moderators' acts."""
     if snapshot.state.shard and shared is not None:
         return series in shared.limits
-    return series in series_of_all(held_in(snapshot))
+    return series in series_of_all(held_in(snapshot, series))
 
 
-def _waiting(
-    snapshot: Snapshot,
-    spaces: Sequence[bytes],
-    state: State,
-    heard_ms: int,
-    shared: SharedExpiry,
-    series: bytes,
-    upto: str,
-) -> str:
-    """The oldest window of a series, up to `upto`, whose cells its final may still need."""
+def _certifiable(
+    spaces: Sequence[bytes], state: State, shared: SharedExpiry, series: bytes, upto: str
+) -> Iterator[BoardWindow]:
+    """The uncollected windows of a series up to `upto` that get final standings, oldest first."""
     if state.shard:
-        return ""  # shard 0 has decided
+        return  # shard 0 has decided
     collected = max(state.marks.collected(series), shared.expired.get(series, ""))
-    shape, waiting = shape_prefix(series), []
-    for space in (*spaces, *shared.windows):
-        if not space.startswith(shape):
-            continue
-        place, board_window = series_window_of(space), state.catalog.window_of(space)
-        if (
-            place is None
-            or board_window is None
-            or place.series != series
-            or not certifiable(board_window)
-        ):
-            continue
-        if not collected < place.window <= upto:
-            continue
-        if not has_expired(board_window, final_in(snapshot, space), state, heard_ms):
-            waiting.append(place.window)
-    return min(waiting, default="")
+    for space in sorted({*spaces, *shared.windows}):
+        place = series_window_of(space)
+        if place and place.series == series and collected < place.window <= upto:
+            board_window = state.catalog.window_of(space)
+            if board_window and certifiable(board_window):
+                yield board_window
 
 
 def has_expired(board_window: BoardWindow, final: Final, state: State, now_ms: int) -> bool:
-    """Whether all agents have certified a window, and it can no longer be revised.
+    """Whether all agents have certified a window, and it can no longer be revised."""
+    return (at_ms := _expires_ms(board_window, final, state)) is not None and at_ms <= now_ms
+
+
+def _expires_ms(board_window: BoardWindow, final: Final, state: State) -> int | None:
+    """When a certified window expires; None while it waits for an agent or a review.
 
     `keep` starts again when an excluded agent returns, so that a revision can include its entries.
     A held window does not expire, and `keep` also starts again if it is released overdue.
@@ -190,11 +198,11 @@ def has_expired(board_window: BoardWindow, final: Final, state: State, now_ms: i
     """
     keep_ms = board_window.counted.series.keep_ms
     if keep_ms is None or awaits_return(final, state) or not final.certified_by(state.ring.names()):
-        return False
+        return None
     ends_ms = max(board_window.closes_ms, final.returned_ms) + keep_ms
     if (released_ms := max([final.released_ms or 0, *final.approvals.values()])) >= ends_ms:
         ends_ms = released_ms + keep_ms
-    return not final.is_held and ends_ms <= now_ms
+    return None if final.is_held else ends_ms
 
 
 def awaits_return(final: Final, state: State) -> bool:
@@ -202,7 +210,7 @@ def awaits_return(final: Final, state: State) -> bool:
     return state.shard is not None and bool(final.excluded) and final.version not in final.returns
 
 
-def _is_whole(snapshot: Snapshot, key: Key) -> bool:
+def is_whole(snapshot: Snapshot, key: Key) -> bool:
     """Whether a damaged cell was repaired or deleted."""
     stored = snapshot.cell(key)
     return stored is None or is_intact(Stored(*stored, 0))

@@ -114,7 +114,7 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
     if generation != known.generation:
         return await _list_earlier(services, request, generation)
     board = state.catalog.board(request.board)
-    elsewhere = services.certifier.windows_elsewhere()
+    elsewhere = services.certifier.windows_elsewhere(board.name)
     held, certified = await services.async_store.read(
         lambda snapshot: (
             _ids(board, partial(_spaces_of, snapshot, elsewhere)),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError
+from agent.job import Job
 from agent.replica.exchange import LogSnapshot
 from agent.store.brief_reader import BriefReader
 from agent.store.schema import describe_error, is_corruption, open_reader
@@ -68,6 +69,21 @@ class AsyncStore:
                 )
         except sqlite3.Error as error:
             raise self.error_of(error) from error
+
+    async def read_each(
+        self, boards: Sequence[str], function: Callable[[SqliteSnapshot, str], Result]
+    ) -> dict[str, Result]:
+        """As `read`, for each of some boards in one snapshot, with rests for requests."""
+
+        def read(snapshot: SqliteSnapshot) -> dict[str, Result]:
+            results = {}
+            for board in boards:
+                results[board] = function(snapshot, board)
+                job.rest()
+            return results
+
+        with Job() as job:
+            return await self.read(read) if boards else {}
 
     async def read_log(self, function: Callable[[LogSnapshot], Result]) -> Result:
         """As `read`, but on the event loop if `function` needs only the newest log entries.

@@ -43,6 +43,7 @@ class Commit(msgspec.Struct):
     damaged: cells that were found to be corrupt.
     replaced: why this batch started a new incarnation; None if it did not.
     repaired: whether corrupt cells were replaced or deleted; no outcome shows that.
+    emptied: the spaces in which cells were deleted. A deletion alone has no outcome either.
     """
 
     state: State
@@ -56,6 +57,7 @@ class Commit(msgspec.Struct):
     damaged: list[Key] = []
     replaced: Retirement | None = None
     repaired: bool = False
+    emptied: frozenset[bytes] = frozenset()
 
 
 class Committer:
@@ -172,6 +174,7 @@ class Committer:
             case DropSpaces(spaces):
                 cells = self._store.drop_spaces([*filter(self.state.marks.collects, spaces)])
                 self.state = self.state.updated(records=self._store.state().records)
+                commit.emptied |= {*spaces} if cells else set()
                 return [Merged(True, cells)]
             case CountedWrite() as counted if not self._is_still_valid(counted):
                 operations = [counted.write]
@@ -182,6 +185,8 @@ class Committer:
         commit.rows += outcome.state.lsn - lsn
         if outcome.state.lsn > lsn:
             commit.outcomes.append(outcome)
+        if outcome.deleted:
+            commit.emptied |= {row.space for row in outcome.deleted}
         commit.alarms.add(outcome.alarms)
         return answers
 

@@ -30,10 +30,10 @@ from agent.replica.exchange import NO_BOOT, Boot
 from agent.store.cell_writer import CellWriter
 from agent.store.journal import Changes, Numbers, Segment, opened, segments
 from agent.store.lock import file_ids
-from agent.store.lookup import above
 from agent.store.memtable import Memtable
 from agent.store.runs import drop, sweep
 from agent.store.schema import force_sync, open_flusher, open_reader
+from agent.store.tables import Tables
 from agent.store.writeback import SyncFailed, synced_gradually
 
 # Each flush deletes this many rows of dropped runs, and four more for each cell that it adds. A
@@ -136,30 +136,15 @@ def write(db: sqlite3.Connection, merged: Merged, numbers: Numbers) -> None:
         else:
             db.execute("REPLACE INTO cursors VALUES (?, ?, ?)", (log, *reading))
     # Mark the final standings whose windows have changed, or whose members were unbanned.
-    late = [(space,) for memtable in merged.memtables for space in memtable.late]
-    db.executemany("UPDATE finals SET late = 1 WHERE space = ?", late)
-    _note_lifted(db, merged.lifted)
+    late = [space for memtable in merged.memtables for space in memtable.late]
+    for member, scope in merged.lifted:
+        late += Tables(db).spaces_with(member, board_prefix(board_in(scope)))
+    db.executemany("UPDATE finals SET late = 1 WHERE space = ?", zip(late, strict=True))
     db.execute(
         "UPDATE state SET inc = ?, log = ?, seq = ?, lsn = ?, hlc = ?, burnt = ?,"
         " complete = ?, facts = ?, cells = ?, commits = ?",
         (*astuple(numbers), merged.number),
     )
-
-
-def _note_lifted(db: sqlite3.Connection, lifted: Iterable[tuple[bytes, str]]) -> None:
-    """Mark final standings as late if their window has a member whose ban was lifted.
-
-    Args:
-        lifted: (member, scope) pairs. Every window of the scope's board is checked.
-    """
-    for member, scope in lifted:
-        prefix = board_prefix(board_in(scope))
-        db.execute(
-            "UPDATE finals SET late = 1 WHERE space >= ? AND space < ? AND EXISTS (SELECT 1"
-            " FROM cells AS c JOIN spaces AS s ON s.id = c.space"
-            " WHERE s.space = finals.space AND c.member = ?)",
-            (prefix, above(prefix), member),
-        )
 
 
 def replay(db: sqlite3.Connection, journal: Sequence[Segment]) -> str:

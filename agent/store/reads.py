@@ -32,8 +32,8 @@ class Snapshot(LogSnapshot, Protocol):
     def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
         """Each (space, member) that has a cell, among all spaces with a prefix, even own ones."""
 
-    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
-        """The spaces with a prefix that have marks of some kinds, in the order of their bytes."""
+    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"", first: bytes = b"") -> list[bytes]:
+        """The spaces with a prefix and marks of some kinds, in order, from `first` on."""
 
     def space_after(self, space: bytes) -> bytes | None:
         """The next space in the order of their bytes."""

@@ -7,8 +7,10 @@ takes precedence. Code that reads only a file, such as a backup, needs only tabl
 from __future__ import annotations
 
 import sqlite3
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Any
@@ -204,10 +206,17 @@ class SqliteSnapshot(Tables):
     def spaces_of(self, prefix: bytes) -> list[bytes]:
         """The spaces that begin with `prefix`, in the order of their bytes."""
         stored = {*super().spaces_of(prefix)}
-        changed = {space for space in self._view.spaces() if space.startswith(prefix)}
+        unflushed, emptied = self._unflushed_spaces
+        changed = {
+            *unflushed[bisect_left(unflushed, prefix) : bisect_left(unflushed, above(prefix))]
+        }
         # These spaces may be empty: their cells may all be deleted, or newer than this snapshot.
-        unsure = (changed - stored) | (stored & self._view.emptied())
+        unsure = (changed - stored) | (stored & emptied)
         return sorted(stored - unsure | {space for space in unsure if self._has_cells(space)})
+
+    @cached_property
+    def _unflushed_spaces(self) -> tuple[list[bytes], set[bytes]]:
+        return sorted(self._view.spaces()), self._view.emptied()
 
     def _has_cells(self, space: bytes) -> bool:
         return self._view.has_cell(space) or any(self._cells(space, (b"", b"")))
@@ -228,10 +237,10 @@ class SqliteSnapshot(Tables):
         versions = (self._view.cell((*key, slot)) for slot in self._view.slots(*key))
         return any(each and each.lsn > 0 for each in versions) or any(self._cells_of(*key))
 
-    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
-        """The spaces with a prefix and marks of some kinds, in order of bytes."""
+    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"", first: bytes = b"") -> list[bytes]:
+        """The spaces with a prefix and marks of some kinds, in order, from `first` on."""
         kind_set = frozenset(kinds)
-        cells = self._cells(MARKS_SPACE, (prefix, b""), (above(prefix), b""))
+        cells = self._cells(MARKS_SPACE, (max(prefix, first), b""), (above(prefix), b""))
         return list(dict.fromkeys(cell[0] for cell in cells if cell[1][0] in kind_set))
 
     def space_after(self, space: bytes) -> bytes | None:

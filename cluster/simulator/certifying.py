@@ -27,6 +27,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import structlog
 
+from agent.agenda import Revision
 from agent.boards.bans import Ban
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import KEY_BYTES
@@ -35,17 +36,16 @@ from agent.boards.finals.protocol import APPROVED, Final
 from agent.boards.finals.rows import FinalRow, Ranked
 from agent.crdt.slot import Kind
 from agent.errors import TallyringError, Unavailable
-from agent.finals.certifier import Certifier, closed_in
-from agent.finals.changes import FinalChanges, Revision
+from agent.finals.certifier import Certifier
+from agent.finals.changes import FinalChanges
 from agent.finals.drafting import draft_of, merged_list
 from agent.finals.expired_bans import expired_bans_in
-from agent.finals.expiry import report_in
 from agent.finals.parts import Part, basis_of, part_of
 from agent.finals.progress import Progresses
 from agent.finals.removed import changes_prizes
 from agent.finals.review_timer import ReviewTimer
 from agent.finals.reviews import Reviews, progress_of
-from agent.finals.shard_calls import LateCount, Moderated, PartQuery, Report, Survey
+from agent.finals.shard_calls import BoardReport, LateCount, Moderated, PartQuery, Report
 from agent.finals.standings import Ordered, Summed, summed
 from agent.finals.steps import Copied, CopyStandings, PendingWindow
 from agent.finals.supply import Need
@@ -54,13 +54,16 @@ from agent.replica.final_marks import AddMarks, MarkUnchanged, OverrideFinal, Se
 from agent.replica.moderation import ContinueBans
 from agent.replica.operation import Operation
 from agent.replica.state import State
+from agent.retention.changed_boards import ChangedBoards
 from agent.retention.cutoff import GRID_MAX_S, Cutoff
+from agent.retention.expiry import Expiry
 from agent.store.committer import Commit
 from agent.store.lists.list_file import ListReader, StoredList, chunk_count, rows_in, unpaced
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 from cluster.simulator import lists
 from cluster.simulator.disk import Disk
+from cluster.simulator.full_scan import certifier_problems
 
 Result = TypeVar("Result")
 Task: TypeAlias = Coroutine[Any, Any, object]
@@ -101,6 +104,16 @@ def resume(task: Task) -> Task | None:
         task.send(None)
         return task
     return None
+
+
+def finish(task: Coroutine[Any, Any, Result]) -> Result:
+    """Run a task to its end."""
+    try:
+        while True:
+            task.send(None)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
 
 
 def sorted_shard(disk: Disk, placed: BoardWindow, state: State) -> tuple[Summed, list[Ranked]]:
@@ -147,11 +160,16 @@ class Certifying:
         self.changes = FinalChanges()
         self.feed_revision: Revision | None = None
         self.cutoff = Cutoff(self.state, self.confirmed_ms, self.steady_s, ATTEMPTS_MAX)
-        self.certifier = Certifier(self, self.cutoff)
+        self.boards, self._first = ChangedBoards(state()), self
+        self.certifier = Certifier(self, self.cutoff, self.boards)
+        self.expiry = Expiry(self.boards, self.certifier.expiry, self.read_each)
+        self._reported: dict[int, dict[str, BoardReport]] = {}
         reviews = Reviews(self)
         self._timer = ReviewTimer(self, reviews, lambda: self.around.now_ms)
         self.listeners: list[Callable[[Commit], object]] = [
             self.cutoff.committed,
+            self.boards.committed,
+            self.expiry.committed,
             self.changes.committed,
             self.certifier.committed,
             reviews.committed,
@@ -184,16 +202,22 @@ class Certifying:
             yield
 
     async def _certify_and_review(self) -> None:
+        self.certifier.tick()
         await self.certifier.turn()
+        self._disk.problems += certifier_problems(
+            self.certifier, self._disk.snapshot(), self.state()
+        )
         for space in self.certifier.held_windows():
             shards = [self, *dict(self._other_shards())]
             await self._timer.advance(space, [progress_of(e.state(), (), [space]) for e in shards])
 
     def run_survey(self, around: Surroundings) -> None:
-        """Survey the other shards, without interruption."""
-        self.around, task = around, self.certifier.survey()
-        while resume(task):
-            pass
+        """Let shard 0 and the others survey each other, without interruption."""
+        self.around = around
+        for shard in (*dict(filter(None, around.shards)), self):
+            shard._first = self
+            with suppress(TallyringError):
+                finish(shard.certifier.survey())
 
     def part(self, unreachable: Collection[str], query: PartQuery) -> Part:
         """This shard's response to a query of shard 0."""
@@ -302,15 +326,25 @@ class Certifying:
     def running_s(self, space: bytes) -> None:
         return None
 
-    async def find_closed(self, elsewhere: set[bytes]) -> set[bytes]:
-        return closed_in(self._disk.snapshot(), self.state(), elsewhere)
+    async def read_each(
+        self, boards: Sequence[str], function: Callable[[Snapshot, str], Result]
+    ) -> dict[str, Result]:
+        return {board: function(self._disk.snapshot(), board) for board in boards}
 
-    async def survey(self, survey: Survey) -> list[Report]:
-        for shard, _ in filter(None, self.around.shards):
-            shard.certifier.surveyed(survey)
-        return [
-            report_in(each._disk.snapshot(), each.state(), {}) for each, _ in self._other_shards()
-        ]
+    def expect(self, board: str, lists: Sequence[StoredList]) -> None:
+        pass
+
+    def other_shards(self) -> Sequence[int]:
+        return range(1, 1 + len(self.around.shards))
+
+    async def survey(self, shard: int, since: Revision | None) -> Report:
+        if (other := self.around.shards[shard - 1] if shard else (self._first, ())) is None:
+            raise Unavailable("busy", "a shard does not respond")
+        report, whole = [await other[0].certifier.report(each) for each in (since, None)]
+        known = self._reported[shard] = self._reported.get(shard, {}) | report.boards
+        if any(known.get(board) != its for board, its in whole.boards.items()):
+            self._disk.problems.append(f"the reports of shard {shard} differ from a full scan")
+        return report
 
     async def parts(self, queries: list[PartQuery]) -> list[Sequence[Part]]:
         self._seen["window waits for an unknown shard"] += (

@@ -14,8 +14,9 @@ from agent.boards.finals.protocol import Final, Step, content_digest, next_step
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.finals import steps
 from agent.replica.final_marks import SetFinalMark
+from agent.retention import expiry
 from agent.retention.due import find_due
-from cluster.simulator import keeping
+from cluster.simulator import full_scan
 
 FINAL_RULES = {
     "M": "each agent writes a mark when it closes a window",
@@ -47,7 +48,8 @@ def changes() -> dict[str, Changes]:
         "5": [(RetentionMarks, "settled", _closed_by_all)],
         "6": [
             (steps, "may_say", _as_if_complete(steps.may_say, 2)),
-            (keeping, "find_due", _as_if_complete(find_due, 1)),
+            (expiry, "find_due", _as_if_complete(find_due, 1)),
+            (full_scan, "find_due", _as_if_complete(find_due, 1)),
         ],
     }
 

@@ -8,21 +8,25 @@ from __future__ import annotations
 
 from collections import Counter
 
+from agent.boards.due_marks import DueMark
 from agent.boards.rules.base import BoardEntries
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
+from agent.crdt.space import board_prefix
 from agent.entry import Entry
 from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames, SetRetentionMarks
 from agent.replica.entries import Write
-from agent.replica.moderation import Erase, LiftBan, Retract, SetBan
+from agent.replica.moderation import Erase, LiftBan, LiftExpiredBans, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
-from agent.retention.due import DueWork, find_due, removal
+from agent.retention.due import lift_operations, mark_operations, removal
 from agent.retention.purge import CellSearch
 from cluster.simulator import plain
 from cluster.simulator.actors import Actors
 from cluster.simulator.agent import SimulatedAgent
+from cluster.simulator.certifying import finish
 from cluster.simulator.events import Contrary, Moderate
+from cluster.simulator.full_scan import expiry_problems
 from cluster.simulator.prizes import in_oldest_window, review_operation
 
 MARKED = {Kind.CLOSE: "window closed", Kind.ACK: "window acknowledged", Kind.COLLECTED: "collected"}
@@ -40,29 +44,39 @@ def keep(agent: SimulatedAgent, commits_max: int, now_ms: int, seen: Counter[str
         seen["collector resumed"] += 1
         agent.run([operation], now_ms)
         commits_max = COMMITS_MAX
-    due = _find_due(agent, now_ms)
-    for operation in due.operations:
+    expiry, marks = agent.certifying.expiry, mark_operations(_due_marks(agent, now_ms))
+    operations: list[SetRetentionMarks | LiftExpiredBans]
+    operations = [*marks, *lift_operations(agent.state, now_ms)]
+    for operation in operations:
         if isinstance(operation, SetRetentionMarks):
             seen.update(MARKED[mark.kind] for mark in operation.marks)
         else:
             seen["ban ended"] += len(operation.bans)
-    agent.uncommitted = due.operations[commits_max:]
+    agent.uncommitted = operations[commits_max:]
     agent.looked = (agent.state, now_ms) if agent.uncommitted else agent.looked
-    for operation in due.operations[:commits_max]:
+    for operation in operations[:commits_max]:
         agent.run([operation], now_ms)
     if agent.uncommitted:
         return
-    if collected := (_find_due(agent, now_ms) if due.operations else due).collected:
+    if operations:
+        _due_marks(agent, now_ms)
+    if collected := sorted(expiry.collecting):
         cells, (deletions, drop) = agent.disk.cells, removal(agent.disk.snapshot(), collected)
         agent.run([*deletions, drop], now_ms)
+        expiry.dropped(drop.spaces)
         seen["cells dropped"] += max(0, cells - agent.disk.cells)
     _erase(agent, now_ms, seen)
 
 
-def _find_due(agent: SimulatedAgent, now_ms: int) -> DueWork:
-    state, shared = agent.state, agent.certifying.certifier.expiry()
-    heard_ms = agent.heard.at(state, now_ms, now_ms)
-    return find_due(agent.disk.snapshot(), state, now_ms, heard_ms, shared=shared)
+def _due_marks(agent: SimulatedAgent, now_ms: int) -> list[DueMark]:
+    state, expiry, certifier = agent.state, agent.certifying.expiry, agent.certifying.certifier
+    expiry.tick(*(times := (now_ms, agent.heard.at(state, now_ms, now_ms))))
+    with expiry.agenda.taking() as boards:
+        marks = finish(expiry.look(sorted(boards, key=board_prefix), state, *times))
+    agent.disk.problems += expiry_problems(
+        expiry, marks, certifier, agent.disk.snapshot(), state, times
+    )
+    return marks
 
 
 def _erase(agent: SimulatedAgent, now_ms: int, seen: Counter[str]) -> None:

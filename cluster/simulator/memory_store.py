@@ -382,11 +382,11 @@ class MemorySnapshot:
         """Each (space, member) that has a cell, among all spaces with a prefix, even own ones."""
         return {key[:2] for key in self._rows if key[1] in members and key[0].startswith(prefix)}
 
-    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"") -> list[bytes]:
-        """The spaces with a prefix that have marks of some kinds, in the order of their bytes."""
+    def marked(self, kinds: Iterable[Kind], prefix: bytes = b"", first: bytes = b"") -> list[bytes]:
+        """The spaces with a prefix and marks of some kinds, in order, from `first` on."""
         wanted = {*kinds}
         marked = {m for s, m, slot in self._rows if s == MARKS_SPACE and slot[0] in wanted}
-        return sorted(space for space in marked if space.startswith(prefix))
+        return sorted(space for space in marked if space.startswith(prefix) and space >= first)
 
     def space_after(self, space: bytes) -> bytes | None:
         """The next space in the order of their bytes."""

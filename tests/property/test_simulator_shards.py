@@ -11,8 +11,8 @@ from agent.boards.finals.protocol import Final
 from agent.finals import certifier
 from agent.finals.certifier import Certifier
 from agent.finals.drafting import merged_list
-from agent.finals.expiry import shared_expiry
 from agent.finals.steps import next_action
+from agent.finals.surveys import shared_expiry
 from agent.replica import bridge
 from agent.replica.received import Merge
 from agent.retention.cutoff import Cutoff

@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 from structlog.testing import capture_logs
 
+from agent.agenda import Schedule
 from agent.boards.bans import ban_in, ban_key
 from agent.boards.catalog import Board, Catalog, board_of
 from agent.boards.definition import Definition, Results, check, to_body
@@ -21,7 +22,7 @@ from agent.crdt.total import NEVER_MS, Total
 from agent.projection.expected import changes_of
 from agent.projection.memory import EVERYTHING, Memory
 from agent.projection.policy import Policy
-from agent.projection.schedule import AHEAD_MS, Schedule, next_update_ms, open_windows
+from agent.projection.schedule import AHEAD_MS, next_update_ms, open_windows
 from agent.projection.window import EXPIRY_MARGIN_MS, Clock, MaterialisedWindow
 from agent.ranks.keys import Keys
 

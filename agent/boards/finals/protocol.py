@@ -615,15 +615,15 @@ def certifiable(board_window: BoardWindow) -> bool:
     return not counted.series.endless and counted.series.certify
 
 
-def shared_series(catalog: Catalog) -> set[bytes]:
-    """The series that can get final standings, whatever their `certify` is now.
+def shared_series(catalog: Catalog, name: str = "") -> set[bytes]:
+    """The series of one or all boards that can get final standings, whatever their `certify`.
 
     Every shard closes them even without cells, and shard 0 decides when their windows expire.
     """
     return {
         counted.marks
-        for board in catalog
-        if not board.scoring.sketched
+        for board in ([catalog.find(name)] if name else catalog)
+        if board and board.definition and not board.scoring.sketched
         for counted in board.counted
         if counted.shown and not counted.series.endless
     }

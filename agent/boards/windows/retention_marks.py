@@ -120,6 +120,10 @@ class RetentionMarks:
         if row.slot[0] == Kind.COLLECTED:
             self._collected[row.member] = max(other.window for other in by_agent.values())
 
+    def series(self) -> set[bytes]:
+        """The series that have any mark."""
+        return set[bytes]().union(*self._by_kind.values())
+
     def of(self, kind: Kind, series: bytes) -> Mapping[str, RetentionMark]:
         """The marks of one kind of a series, by agent."""
         return self._by_kind[kind].get(series, {})

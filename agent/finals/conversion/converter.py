@@ -15,13 +15,14 @@ from typing import NamedTuple
 
 import structlog
 
+from agent.agenda import Revision
 from agent.background_loop import BackgroundLoop
 from agent.boards.finals.protocol import order_of
 from agent.boards.finals.rows import hash_of_shards, split_chunk, unpack_chunk
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, TIES_SPACE
 from agent.errors import NotFound, TallyringError, Unavailable
-from agent.finals.changes import FinalChanges, Revision
+from agent.finals.changes import FinalChanges
 from agent.finals.conversion.certificates import (
     OldShard,
     OldWindow,

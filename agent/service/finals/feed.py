@@ -12,9 +12,9 @@ from functools import partial
 
 import msgspec
 
+from agent.agenda import Revision
 from agent.boards.finals.protocol import Final
 from agent.crdt.space import decode_space
-from agent.finals.changes import Revision
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
 from agent.limits import PAGE_DEFAULT
 from agent.service.dispatch import Context, Request, action

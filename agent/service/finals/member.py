@@ -10,6 +10,7 @@ import msgspec
 from cachetools import LRUCache
 from msgspec import UNSET, UnsetType
 
+from agent.agenda import Revision
 from agent.boards.catalog import Catalog
 from agent.boards.finals.protocol import Certificate
 from agent.boards.finals.rewards import GroupPlace, Rewards
@@ -19,7 +20,6 @@ from agent.crdt.profile import Profile
 from agent.crdt.space import holds_items
 from agent.entry import Score, name_bytes
 from agent.errors import NotRanked
-from agent.finals.changes import Revision
 from agent.ranks.coalesce import Coalescer
 from agent.region.overload import Reads
 from agent.service.answers import time_text

@@ -43,7 +43,10 @@ async def list_pending_finals(context: Context, _: Request) -> PendingWindowsAns
     """List the closed windows of all boards that are waiting for certification."""
     services, certifier = context.services, context.services.certifier
     await certifier.survey_shards()
-    state, elsewhere = services.queue.state, certifier.windows_elsewhere()
+    state = services.queue.state
+    elsewhere = {
+        space for each in state.catalog for space in certifier.windows_elsewhere(each.name)
+    }
     now_ms = services.board_now_ms()
 
     def is_due(space: bytes) -> bool:

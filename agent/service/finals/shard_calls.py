@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from agent.agenda import Revision
 from agent.boards.finals.rows import Ranked
 from agent.finals import shard_calls as calls
-from agent.finals.changes import Revision
 from agent.finals.conversion import converter
 from agent.finals.conversion.certificates import OldWindow
 from agent.finals.conversion.rows import OldRows
@@ -17,11 +17,8 @@ from agent.store.lists.list_file import StoredList
 
 
 @calls.SHARD_SURVEY
-async def _survey(services: Services, survey: calls.Survey) -> calls.Report:
-    services.leagues.surveyed(survey)
-    services.certifier.surveyed(survey)
-    services.late_changes.expect(survey.lists)
-    return await services.own_part.report(survey, services.late_changes.counts())
+async def _survey(services: Services, since: Revision | None) -> calls.Report:
+    return await services.certifier.report(since)
 
 
 @calls.SHARD_PROGRESS

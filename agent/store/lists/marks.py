@@ -72,7 +72,7 @@ def marked_shape_prefixes(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes
     return prefixes
 
 
-def held_in(snapshot: Snapshot) -> list[bytes]:
-    """The windows that are held for review. Only shard 0 has them."""
-    spaces = () if snapshot.state.shard else snapshot.marked([Kind.DIGEST])
+def held_in(snapshot: Snapshot, prefix: bytes = b"") -> list[bytes]:
+    """The windows with a prefix that are held for review. Only shard 0 has them."""
+    spaces = () if snapshot.state.shard else snapshot.marked([Kind.DIGEST], prefix)
     return [space for space in spaces if final_in(snapshot, space).is_held]

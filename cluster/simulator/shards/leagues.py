@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import cycle
 from random import Random
@@ -14,6 +13,7 @@ import msgspec
 
 from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.rules.base import BoardEntries
+from agent.crdt.space import board_name
 from agent.entry import Entry
 from agent.errors import TallyringError, Unavailable
 from agent.leagues.keeper import Keeper
@@ -57,23 +57,21 @@ class _Process:
         assert node.agent is not None
         self._ring, self._node, self.agent, self._seen = ring, node, node.agent, seen
         self.shard, self.shards = node.shard, len(ring.regions[node.region])
-        self._keeper, self._surveyed = Keeper(self, PAGE_ROWS), list[object]()
+        self._keeper, self._late = (
+            Keeper(self, self.agent.certifying.boards, PAGE_ROWS),
+            set[bytes](),
+        )
         self._turn: Task | None = None
         self.agent.certifying.listeners.append(self._keeper.committed)
 
     def work(self, steps: int) -> None:
         """Continue the turn, or begin one."""
-        with suppress(Unavailable):
-            if self.shard and (surveyed := self._survey()) != self._surveyed:
-                self._surveyed, self._keeper.is_due = surveyed, True
+        before, self._late = self._late, {*self.late_windows()}
+        self.agent.certifying.boards.add(map(board_name, self._late - before))  # as late.py does
         for _ in range(steps):
             self._turn = resume(self._turn or self._keeper.turn())
             if self._turn is None:
                 return
-
-    def _survey(self) -> list[object]:
-        first = self._first()
-        return [*sorted(first.certifying.certifier.pending), first.certifying.changes.revision]
 
     def _first(self) -> SimulatedAgent:
         first = self._ring.regions[self._node.region][0].agent
@@ -95,6 +93,9 @@ class _Process:
 
     def has_bridged(self) -> bool:
         return self._ring.has_bridged(self._node)
+
+    def is_late(self, space: bytes) -> bool:
+        return space in self._late
 
     def late_windows(self) -> Collection[bytes]:
         disk = self.agent.disk

@@ -216,7 +216,8 @@ class ShardedWorld:
 
     def _keep(self, node: Node, agent: SimulatedAgent) -> None:
         """Run the collector if its input has changed; doing so in every round is slow."""
-        now_ms, shared = self._ring.now_ms, agent.certifying.certifier.expiry()
+        now_ms, certifier = self._ring.now_ms, agent.certifying.certifier
+        shared = [certifier.expiry(board.name) for board in agent.state.catalog]
         limits = shared, agent.certifying.cutoff.erasures() is None
         heard_ms = agent.heard.at(agent.state, now_ms, now_ms)
         times = now_ms // KEEP_EVERY_MS, heard_ms // KEEP_EVERY_MS

@@ -27,8 +27,8 @@ from agent.replica.final_marks import OverrideFinal
 from agent.replica.moderation import SetBan
 from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import ChangeAgent
-from agent.retention import collector
-from agent.retention.due import find_due
+from agent.retention import expiry
+from agent.retention.due import find_due, mark_operations
 from agent.store import disk_reserve
 from agent.store.backup import opened
 from agent.store.committer import Committer
@@ -301,7 +301,7 @@ async def test_expiry_waits_for_a_revision_whose_commit_stalls(tmp_path, monkeyp
         await certified(ring)
         await acknowledged(ring)
         monkeypatch.setattr(Committer, "run", stalling)
-        monkeypatch.setattr(collector, "find_due", counted)
+        monkeypatch.setattr(expiry, "find_due", counted)
         revising = asyncio.create_task(a.do(OverrideFinal(space_of(a), 1, (), "again", "op")))
         try:
             await eventually(stalled.is_set)
@@ -337,7 +337,7 @@ async def test_a_revision_of_a_collected_window_hides_no_final(tmp_path: Path) -
         due = await b.async_store.read(
             lambda its: find_due(its, state, ring.clock.ms, ring.clock.ms)
         )
-        for operation in due.operations:
+        for operation in mark_operations(due.marks):
             await b.do(operation)
         await ring.start("a")
         await ring.all(lambda agent: agent.queue.state.marks.collects(space))

@@ -172,9 +172,7 @@ async def test_late_results_are_kept_for_a_list_and_a_revision(tmp_path: Path) -
         async def collects(now_ms: int) -> bool:
             state = a.queue.state
             due = await a.async_store.read(lambda its: find_due(its, state, now_ms, now_ms))
-            marks = [
-                its for each in due.operations for its in each.marks if its.kind == Kind.COLLECTED
-            ]
+            marks = [its for its in due.marks if its.kind == Kind.COLLECTED]
             return any(its.window.id >= DAY_ID for its in marks)
 
         keeps_ms = ring.clock.ms + 2 * DAY

@@ -130,7 +130,7 @@ async def test_outdated_survey_lets_no_shard_delete_a_removed_window(tmp_path, m
             await rings[0].advance(10)
             return sorted(await count_cells(other.services, member_of(1).encode()))
 
-        await first.services.certifier.survey_shards()
+        await other.services.certifier.survey_shards()
         with monkeypatch.context() as stalled:
             stalled.setattr(Certifier, "survey_shards", lambda _: asyncio.sleep(0))
             await define(WindowSpec("day"))
