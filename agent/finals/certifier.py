@@ -74,6 +74,7 @@ from agent.store.reads import Snapshot
 Result = TypeVar("Result")
 
 WINDOWS_AT_ONCE = 16
+RETRIES_AT_ONCE = 16  # pending windows that a tick attends without a cause
 BOARDS_AT_ONCE = 100
 STEPS_MAX = 16  # of one window in one round: a final has 7
 # As the log names them, beside those of `Step`.
@@ -440,7 +441,7 @@ class Certifier:
     def tick(self) -> None:
         """Attend the pending windows that may proceed for a cause outside their board."""
         host, state, now_ms = self._host, self._host.state(), self._host.confirmed_ms()
-        due = [*self._rotation.next(WINDOWS_AT_ONCE), *self._deadlines.due(now_ms or 0)]
+        due = [*self._rotation.next(RETRIES_AT_ONCE), *self._deadlines.due(now_ms or 0)]
         self._attend.update(space for space in due if space in self.pending)
         peers = {*host.unreachable()}, {*host.awaited_seeds()}
         conditions = peers, now_ms is None, host.is_converted(), state.erased.key

@@ -164,8 +164,11 @@ class CertifierLoop:
         """See `Host`."""
         began_s = time.monotonic()
         tasks = {space: self._tasks.create_task(_outcome(step)) for space, step in steps.items()}
-        if tasks:
-            await asyncio.wait(tasks.values(), timeout=STEP_WAIT_S)
+        running = {*tasks.values()}
+        while running:  # steps that only queue behind each other are not slow
+            ended, running = await asyncio.wait(running, timeout=STEP_WAIT_S)
+            if not ended:
+                break
         for space, task in tasks.items():
             if not task.done():
                 self._slow[space] = task, began_s

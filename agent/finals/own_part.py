@@ -51,6 +51,7 @@ MARK_WAIT_S = 1.0
 SUM_KEPT_S = 5.0  # after its last query, once shard 0 has finished with the window
 SORT_KEPT_S = 900.0  # without a request; a shard's first row can be the last of a long list
 CHECKED_AT_ONCE = 500
+KEPT_PAGES_MAX = 1_000  # scans of a single page, which stay in memory
 RETRY_S, EXPIRY_S = 1.0, 10.0
 
 
@@ -63,7 +64,7 @@ class _Read(NamedTuple):
 
 
 class _Kept(NamedTuple):
-    """The scan that gave a large window's sum. Its sort can usually do without another."""
+    """The scan that gave a window's sum. Its sort can usually do without another."""
 
     read: _Read
     window: PendingWindow
@@ -190,9 +191,9 @@ class OwnPart:
         with self.progress.of(space) as progress:
             read = await self._scan(board_window, state, progress)
         digest_sum.read(read.summed.total, read.summed.lsn)
-        if is_large(read.summed.members):
+        members = read.summed.members
+        if is_large(members) or (members <= PAGE_ROWS and len(self._kept) < KEPT_PAGES_MAX):
             self._kept[space] = _Kept(read, window, time.monotonic() + SORT_KEPT_S)
-            self._loop.wake()
         else:
             read.pages.close()
 
@@ -211,12 +212,21 @@ class OwnPart:
             raise
         return _Read(pages, summed, basis_of(board_window))
 
-    def _is_current(self, kept: _Kept, board_window: BoardWindow, state: State) -> bool:
-        return (
-            kept.window.has_sum(state, board_window)
+    def _take_kept(self, sort: _Sort) -> bool:
+        """Finish a sort with the scan of its window's sum, if that is still current."""
+        _, _, space, version = sort.sorting
+        state = self._cutoff.state_for(space, version, self._queue.state)
+        board_window, kept = state.catalog.window_of(space), self._kept.get(space)
+        if (
+            board_window
+            and kept
+            and kept.window.has_sum(state, board_window)
             and kept.read.basis == basis_of(board_window)
-            and not changed_since(state, board_window.space, kept.read.summed.lsn)
-        )
+            and not changed_since(state, space, kept.read.summed.lsn)
+        ):
+            sort.read = self._kept.pop(space).read
+            sort.ended.set()
+        return sort.ended.is_set()
 
     def _drop_kept(self, space: bytes) -> None:
         if (kept := self._kept.pop(space, None)) is not None:
@@ -231,7 +241,8 @@ class OwnPart:
             self._discard(sorting.agent)
             sort = _Sort(sorting, time.monotonic(), progress or CertificationProgress())
             self._sorts[sorting.agent] = sort
-            self._loop.wake()
+            if not self._take_kept(sort):
+                self._loop.wake()
         sort.used_s = time.monotonic()
         if not await is_set_within(sort.ended, SORT_WAIT_S):
             return None
@@ -283,11 +294,11 @@ class OwnPart:
             sort.read = None
             sort.ended.set()
 
-    async def _turn(self) -> float | None:
+    async def _turn(self) -> float:
         for agent, sort in [*self._sorts.items()]:
             if time.monotonic() - sort.used_s > SORT_KEPT_S:
                 self._discard(agent)
-            elif sort.task is None:
+            elif sort.task is None and sort.read is None:
                 sort.task = self._tasks.create_task(self._sort(sort))
         for space, each in self._sums.items():
             each.task = each.task or self._tasks.create_task(self._sum_for_first(space, each))
@@ -295,7 +306,7 @@ class OwnPart:
             space for space, kept in self._kept.items() if kept.until_s < time.monotonic()
         ]:
             self._drop_kept(space)
-        return EXPIRY_S if self._sorts or self._kept else None
+        return EXPIRY_S
 
     async def _sum_for_first(self, space: bytes, request: _Sum) -> None:
         """Read a sum that shard 0 has requested. After a failure, it requests it again."""
@@ -314,11 +325,8 @@ class OwnPart:
     async def _sort(self, sort: _Sort) -> None:
         _, _, space, version = sort.sorting
         state = self._cutoff.state_for(space, version, self._queue.state)
-        board_window, kept = state.catalog.window_of(space), self._kept.get(space)
         try:
-            if board_window and kept and self._is_current(kept, board_window, state):
-                sort.read = self._kept.pop(space).read
-            elif board_window:
+            if board_window := state.catalog.window_of(space):
                 sort.read = await self._scan(board_window, state, sort.progress)
         except StoreError as error:
             sort.error = f"cannot sort the standings: {error}"

@@ -32,18 +32,19 @@ from agent.store.snapshot import SqliteSnapshot
 Result = TypeVar("Result")
 
 LARGE_ROWS = 10_000  # about where starting a process costs less than a thread's rests
-SMALLEST_LANE_ROWS = 100  # smaller windows share its lane
+SMALLEST_ROWS, SMALLEST_AT_ONCE = 1_000, 3
 
 
 class Lanes:
-    """One lock for each order of magnitude."""
+    """One lane for each order of magnitude. The smallest windows mostly wait, so they overlap."""
 
     def __init__(self) -> None:
-        self._locks = defaultdict[int, asyncio.Lock](asyncio.Lock)
+        self._lanes = defaultdict[int, asyncio.Semaphore](asyncio.Semaphore)
+        self._smallest = asyncio.Semaphore(SMALLEST_AT_ONCE)
 
-    def of(self, rows: int) -> asyncio.Lock:
-        """The lock for a window of this size."""
-        return self._locks[len(str(max(rows, SMALLEST_LANE_ROWS)))]
+    def of(self, rows: int) -> asyncio.Semaphore:
+        """The lane for a window of this size."""
+        return self._smallest if rows < SMALLEST_ROWS else self._lanes[len(str(rows))]
 
 
 def is_large(rows: int) -> bool:

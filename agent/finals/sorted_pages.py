@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from itertools import islice
+from typing import TypeVar
 
 import msgspec
 
@@ -17,6 +19,8 @@ from agent.finals.worker import Work
 from agent.replica.state import State
 from agent.store.reads import Snapshot
 from agent.store.scratch import temporary_file
+
+Result = TypeVar("Result")
 
 PAGES_PER_CALL = 8
 
@@ -45,12 +49,16 @@ class SortedPages:
     async def add(self, pages: list[bytes]) -> None:
         """Append some pages."""
         self._sizes += map(len, pages)
-        await asyncio.to_thread(self._file.write, b"".join(pages))
+        await self._run(partial(self._file.write, b"".join(pages)))
 
     async def next(self) -> list[Ranked]:
         """The next page; empty at the end."""
         number, self.next_page = self.next_page, self.next_page + 1
-        return await asyncio.to_thread(self._read, number) if number < len(self._sizes) else []
+        return await self._run(partial(self._read, number)) if number < len(self._sizes) else []
+
+    async def _run(self, function: Callable[[], Result]) -> Result:
+        """A single page stays in memory, and is not worth a thread."""
+        return await asyncio.to_thread(function) if len(self._sizes) > 1 else function()
 
     def _read(self, number: int) -> list[Ranked]:
         if number == 0:

@@ -1,6 +1,6 @@
 """Finds the boards whose windows may need work after a commit, and wakes the loops for them.
 
-A board changes with its definition, with any of its marks, when one of its spaces gains its first
+A board changes with its definition, with its lasting marks, when one of its spaces gains its first
 cell or loses a cell, and when the version vector covers one of its close marks. Further entries in
 an open window are no change. A start, a repair and a change of the ring change all boards.
 """
@@ -13,6 +13,7 @@ from heapq import heappop, heappush
 
 from agent.agenda import Agenda, ChangeLog
 from agent.boards.catalog import Catalog
+from agent.boards.finals.protocol import PASSING_KINDS
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, board_name
 from agent.replica.state import State
@@ -54,7 +55,8 @@ class ChangedBoards:
             spaces |= outcome.spaces - self._written
             self._written |= outcome.spaces
             if MARKS_SPACE in outcome.spaces or BOARDS_SPACE in outcome.spaces:
-                marked = {row.member for row in outcome.rows if row.space == MARKS_SPACE}
+                rows = (row for row in outcome.rows if row.space == MARKS_SPACE)
+                marked = {row.member for row in rows if row.slot[0] not in PASSING_KINDS}
                 self._note_uncovered(marked)
                 spaces |= marked
                 defined = (row.member for row in outcome.rows if row.space == BOARDS_SPACE)

@@ -57,7 +57,8 @@ class Expiry:
         for outcome in commit.outcomes:
             for row in outcome.rows if MARKS_SPACE in outcome.spaces else ():
                 if row.space == MARKS_SPACE and row.slot[0] in PASSING_KINDS:
-                    self._marked[board_name(row.member)].add(row.member)
+                    self._marked[board := board_name(row.member)].add(row.member)
+                    self.agenda.wake([board] if commit.state.marks.collects(row.member) else ())
 
     def note_conditions(self, *conditions: bool) -> None:
         """Wake all boards if a condition of all of them has changed. Call before each `look`."""

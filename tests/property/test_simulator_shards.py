@@ -169,9 +169,9 @@ def without_unknown_shards(ring, name, others=ShardedRing.other_shards):
     return [node for node in others(ring, name) if node is not None]
 
 
-def unlimited_in_other_shards(self, expiry=Certifier.expiry):
-    shared = expiry(self)
-    limits = dict.fromkeys(self.granted.limits, "~")
+def unlimited_in_other_shards(self, board, expiry=Certifier.expiry):
+    shared = expiry(self, board)
+    limits = shared and shared.known_ms is not None and dict.fromkeys(shared.limits, "~")
     return shared._replace(limits=limits) if limits else shared
 
 

@@ -30,7 +30,7 @@ from agent.store.lists.connections import OpenLists, connect_to_list
 from agent.store.lists.list_file import IsErased, ListReader, Paced, StoredList, write_list
 from agent.store.lists.members import ListedMembers
 from agent.store.lock import copy_owner, make_folder, sync_file, sync_folder
-from agent.store.writeback import write_out
+from agent.store.writeback import SLICE_BYTES, write_out
 
 FOLDER = "finals"
 UNFINISHED = "*.part"
@@ -62,7 +62,8 @@ def _members_in(name: str) -> int:
 
 def _publish(part: Path, path: Path) -> None:
     with part.open("rb+") as file:
-        write_out(file.fileno())  # one large sync would delay the journal's
+        if part.stat().st_size > SLICE_BYTES:
+            write_out(file.fileno())  # one large sync would delay the journal's
         sync_file(file.fileno())
     copy_owner(part, path.parent)
     part.replace(path)
