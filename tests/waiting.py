@@ -8,6 +8,8 @@ import time
 from collections.abc import Callable
 from types import FrameType
 
+import psutil
+
 POLL_S, POLL_MAX_S = 0.01, 0.1
 REPR_CHARS_MAX = 2_000
 _TRUTHY = object()
@@ -61,3 +63,11 @@ def _variables(read: Callable[[], object], frame: FrameType | None) -> dict[str,
     if frame is not None:
         return dict(frame.f_locals)
     return dict(inspect.getclosurevars(read).nonlocals) if inspect.isfunction(read) else {}
+
+
+def has_exited(process):
+    """Whether a `psutil.Process` has exited. It can be reaped at any moment."""
+    try:
+        return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True

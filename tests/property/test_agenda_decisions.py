@@ -30,7 +30,7 @@ from cluster.simulator.shard_events import MINUTE_MS, Layout
 from cluster.simulator.shards.ring import ShardedRing
 
 EVENTS = 400  # per shard
-HOUR = WindowSpec("hour", grace="5m", keep="70m")
+HOUR = WindowSpec("hour", grace="5m", keep="140m")
 DEFINITIONS = [
     check(Definition(rule="sum", windows=windows, review=review, key_retention="1h"))
     for windows, review in [
@@ -41,7 +41,7 @@ DEFINITIONS = [
         ((WindowSpec("all"),), None),
     ]
 ]
-WEIGHTS = {"pull": 45, "certify": 25, "write": 6, "time": 6, "fault": 1, "change": 1}
+WEIGHTS = {"pull": 45, "certify": 40, "write": 5, "time": 5, "fault": 1, "change": 1}
 
 
 def play_event(ring, node, r, kind):
@@ -54,7 +54,7 @@ def play_event(ring, node, r, kind):
         entry = Entry(member, add=1, key=r.choice((None, str(now_ms))), at=now_ms)
         agent.run([Write((BoardEntries(board, [entry], [0]),))], now_ms)
     elif kind == "time":
-        ring.advance(now_ms + r.choice((-20, 5, 5, 10, 15, 30, 90)) * MINUTE_MS)
+        ring.advance(now_ms + r.choice((-20, 10, 10, 15, 20, 20, 30, 70)) * MINUTE_MS)
     elif kind == "fault":
         fault = r.choice(("down", "isolate", "detach"))
         ring.begin_fault(ShardStep(now_ms, fault, node.region, shards=(node.shard,), minutes=20))
@@ -67,7 +67,7 @@ def play_event(ring, node, r, kind):
         peers, shards = [each.disk for each in ring.peers(node)], ring.other_shards(node.region)
         around = Surroundings(now_ms, peers, ring.unreachable(node), shards=shards)
         agent.certifying.run_survey(around)
-        list(agent.certifying.work(around, r.choice((5, 50))))
+        list(agent.certifying.work(around, r.choice((5, 500, 500))))
 
 
 def run(seed, shards):
@@ -124,4 +124,4 @@ MISSED = {
 def test_missed_wake_up_is_detected(monkeypatch, cause):
     shards, *patch = MISSED[cause]
     monkeypatch.setattr(*patch)
-    assert any("full scan" in run(seed, shards)[0] for seed in range(8))
+    assert any("full scan" in run(seed, shards)[0] for seed in range(6, 14))

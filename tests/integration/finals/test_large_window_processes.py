@@ -12,7 +12,7 @@ import psutil
 from agent.finals.scans import LARGE_ROWS
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.sharded_finals_rig import ranked, running_finals
-from tests.waiting import eventually
+from tests.waiting import eventually, has_exited
 
 
 def scores_of(players):
@@ -72,7 +72,7 @@ async def test_progress_is_shown_and_no_death_loses_the_window():
         worker = await suspended_worker(agent, lambda: any(folder.glob("*.part")))
         os.kill(agent.process.pid, signal.SIGKILL)
         worker.resume()
-        await eventually(lambda: not worker.is_running() or worker.status() == psutil.STATUS_ZOMBIE)
+        await eventually(lambda: has_exited(worker))
         finals.ring.kill("a")
         await finals.ring.start("a")
         await finals.set_clock(finals.now)

@@ -15,7 +15,7 @@ from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.file_damage import bytes_of
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, define, send, writing
-from tests.waiting import eventually
+from tests.waiting import eventually, has_exited
 
 NAME = "the-name-of-somebody-9f31"
 NEVER_S = 100 * 365 * 86_400  # the only agent's next slot is decades away
@@ -78,7 +78,7 @@ async def test_killing_the_agent_during_a_rewrite_loses_nothing(tmp_path, monkey
             assert not written.refused
             acknowledged, uncertain = acknowledged + written.total, uncertain + written.broken
             await ring.start("eu")
-            assert not rewriter.is_running() or rewriter.status() == psutil.STATUS_ZOMBIE
+            assert has_exited(rewriter)
 
         await eventually(partial(is_purged, http, agent, NAME), poll_s=0.1)
         assert agent.log.read_text().count("rewrite_finished") == 1
