@@ -40,6 +40,11 @@ class Job:
         self._has_ended = True
         self._awaited.cancel()
 
+    def begin(self) -> Self:
+        """Start the first step now, so that the wait for a thread causes no rest."""
+        self._step_began_s = time.monotonic()
+        return self
+
     def rest(self) -> None:
         """Rest if the step has lasted long enough. Call it more than once per millisecond."""
         step_s, is_serving = time.monotonic() - self._step_began_s, pace.is_serving()

@@ -21,7 +21,11 @@ _destination = cache(Destination)  # keeps its connections
 
 
 class PieceTask(msgspec.Struct, frozen=True):
-    """One piece to store. `lists` names the files that are new since the last piece."""
+    """One piece to store.
+
+    lists: the files that are new since the last piece.
+    is_retry: whether to skip those that are stored, which takes a listing of all past lists.
+    """
 
     url: str
     part: Part
@@ -32,6 +36,7 @@ class PieceTask(msgspec.Struct, frozen=True):
     as_of: AsOf
     lists: list[str]
     commits: bytes
+    is_retry: bool = False
 
 
 def upload_piece(task: PieceTask, report: Callable[[ListFile], object]) -> None:
@@ -39,7 +44,8 @@ def upload_piece(task: PieceTask, report: Callable[[ListFile], object]) -> None:
     part, database, lists = task.part, Path(task.database), []
     destination = _destination(task.url, database, task.free_min_bytes, task.local_shards)
     if task.lists:
-        keys = destination.bucket.objects(f"{part.ring}/{part.region}/finals")
+        folder = f"{part.ring}/{part.region}/finals"
+        keys = destination.bucket.objects(folder) if task.is_retry else {}
         paths = (lists_folder(database) / name for name in task.lists)
         lists = [*destination.write_lists(part, paths, keys, ())]
     for each in lists:

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import NamedTuple
 
+import msgspec
 import structlog
 from msgspec.structs import replace
 
@@ -98,6 +99,7 @@ class Shipper:
         self._chains: list[OpenChain] = []  # oldest first
         self._uploads = deque[_Upload]()
         self.position: Position | None = None
+        self._attempted: Part | None = None
         self._scheduled_ms = 0
         self._new_lists = deque[str]()
         store.lists.on_added = self._new_lists.append
@@ -260,7 +262,9 @@ class Shipper:
         while self._uploads:
             chain, task, sealed_s = upload = self._uploads[0]
             lists: list[ListFile] = []
-            await self._process.run(task, ListFile, lists.append)
+            attempt = msgspec.structs.replace(task, is_retry=task.part == self._attempted)
+            self._attempted = task.part
+            await self._process.run(attempt, ListFile, lists.append)
             if not (self._uploads and self._uploads[0] is upload):  # abandoned meanwhile
                 continue
             self._uploads.popleft()

@@ -497,7 +497,7 @@ class Certifier:
         if space not in self.pending:
             self.pending[space] = PendingWindow(others=None if self._host.is_sharded else ())
             self._windows.setdefault(board_name(space), set()).add(space)
-            self._changes.add([board_name(space)])
+            self._changes.add([board_name(space)] if self._host.is_sharded else ())
         return self.pending[space]
 
     def _forget(self, space: bytes) -> None:

@@ -82,7 +82,7 @@ def with_deadline(
     others: Sequence[Part] = (),
 ) -> Final:
     """The final without the agents that are `left_out`. An operator's override takes precedence."""
-    if not final.allows_majority:
+    if not final.allows_majority or deadline_ms(space, state) is None:
         return final
     return replace(final, absent=left_out(final, space, state, now_ms, unreachable, others))
 

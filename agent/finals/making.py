@@ -42,7 +42,7 @@ Result = TypeVar("Result")
 
 
 class ListMaker:
-    """Makes lists in lanes by their size, each with a page per shard in memory."""
+    """Makes one list of each order of magnitude at a time, with a page per shard in memory."""
 
     def __init__(
         self,

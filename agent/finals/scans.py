@@ -32,19 +32,19 @@ from agent.store.snapshot import SqliteSnapshot
 Result = TypeVar("Result")
 
 LARGE_ROWS = 10_000  # about where starting a process costs less than a thread's rests
-SMALLEST_ROWS, SMALLEST_AT_ONCE = 1_000, 3
+SMALLEST_LANE_ROWS = 100  # smaller windows share its lane
+_NO_BOARDS = Catalog()
 
 
 class Lanes:
-    """One lane for each order of magnitude. The smallest windows mostly wait, so they overlap."""
+    """One lock for each order of magnitude."""
 
     def __init__(self) -> None:
-        self._lanes = defaultdict[int, asyncio.Semaphore](asyncio.Semaphore)
-        self._smallest = asyncio.Semaphore(SMALLEST_AT_ONCE)
+        self._locks = defaultdict[int, asyncio.Lock](asyncio.Lock)
 
-    def of(self, rows: int) -> asyncio.Semaphore:
-        """The lane for a window of this size."""
-        return self._smallest if rows < SMALLEST_ROWS else self._lanes[len(str(rows))]
+    def of(self, rows: int) -> asyncio.Lock:
+        """The lock for a window of this size."""
+        return self._locks[len(str(max(rows, SMALLEST_LANE_ROWS)))]
 
 
 def is_large(rows: int) -> bool:
@@ -54,7 +54,9 @@ def is_large(rows: int) -> bool:
 
 def portable(state: State) -> State:
     """The state without the large parts that no scan or list needs, to send to a process."""
-    return state.updated(catalog=Catalog(), marks=RetentionMarks(), touched={}, aside={}, seated={})
+    return state.updated(
+        catalog=_NO_BOARDS, marks=RetentionMarks(), touched={}, aside={}, seated={}
+    )
 
 
 class Scans:

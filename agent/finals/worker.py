@@ -44,7 +44,9 @@ class Work(NamedTuple):
 
 def work_of(job: Job, calls: Calls) -> Work:
     """For a function that runs on the job's own thread."""
-    return Work(job.rest, lambda name, *arguments: job.wait(partial(calls[name], *arguments)))
+    return Work(
+        job.begin().rest, lambda name, *arguments: job.wait(partial(calls[name], *arguments))
+    )
 
 
 def run_work(

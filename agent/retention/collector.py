@@ -9,6 +9,7 @@ writer), a later turn tries again. An agent that was removed from the ring does 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -23,7 +24,7 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.crdt.space import BANS_SPACE
 from agent.errors import Conflict, TallyringError, TooLarge
-from agent.pace import Pace, ScanTimer
+from agent.pace import Pace, ScanTimer, rest_after
 from agent.replica.collection import DeleteCells
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
@@ -44,6 +45,7 @@ logger = structlog.get_logger()
 
 REST_MIN_S = 0.02  # between two chunks
 BOARDS_AT_ONCE = 100
+GATHER_MAX_S = 0.5
 PASS_S = 3.0  # between two boards of the pass over all boards
 
 
@@ -129,7 +131,7 @@ class Collector:
         self._changes, self._expiry = changes, Expiry(changes, shared_expiry, async_store.read_each)
         self._expiry.agenda.on_wake, self._is_looking = self._loop.wake, False
         self._pass = Rotation[str](lambda: changes.log.counters)
-        self._pass_timer = ScanTimer(PASS_S)
+        self._pass_timer, self._gather_until_s = ScanTimer(PASS_S), 0.0
         self._damaged: set[Key] = set()  # not deleted, because the whole operation would fail
         vacuum = Vacuum(queue, async_store, missing_bytes, schedule)
         self.eraser = Eraser(
@@ -222,10 +224,14 @@ class Collector:
             if is_tick and not self._pass_timer.due_in_s():
                 await self._continue_pass(look)
             return
+        if (began_s := time.monotonic()) < self._gather_until_s:
+            return
         self._is_looking = True
         with expiry.agenda.taking(BOARDS_AT_ONCE) as boards:
             marks = await look(boards)
         self._is_looking = False
+        if len(boards) < BOARDS_AT_ONCE:  # let the next changes of a board share one look
+            self._gather_until_s = began_s + rest_after(time.monotonic() - began_s, GATHER_MAX_S)
         for operation in mark_operations(marks):
             await self._queue.submit(operation)
             self.counts.marks += len(operation.marks)

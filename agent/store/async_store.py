@@ -77,6 +77,7 @@ class AsyncStore:
 
         def read(snapshot: SqliteSnapshot) -> dict[str, Result]:
             results = {}
+            job.begin()
             for board in boards:
                 results[board] = function(snapshot, board)
                 job.rest()

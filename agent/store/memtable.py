@@ -181,6 +181,7 @@ class Memtable:
         self.dropped_runs: Mapping[int, int] = {}
         self.size = 0
         self._space_names: list[bytes] = []
+        self._sorted_spaces: list[bytes] = []
         self._unlogged: list[bytes] = []
         self._buffer = bytearray()
 
@@ -284,6 +285,13 @@ class Memtable:
         if _TOTAL in entry:
             new.older_total = _unpack(entry[_TOTAL]).lsn
         return entry
+
+    def spaces_from(self, first: bytes) -> Iterator[bytes]:
+        """The spaces that have had a change here, in order, from `first` on."""
+        names = self._sorted_spaces
+        if more := self._space_names[len(names) :]:
+            names = self._sorted_spaces = sorted(names + more)
+        return map(names.__getitem__, range(bisect_left(names, first), len(names)))
 
     def drop(self, spaces: Iterable[bytes]) -> None:
         """Discard everything in these spaces so far, here and in the tables."""
@@ -392,6 +400,10 @@ class View(NamedTuple):
         """The spaces in which cells may have changed."""
         return set(chain.from_iterable(memtable.spaces.copy() for memtable in self.memtables))
 
+    def spaces_from(self, first: bytes) -> Iterator[bytes]:
+        """As `spaces`, in order and with repetitions, from `first` on."""
+        return iter(merge(*(memtable.spaces_from(first) for memtable in self.memtables)))
+
     def has_cell(self, space: bytes) -> bool:
         """A quick test for a cell in a space. It checks only each memtable's first member."""
         versions = (
@@ -402,9 +414,12 @@ class View(NamedTuple):
         )
         return any(version is not None and version.lsn > 0 for version in versions)
 
-    def emptied(self) -> set[bytes]:
-        """The spaces in which cells may have been deleted."""
-        return set(chain.from_iterable(each.emptied | each.dropped for each in self.memtables))
+    def emptied(self, spaces: set[bytes]) -> set[bytes]:
+        """Those of some spaces in which cells may have been deleted."""
+        each_kind = (
+            spaces & its for each in self.memtables for its in (each.emptied, each.dropped)
+        )
+        return set(chain.from_iterable(each_kind))
 
     def dropped_runs(self) -> set[int]:
         """The runs that no longer count, although the tables may still list them."""

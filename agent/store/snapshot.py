@@ -7,11 +7,9 @@ takes precedence. Code that reads only a file, such as a backup, needs only tabl
 from __future__ import annotations
 
 import sqlite3
-from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property
-from itertools import chain, groupby, islice
+from itertools import chain, groupby, islice, takewhile
 from operator import itemgetter
 from typing import Any
 
@@ -206,17 +204,10 @@ class SqliteSnapshot(Tables):
     def spaces_of(self, prefix: bytes) -> list[bytes]:
         """The spaces that begin with `prefix`, in the order of their bytes."""
         stored = {*super().spaces_of(prefix)}
-        unflushed, emptied = self._unflushed_spaces
-        changed = {
-            *unflushed[bisect_left(unflushed, prefix) : bisect_left(unflushed, above(prefix))]
-        }
+        changed = {*takewhile(lambda each: each.startswith(prefix), self._view.spaces_from(prefix))}
         # These spaces may be empty: their cells may all be deleted, or newer than this snapshot.
-        unsure = (changed - stored) | (stored & emptied)
+        unsure = (changed - stored) | self._view.emptied(stored)
         return sorted(stored - unsure | {space for space in unsure if self._has_cells(space)})
-
-    @cached_property
-    def _unflushed_spaces(self) -> tuple[list[bytes], set[bytes]]:
-        return sorted(self._view.spaces()), self._view.emptied()
 
     def _has_cells(self, space: bytes) -> bool:
         return self._view.has_cell(space) or any(self._cells(space, (b"", b"")))
@@ -250,7 +241,7 @@ class SqliteSnapshot(Tables):
             (stored,) = self._db.execute(
                 "SELECT min(space) FROM spaces WHERE space > ?", (following,)
             ).fetchone()
-            changed = {each for each in self._view.spaces() if each > following}
+            changed = {*islice(self._view.spaces_from(following + b"\0"), 1)}
             following = min(changed | ({stored} - {None}), default=None)
             if following is not None and self._has_cells(following):
                 break

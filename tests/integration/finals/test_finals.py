@@ -79,9 +79,9 @@ async def test_a_sum_of_all_regions_is_certified(tmp_path: Path) -> None:
         assert {name for _, name, _ in found} == {"m", *NAMES}
 
 
-@pytest.mark.parametrize("limit", ["SMALLEST_ROWS", "SMALLEST_AT_ONCE"])
-async def test_lane_limits_the_concurrent_copies(tmp_path, monkeypatch, limit):
-    monkeypatch.setattr(f"agent.finals.scans.{limit}", 1)
+async def test_an_agent_copies_one_window_of_a_size_at_a_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     make, running, most = ListMaker._make, Counter[int](), 0
 
     async def counted(copies: ListMaker, *arguments) -> Copied | None:
