@@ -68,6 +68,7 @@ class Levels:
 
     async def write(self, scores: int, seed: int) -> str:
         """Spread scores evenly over the boards; returns the last write's position."""
+        response: dict[str, Any] = {}
         for first in range(0, scores, BATCH):
             entries = [
                 {
@@ -183,7 +184,7 @@ async def _measure(levels: Levels, scale: Scale) -> AsyncIterator[Figure]:
 
 
 async def _play_days(levels: Levels, monday_ms: int, days: int) -> list[Figure]:
-    costs_s = []
+    costs_s, p99s_ms, latencies_s = [], dict[str, float](), dict[str, list[float]]()
     for day in range(1, days + 1):
         await levels.wait_for(await levels.write(levels.count, day))
         before_s, began_s = levels.cpu_s(), time.monotonic()

@@ -40,6 +40,10 @@ from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing, RingError
 
+LOGGED_FAULTS = {
+    "a traceback": "Traceback (most recent call last)",
+    "a missed wake-up": "wake_up_missed",
+}
 CONVERGE_S = 90.0
 CERTIFY_S = 30.0  # after convergence
 OUTAGE_S = 60.0  # for a majority to certify by deadline
@@ -253,9 +257,10 @@ async def _run(
         report.problems[:0] = injector.problems
     logs = [each.log for each in ring.agents.values()] + [each.log for each in readers.values()]
     report.problems += [
-        f"a log shows a traceback: {log}"
+        f"a log shows {fault}: {log}"
         for log in logs
-        if "Traceback (most recent call last)" in log.read_text(errors="replace")
+        for fault, text in LOGGED_FAULTS.items()
+        if text in log.read_text(errors="replace")
     ]
     report.seconds = time.monotonic() - began_s
 
