@@ -170,7 +170,7 @@ async def _measure(levels: Levels, scale: Scale) -> AsyncIterator[Figure]:
         for figure in await _play_days(levels, monday_ms, scale.days):
             yield figure
 
-    await asyncio.sleep(idle_s)
+    await asyncio.sleep(idle_s * max(1, levels.count / 2_000))  # new boards set their first marks
     before_s = levels.cpu_s()
     await asyncio.sleep(idle_s)
     percent = 100 * (levels.cpu_s() - before_s) / idle_s

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import date
+from functools import lru_cache
 from typing import ClassVar, Literal, NamedTuple, get_args
 
 from agent.boards.windows.zones import DAY_MS, HOUR_MS, Zone, offset_text, zone_of
@@ -272,6 +273,7 @@ class Calendar(Series):
     def _zone(self) -> Zone:
         return zone_of(self.shape_parts[0])
 
+    @lru_cache(4096)  # noqa: B019 -- series are values, so boards with equal ones share this
     def _find(self, ms: int) -> Window | None:
         zone = self._zone
         local_ms = zone.latest_local_ms(ms) - self._reset_ms
