@@ -42,6 +42,7 @@ from bench.profiles import profiles
 from bench.rank_change import rank_change, yesterday
 from bench.readers import readers
 from bench.reads import reads
+from bench.recovery import STAGES, parse_stages, recovery
 from bench.replication import peer, regions
 from bench.rewind import rewind
 from bench.scale import DAILY, DATA_DIR, FULL, QUICK, SEARCH_ROUNDS, Scale
@@ -71,6 +72,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "rewind": rewind,
     "catch-up": catch_up,
     "outage": outage,
+    "recovery": recovery,
     "reads": reads,
     "readers": readers,
     "groups": groupings,
@@ -174,11 +176,18 @@ def _parser() -> argparse.ArgumentParser:
         help=f"design-load: any of {', '.join(PARTS)}; default all",
     )
     parser.add_argument(
+        "--stages",
+        type=parse_stages,
+        default=(),
+        metavar="NAME,...",
+        help=f"recovery: any of {', '.join(STAGES)}; default all",
+    )
+    parser.add_argument(
         "--data-dir",
         type=Path,
         default=DATA_DIR,
         metavar="FOLDER",
-        help="design-load: where generated data is kept; default %(default)s",
+        help="design-load, recovery: where generated data is kept; default %(default)s",
     )
     parser.add_argument(
         "--boards", type=_counts, metavar="COUNT,...", help="boards: default 10,1000"
@@ -220,6 +229,7 @@ def main() -> int:
         reads_back=not options.no_after,
         design_players=options.players or preset.design_players,
         parts=options.parts,
+        stages=options.stages,
         data_dir=options.data_dir,
         boards=options.boards or preset.boards,
         days=preset.days if options.days is None else options.days,

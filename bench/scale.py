@@ -34,7 +34,8 @@ class Scale:
     design_players: int = DESIGN_PLAYERS  # design-load: daily players
     parts: Sequence[str] = ()  # design-load: those to run; empty for all
     short_rounds: int = SHORT_ROUNDS  # design-load: of each kind of read
-    data_dir: Path = DATA_DIR  # design-load: where generated data is kept
+    data_dir: Path = DATA_DIR  # design-load, recovery: where generated data is kept
+    stages: Sequence[str] = ()  # recovery: those to run; empty for all
     boards: Sequence[int] = (10, 1_000)  # boards: the counts to compare
     days: int = 8  # boards: midnights to pass
     layout: str | None = None  # boards: the one to run; None for all

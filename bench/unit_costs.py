@@ -1,6 +1,6 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match small-writes shards design-load footprint continuous |
+python -m bench --json game match small-writes shards design-load footprint continuous recovery |
     python -m bench.unit_costs
 """
 
@@ -10,6 +10,7 @@ import json
 import sys
 
 from bench.game import GAME_RATE, GAME_READER_RATE, READ_COST, RESULT_COST
+from bench.recovery import REBUILD_COST, REBUILD_REDIS_COST
 from bench.small_writes import COPY_COST
 from cluster.unit_costs import COSTS_FILE
 
@@ -34,8 +35,6 @@ DESIGN_LOAD_FIGURES = {
     "redis_cluster_us": "estimated ranks on 32 shards and Cluster: Valkey CPU per read",
     "final_sort_us": "certification per member, sorting",
     "final_write_us": "certification per member, writing",
-    "rebuild_us": "Redis rebuild per score",
-    "rebuild_redis_us": "Redis rebuild per score, Valkey CPU",
 }
 FIGURES = {
     "game_per_s": GAME_RATE,
@@ -60,6 +59,8 @@ FIGURES = {
     "profile_disk_bytes": "disk per profile, besides its JSON",
     "read_us": READ_COST,
     "writing_percent": "1 shard: CPU use of the busiest shard near that rate",
+    "rebuild_us": REBUILD_COST,
+    "rebuild_redis_us": REBUILD_REDIS_COST,
     **DESIGN_LOAD_FIGURES,
 }
 

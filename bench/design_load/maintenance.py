@@ -17,21 +17,19 @@ from itertools import count
 from math import isfinite
 from pathlib import Path
 
-from redis.asyncio import Redis
-
 from agent.background_loop import is_set_within
 from agent.crdt.cell import Row
 from agent.gossip.ring_secret import shard_token
 from bench import finals, requests, workload
 from bench.design_load import shares
-from bench.design_load.large_shard import DEFINITION, MEMBERS_PER_PLAYER, SETTINGS, shard_rows
+from bench.design_load.large_shard import DEFINITION, SETTINGS, shard_rows
 from bench.figures import Aim, Figure
 from bench.load import Clients
 from bench.mix import P99_LIMITS_MS, Mix, Played, play, pooled
 from bench.scale import Scale
 from bench.shard_calls import ShardCalls
 from bench.systems import target_of
-from bench.usage import cpu_s_of, resident_bytes_of
+from bench.usage import resident_bytes_of
 from bench.workload import MIB, START_S, call
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
@@ -138,32 +136,17 @@ async def _filled(stack: AsyncExitStack, folder: Path, players: int, end_ms: int
     return ring
 
 
-async def _rebuild(ring: LocalRing, scores: int) -> list[Figure]:
-    """Start the agent with an empty Redis, and wait until all windows are in it."""
-    began_s, agent = time.monotonic(), ring[finals.AGENT]
-    await ring.start(agent.name, START_S)
-    await workload.drain(agent)
-    await call(agent.url + finals.RANK.format(requests.member(0)))
-    name, elapsed_s = "Redis rebuild per score", time.monotonic() - began_s
-    async with Redis.from_url(agent.redis_url) as redis:
-        valkey_s = cpu_s_of((await redis.info())["process_id"])
-    return [
-        Figure(name, "µs", (elapsed_s * 1e6 / scores,)),
-        Figure(f"{name}, Valkey CPU", "µs", (valkey_s * 1e6 / scores,)),
-    ]
-
-
 async def maintenance(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Measure latencies during each kind of work, and how long certification and a rebuild take."""
+    """Measure latencies during each kind of work, and how long certification takes."""
     players, seconds = scale.design_players // shares.SHARDS, 2 * shares.long_s(scale)
     end_ms = time.time_ns() // 1_000_000 - finals.HOUR_MS
     rate = scale.rate or (shares.TRAFFIC.local + shares.TRAFFIC.remote) / shares.SHARDS
     per_s = calls_per_s(shares.TRAFFIC.local, shares.SHARDS, shares.RECEIVERS) / shares.SHARDS
     async with AsyncExitStack() as stack:
         ring = await _filled(stack, folder, players, end_ms)
-        agent, scores = ring[finals.AGENT], players * (1 + sum(MEMBERS_PER_PLAYER.values()))
-        for figure in await _rebuild(ring, scores):
-            yield figure
+        agent = ring[finals.AGENT]
+        await ring.start(agent.name, START_S)  # fills Redis before the round
+        await workload.drain(agent)
         await ring.stop(agent.name)
         ring.change(agent.name, "backup", "to", str(folder / "store"))
         ring.change(agent.name, "backup", "continuous", value=True)
