@@ -83,6 +83,7 @@ class Size:
     archive_requests_per_day: to the store, if the archive is enabled and every board is active.
     *_certification_s: of one window, with a spare core per shard.
     rebuild_s: until an empty Redis has every retained window again.
+    open_rebuild_s: until it has the open windows, which are rebuilt before past ones.
     """
 
     results_a_s: float
@@ -120,6 +121,7 @@ class Size:
     day_certification_s: int
     season_certification_s: int
     rebuild_s: int
+    open_rebuild_s: int
     rings: int = 1
 
     @property
@@ -137,7 +139,7 @@ class Size:
 _PER_RING = {
     *("rings", "shards", "shard_load", "busy", "direct_reads"),
     *("shard_0_disk_bytes", "other_disk_bytes", "outage_at_peak_s", "outage_at_mean_s"),
-    *("day_certification_s", "season_certification_s", "rebuild_s"),
+    *("day_certification_s", "season_certification_s", "rebuild_s", "open_rebuild_s"),
 }
 
 
@@ -268,6 +270,7 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
     # The shards sort concurrently, and shard 0 then writes all rows.
     day_s = load.players * (costs.final_sort_us / shards + costs.final_write_us) / 1e6
     rebuild_us = max(costs.rebuild_us / shards, costs.rebuild_redis_us / ranking.primaries)
+    open_scores = load.modes * sum(members for _, members, _ in _windows(load))
     return Size(
         results_a_s=results_per_s,
         reads_per_s=traffic.reads,
@@ -321,6 +324,7 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         day_certification_s=math.ceil(day_s),
         season_certification_s=math.ceil(SEASON_MEMBERS * day_s),
         rebuild_s=math.ceil(scores * (1 + load.groupings) * rebuild_us / 1e6),
+        open_rebuild_s=math.ceil(open_scores * (1 + load.groupings) * rebuild_us / 1e6),
     )
 
 

@@ -21,7 +21,8 @@ class UnitCosts:
     *_read_us: of an exact rank on one shard; each further shard and primary adds to it.
     *_estimate_us: of an estimated rank on one server, and *_cluster_us on a Cluster.
     journal_bytes, piece_bytes: of a result in a continuous backup, before and after compression.
-    final_*_us, rebuild_us: elapsed time per member, under load and in an idle agent.
+    final_*_us: elapsed time per member, under load.
+    rebuild_us: elapsed time per score until an empty Redis has all windows again.
     rebuild_redis_us: the part of that rebuild that is Redis's CPU time.
     group_*: what one grouping adds. profile_*: what a profile needs besides its JSON.
     """

@@ -197,6 +197,7 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("certification of a day", duration_of(found.day_certification_s)),
         ("certification of a season", duration_of(found.season_certification_s)),
         ("rebuild of an empty Redis", duration_of(found.rebuild_s)),
+        ("of which until today's ranks are back", duration_of(found.open_rebuild_s)),
     ]
 
 

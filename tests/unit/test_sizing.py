@@ -121,11 +121,13 @@ def test_shards_share_the_sort_and_the_rebuild_but_not_the_list():
     assert (one.shards, one.day_certification_s, one.season_certification_s) == (1, 42, 168)
     assert (many.shards, many.day_certification_s) == (32, 25 * 11)
     assert (one.rebuild_s, many.rebuild_s) == (25 * 16, 313)  # 25 retained scores per player
+    assert (one.open_rebuild_s, many.open_rebuild_s) == (7 * 16, 88)  # 7 are in open windows
     slow_redis = size_of(Workload(25_000_000, estimates=True), replace(costs, rebuild_redis_us=16))
     assert slow_redis.rebuild_s == 25 * 25 * 16 // slow_redis.redis_primaries
     printed = CliRunner().invoke(size, ["--players", "25M"]).output
     assert re.search(r"certification of a day +\d+ min", printed)
     assert re.search(r"rebuild of an empty Redis +\d+ min", printed)
+    assert re.search(r"until today's ranks are back +\d+", printed)
 
 
 def test_archive_requests_follow_shards_boards_and_the_interval():
