@@ -32,6 +32,7 @@ from cluster.chaos.operators import Operator
 from cluster.chaos.plan import Fault, Step, draw
 from cluster.chaos.profiles import Renames
 from cluster.chaos.ranks import RankServer
+from cluster.chaos.rebuilds import FixedBoards
 from cluster.chaos.rewards_judge import wrong_feed, wrong_rewards
 from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
@@ -124,6 +125,7 @@ class Report:
     renames: Renames = field(default_factory=Renames)
     moves: Moves = field(default_factory=Moves)
     season: Season = field(default_factory=Season)
+    fixed: FixedBoards = field(default_factory=FixedBoards)
     contests: list[Contest] = field(default_factory=list)
     wrong_finals: list[str] = field(default_factory=list)
     struck: dict[Fault, int] = field(default_factory=dict)
@@ -218,6 +220,7 @@ async def _run(
         ring, servers = await _started(layout, folder, store, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
         await ring.define(spec for spec in (*BOARDS.values(), GROUPED) if spec.name != COUNTERS)
+        await report.fixed.fill([each.first_url for each in ring.agents.values()], layout.shards)
         await report.season.define(next(iter(ring.agents.values())).url, options.seconds)
         readers = {
             region_of(name): await parts.enter_async_context(LocalReader(ring[name]))
@@ -327,6 +330,9 @@ async def _strike(
         for number in range(layout.machines):
             for region, url in urls(number).items():
                 group.create_task(read_on(report.ledger, region, url, options.seed, until))
+        servers = [(region_of(name), agent.first_url) for name, agent in ring.agents.items()]
+        for region, url in servers + [(region, each.url) for region, each in readers.items()]:
+            group.create_task(report.fixed.run(report.ledger, region, url, options.seed, until))
         for operator in operators:
             group.create_task(operator.run(until))
         group.create_task(report.renames.run(report.ledger, urls(0), options.seed, until))
@@ -338,6 +344,7 @@ async def _strike(
             await asyncio.sleep(began_s + options.seconds - time.monotonic())
         finally:
             ended = True
+    report.problems += report.fixed.problems
     report.histories = [history for operator in operators for history in operator.histories]
 
 
@@ -570,6 +577,7 @@ def document(report: Report) -> dict[str, Any]:
         "doubled": judgement.doubled,
         "impossible": judgement.other,
         "wrong_reads": ledger.wrong_reads,
+        "rank_reads": dict(report.fixed.counts),
         "histories": len(report.histories),
         "profiles": len(report.renames.writes),
         "grouped": len(report.moves.entries),

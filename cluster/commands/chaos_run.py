@@ -151,6 +151,8 @@ def show(report: Report, console: Console) -> None:
         " wiped before replication",
     )
     made.add_row("reads", f"{ledger.reads:,}, {ledger.wrong_reads:,} wrong")
+    results = (f"{count:,} {name.replace('_', ' ')}" for name, count in report.fixed.counts.items())
+    made.add_row("rank reads", ", ".join(results))
     finals = story.document(report)["finals"]
     made.add_row(
         "final standings",

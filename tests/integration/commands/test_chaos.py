@@ -6,13 +6,16 @@ import tempfile
 
 import aiohttp
 import pytest
+from redis.asyncio import Redis
 
 from cluster.chaos import run as chaos_run
 from cluster.chaos.backups import new_store
 from cluster.chaos.faults import available
+from cluster.chaos.ledger import Ledger
 from cluster.chaos.plan import Fault
+from cluster.chaos.rebuilds import LARGE, FixedBoards
 from cluster.chaos.run import Options, document, run
-from cluster.local_ring.ring import RingError
+from cluster.local_ring.ring import LocalRing, RingError
 from tests.integration.fixtures.local_ring_rig import send
 
 SEED, SECONDS = 28, 20.0
@@ -27,6 +30,7 @@ async def test_nothing_acknowledged_is_lost_or_doubled_under_chaos() -> None:
     assert report.right
     assert report.judgement.acknowledged > 0
     assert report.ledger.reads > 0
+    assert document(report)["rank_reads"]["right"] > 0
     assert any(history.operations for history in report.histories)
     assert any(contest.entries for contest in report.contests)
     planned = {step.fault for step in report.plan}
@@ -71,6 +75,16 @@ async def test_continuous_backups_restore_all_data_after_crashes(tmp_path, monke
     assert not report.findings, "\n".join([*report.findings, options.command])
     assert report.struck.keys() == {Fault.KILL}
     assert "latest backup of eu is wrong" in outdated[0]
+
+
+async def test_fixed_boards_detect_a_partial_window():
+    async with LocalRing(["eu"]) as ring, Redis.from_url(ring["eu"].redis_url) as redis:
+        agent, fixed = ring["eu"], FixedBoards()
+        await fixed.fill([agent.url], agent.shards)
+        while not fixed.problems:  # the agent may repair the window before a read
+            await redis.zremrangebyrank(agent.keys(f"{LARGE}:all")[0], 2_000, -1)
+            await fixed.run(Ledger(), "eu", agent.url, 1, iter([False] * 4 + [True]).__next__)
+        assert fixed.counts["wrong"] == len(fixed.problems)
 
 
 @pytest.mark.parametrize("raises", [False, True])
