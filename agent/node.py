@@ -26,12 +26,13 @@ from agent import event_loop
 from agent.api.frontend import Frontend
 from agent.api.http.listener import Listener
 from agent.api.server import AgentServer
-from agent.assembly import Resources, assemble
+from agent.assembly import Loop, Resources, assemble
 from agent.config import Config
 from agent.crdt import hybrid_clock
 from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
 from agent.ranks.rank_store import RankStore
+from agent.ranks.saved_copy import save
 from agent.ring_clock import RingClock
 from agent.service.admin.readiness import wait_for_leaving_shards
 from agent.service.services import Services
@@ -39,6 +40,7 @@ from agent.startup.begin import begin
 from agent.startup.bootstrap import any_seed_responds, bootstrap
 from agent.startup.joining import begin_joining
 from agent.startup.restored import complete_restore, plan_merge, restore_empty
+from agent.startup.saved_ranks import SavedRanks
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
@@ -99,13 +101,14 @@ def warn_of_agent_settings(config: Config) -> None:
         log.warning("advertise_missing", url=config.advertise, hint=hint)
 
 
-def run_agent(config: Config, local_shards: Sequence[int]) -> bool:
+def run_agent(config: Config, local_shards: Sequence[int], *, is_embedded: bool = False) -> bool:
     """Run one agent until SIGTERM or SIGINT, or raise why it can't run.
 
-    `local_shards` are all shards of this machine. Returns whether the agent has left the ring.
+    `local_shards` are all shards of this machine. `is_embedded` says that Redis is the embedded
+    server, which another process may run. Returns whether the agent has left the ring.
     """
     tune_interpreter()
-    return event_loop.run(_run_until_stopped(config, local_shards))
+    return event_loop.run(_run_until_stopped(config, local_shards, is_embedded))
 
 
 def tune_interpreter() -> None:
@@ -128,13 +131,15 @@ def cancel_on_signals() -> None:
         asyncio.get_running_loop().add_signal_handler(number, stop)
 
 
-async def _run_until_stopped(config: Config, local_shards: Sequence[int]) -> bool:
+async def _run_until_stopped(
+    config: Config, local_shards: Sequence[int], is_embedded: bool
+) -> bool:
     cancel_on_signals()
     failure: StoreError | None = None
     left = asyncio.Event()
     try:
         with suppress(asyncio.CancelledError):  # a signal is how an agent is meant to end
-            await _run(config, local_shards, left)
+            await _run(config, local_shards, left, is_embedded)
     except* StoreError as group:
         failure = first_error(group)
     if failure is not None:  # not above: what is raised there is put into a group again
@@ -155,6 +160,7 @@ class _Opened(NamedTuple):
     store: SqliteStore
     disk: Disk
     tracing: Tracing | None
+    saved: SavedRanks
 
 
 async def start_server(
@@ -185,6 +191,8 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     ring_secrets = Secrets(config.ring.secret_file, time.monotonic)
     rank_store = await RankStore.open(config)
     stack.push_async_callback(rank_store.close)
+    if rank_store.embedded is not None:  # after the database is closed, so that a kill is harmless
+        stack.push_async_callback(save, config, rank_store.embedded.url)
     listeners = [stack.enter_context(_listening(config))]
     if config.agent.listen_base and 0 < first_shard == config.served[0]:
         base = _with_port(config, config.listen[1] - first_shard)
@@ -203,13 +211,19 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     free_min_bytes = config.agent.disk_free_min_bytes
     store = await asyncio.to_thread(SqliteStore, folder / DATABASE, fresh(0), free_min_bytes)
     stack.callback(store.close)
+    saved = SavedRanks(store, rank_store.writes, config.agent.clock)
+    stack.push_async_callback(saved.seal)
     await begin(config, store, ring_secrets, rank_store.writes, fresh, clock)
     disk = Disk(store.path, free_min_bytes)
     stack.push(_ending(folder, store, disk))
-    return _Opened(config, clock, server, runner, ring_secrets, rank_store, store, disk, tracing)
+    return _Opened(
+        config, clock, server, runner, ring_secrets, rank_store, store, disk, tracing, saved
+    )
 
 
-async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event) -> None:
+async def _run(
+    config: Config, local_shards: Sequence[int], left: asyncio.Event, is_embedded: bool
+) -> None:
     """Assemble the agent, run its loops until cancelled, and close everything in reverse order."""
     async with AsyncExitStack() as stack:
         opened = await _open(stack, config, local_shards[0])
@@ -224,6 +238,9 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
             tracing=opened.tracing,
         )
         services, frontend = agent.services, Frontend(agent.services)
+        if is_embedded:
+            project = agent.loops["projector"]
+            agent.loops["projector"] = partial(_keep_ranks, opened.saved, project, services, left)
         await begin_joining(services.peers)
         await agent.announce()
         await complete_restore(config, services.queue)
@@ -237,6 +254,17 @@ async def _run(config: Config, local_shards: Sequence[int], left: asyncio.Event)
             tasks.create_task(frontend.live.run())
             tasks.create_task(_watch_disk(opened.disk, services.queue))
             tasks.create_task(_end_when_left(services, left))
+
+
+async def _keep_ranks(
+    saved: SavedRanks, project: Loop, services: Services, left: asyncio.Event
+) -> None:
+    """Run the projector from the saved copy, and allow the next copy unless the agent has left."""
+    await saved.adopt()
+    try:
+        await project()
+    finally:
+        saved.projector = None if left.is_set() else services.projector
 
 
 def start_tracing(agent: str) -> Tracing | None:

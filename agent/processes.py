@@ -19,6 +19,7 @@ from agent.errors import ConfigError, StoreError
 logger = structlog.get_logger("tallyring.supervisor")
 
 ENDS = (signal.SIGTERM, signal.SIGINT)
+OTHERS_ENDED = signal.SIGUSR2  # unlike ENDS, never sent to a whole process group
 PAUSE_MIN_S, PAUSE_MAX_S = 0.1, 5.0  # before a process that died begins again
 SETTLED_S = 30.0  # a process that lived so long begins again at once
 CANNOT_START = 2
@@ -30,7 +31,7 @@ class Child:
     """A process to keep running: what it is, and when it began last.
 
     run: returns True if the process is no longer needed.
-    serves_others: it ends when only such processes are left.
+    serves_others: it receives OTHERS_ENDED when only such processes are left.
     """
 
     name: str
@@ -64,9 +65,10 @@ class Processes:
 
     def _stop(self, _number: int = 0, _frame: FrameType | None = None) -> None:
         self._stopping = True
-        for pid in self._running:
+        others = [pid for pid, child in self._running.items() if not child.serves_others]
+        for pid in others or self._running:
             with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGTERM)
+                os.kill(pid, signal.SIGTERM if others else OTHERS_ENDED)
 
     def start(self, child: Child) -> None:
         """Start a process, which begins its work after its pause; none once this one is stopped."""
@@ -111,10 +113,11 @@ class Processes:
                 os.read(self._signals, 1)
                 continue
             child, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
-            if self._stopping or child is None:  # PID 1 of a container also inherits orphans
+            if child is None:  # PID 1 of a container also inherits orphans
                 continue
-            if not code:
-                logger.info("process_ended", process=child.name)
+            if self._stopping or not code:
+                if not self._stopping:
+                    logger.info("process_ended", process=child.name)
                 if all(left.serves_others for left in self._running.values()):
                     self._stop()
                 continue

@@ -15,8 +15,9 @@ from pathlib import Path
 from agent.config import EMBEDDED, Config, load
 from agent.gossip.ring_secret import read_secrets
 from agent.node import prepare, run_agent, warn_of_agent_settings
-from agent.processes import CANNOT_START, ENDS, Child, Processes
+from agent.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes
 from agent.ranks.embedded import EmbeddedValkey, as_agent
+from agent.ranks.saved_copy import delete_copies, save
 from agent.shards import config_of
 from agent.store.lock import locked
 from agent.store.migration_room import check_room
@@ -38,8 +39,11 @@ def run(path: Path) -> int:
     warn_of_agent_settings(config)
     check_shards(config)
     tls_of(config.tls)  # exit now if the files are unusable
+    is_embedded = config.redis.url == EMBEDDED
+    owner = config_of(config, config.served[0]) if len(config.served) == 1 else config
+    delete_copies(config.agent.data_dir, except_in=owner.agent.data_dir if is_embedded else None)
     if len(config.served) == 1:
-        run_agent(config_of(config, config.served[0]), config.served)
+        run_agent(owner, config.served, is_embedded=is_embedded)
         return 0
     read_secrets(config.ring.secret_file)  # exit now instead of restarting every shard forever
     with locked(config.agent.data_dir) as lock:
@@ -52,7 +56,7 @@ def run(path: Path) -> int:
 def _run_shards(config: Config, lock: int) -> int:
     children: list[Child] = []
     processes = Processes(lock)
-    if config.redis.url == EMBEDDED:
+    if is_embedded := config.redis.url == EMBEDDED:
         reads, writes = os.pipe()
         server = Child(RANKS, partial(_serve_ranks, config, writes), serves_others=True)
         processes.start(server)
@@ -66,7 +70,7 @@ def _run_shards(config: Config, lock: int) -> int:
         server.run = partial(_serve_ranks, config, None)
         config = replace(config, redis=replace(config.redis, url=url))
     for shard in config.served:
-        agent = partial(run_agent, config_of(config, shard), config.served)
+        agent = partial(run_agent, config_of(config, shard), config.served, is_embedded=is_embedded)
         children.append(Child(f"shard {shard}", agent))
     for child in children:
         processes.start(child)
@@ -80,8 +84,9 @@ def _serve_ranks(config: Config, told: int | None) -> None:
         guarded = config.auth.tokens_file is not None
         server = EmbeddedValkey(config.agent.data_dir, config.redis.port, guarded=guarded)
         ended = asyncio.Event()
-        for number in ENDS:
-            asyncio.get_running_loop().add_signal_handler(number, ended.set)
+        for number in ENDS:  # the shards need the server while they stop
+            asyncio.get_running_loop().add_signal_handler(number, lambda: None)
+        asyncio.get_running_loop().add_signal_handler(OTHERS_ENDED, ended.set)
         await server.start()
         if told is not None:
             os.write(told, as_agent(server.url).encode())
@@ -89,6 +94,7 @@ def _serve_ranks(config: Config, told: int | None) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(server.run())
             await ended.wait()
+            await save(config, server.url)
             await server.stop()
 
     asyncio.run(serve())

@@ -298,6 +298,11 @@ class Backfill:
                 await self._postpone(filling)
         return kept
 
+    @property
+    def has_swept(self) -> bool:
+        """Whether the first search for leftover keys has finished."""
+        return self._swept
+
     def restart_sweep(self) -> None:
         """Start another search for leftover keys, unless one is running."""
         if self._sweep_cursor is None:

@@ -318,6 +318,12 @@ class Projector:
         """Whether this agent projects any profiles."""
         return self._follower is not None and self._follower.profiles.is_used
 
+    @property
+    def has_leftovers(self) -> bool:
+        """Whether Redis may have outdated profiles, or keys that belong to no window."""
+        follower = self._follower
+        return not (follower and follower.backfill.has_swept and follower.profiles.is_complete)
+
     def followed_windows(self, board: str) -> list[BoardWindow]:
         """The windows of a board that follow the log; none while this agent does not project."""
         if self._follower is None:

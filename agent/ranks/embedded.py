@@ -1,6 +1,6 @@
 """Embedded Valkey: starts a server with the agent, restarts it, and stops it.
 
-It stores nothing on disk, because the projector refills an empty server. On Linux the kernel
+It writes its data to disk only at a clean stop (saved_copy.py). On Linux the kernel
 kills the server when the agent dies. On other systems the next agent identifies an orphaned server
 by its port and folder, and shuts it down.
 
@@ -28,6 +28,7 @@ import structlog
 from redis.exceptions import RedisError
 
 from agent.errors import ConfigError, words_of
+from agent.ranks import saved_copy
 from agent.ranks.client import ACL_RULES, RankClient
 
 logger = structlog.get_logger()
@@ -46,8 +47,11 @@ STARTS_MAX = 5  # each on a new free port, because another process may bind it f
 # Runs in the child before the server. It requests SIGKILL when the parent exits (prctl's
 # PR_SET_PDEATHSIG = 1, which survives exec), and exits if the parent already has. It is a separate
 # program, because Python code between fork and exec can deadlock in a threaded process.
+# It blocks the signals that a terminal or systemd sends to all of the agent's processes, because
+# the server must outlive the agent's stop to be saved.
 _EXIT_WITH_PARENT = """
-import ctypes, os, sys
+import ctypes, os, signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT))
 ctypes.CDLL(None).prctl(1, 9)
 if os.getppid() == int(sys.argv[1]):
     os.execv(sys.argv[2], sys.argv[2:])
@@ -122,7 +126,7 @@ class EmbeddedValkey:
     """
 
     def __init__(self, data_dir: Path, port: int, *, guarded: bool = False) -> None:
-        self._folder = (data_dir / "valkey").resolve()
+        self._folder = (data_dir / saved_copy.FOLDER).resolve()
         self._port_file = data_dir / "valkey.port"
         self._password_file = data_dir / "valkey.password"
         self._password = ""
@@ -147,7 +151,10 @@ class EmbeddedValkey:
         return None if self._process is None else self._process.pid
 
     async def start(self) -> None:
-        """Start the server and wait until it responds; ConfigError if it does not."""
+        """Start the server and wait until it responds; ConfigError if it does not.
+
+        It may still be loading a saved copy. If that is corrupt, it exits and `run` restarts it.
+        """
         binary = await asyncio.to_thread(server_binary)
         await asyncio.to_thread(self._folder.mkdir, parents=True, exist_ok=True)
         self._password = await asyncio.to_thread(_read, self._password_file)
@@ -156,7 +163,14 @@ class EmbeddedValkey:
         for attempts_left in range(STARTS_MAX, 0, -1):
             if not self._configured_port:
                 self.port = _free_port()
-            if await self._launch(binary):
+            has_copy = await asyncio.to_thread(saved_copy.stage, self._folder)
+            is_running = await self._launch(binary)
+            # A server that responds has already opened the file.
+            await asyncio.to_thread(saved_copy.delete_files, self._folder)
+            if has_copy and not is_running:
+                logger.info("saved_ranks_rejected", reason="the server did not start with them")
+                is_running = await self._launch(binary)
+            if is_running:
                 break
             if attempts_left == 1 or self._configured_port:
                 raise ConfigError(
@@ -190,6 +204,7 @@ class EmbeddedValkey:
         """Restart the server; False if that fails, for example for lack of memory."""
         try:
             binary = await asyncio.to_thread(server_binary)
+            await asyncio.to_thread(saved_copy.delete_files, self._folder, keep_copy=True)
             return not self._stopping.is_set() and await self._launch(binary)
         except (OSError, ConfigError) as error:
             logger.warning("embedded_valkey_not_started", error=words_of(error))
@@ -199,15 +214,10 @@ class EmbeddedValkey:
         """Stop the server and wait until it exits."""
         self._stopping.set()
         process = self._process
-        if process is None or process.returncode is not None:
-            return
-        process.terminate()
-        try:
-            async with asyncio.timeout(STOP_S):
-                await process.wait()
-        except TimeoutError:
+        if process is not None and process.returncode is None:
             process.kill()
             await process.wait()
+        await asyncio.to_thread(saved_copy.delete_files, self._folder, keep_copy=True)
 
     async def _launch(self, binary: str) -> bool:
         settings = {
@@ -216,6 +226,8 @@ class EmbeddedValkey:
             "protected-mode": "yes",
             "dir": str(self._folder),
             "save": "",
+            "dbfilename": saved_copy.WORKING,
+            "rdbcompression": "no",
             "appendonly": "no",
             "maxmemory-policy": "noeviction",
             "lazyfree-lazy-server-del": "yes",
@@ -238,7 +250,12 @@ class EmbeddedValkey:
             ]
         devnull = asyncio.subprocess.DEVNULL
         process = await asyncio.create_subprocess_exec(
-            *command, "-", stdin=asyncio.subprocess.PIPE, stdout=devnull, stderr=devnull
+            *command,
+            "-",
+            stdin=asyncio.subprocess.PIPE,
+            stdout=devnull,
+            stderr=devnull,
+            start_new_session=sys.platform != "linux",  # out of the reach of Ctrl-C
         )
         self._process = process
         assert process.stdin is not None

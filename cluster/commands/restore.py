@@ -77,6 +77,7 @@ def restore(
     from agent.backups.restoring import RestoreNote
     from agent.config import load
     from agent.limits import TIME_MS_MAX
+    from agent.ranks.saved_copy import delete_copies
     from agent.shards import config_of, url_of
     from agent.store.lock import locked
 
@@ -102,6 +103,7 @@ def restore(
         now_ms = time.time_ns() // 1_000_000 + machine.agent.clock_shift_ms
         until_ms = TIME_MS_MAX if at_ms is None else min(at_ms, now_ms - 1)
         note = RestoreNote(now_ms, erasures, until_ms if merges else 0)
+        delete_copies(machine.agent.data_dir)
         shards = [
             _restore(config, file, note, as_json)
             for config, file in zip(configs, files, strict=True)

@@ -18,6 +18,7 @@ from typing import Any
 
 from agent.config import Config
 from agent.errors import StoreError
+from agent.ranks.saved_copy import delete_copies
 from agent.shards import config_of
 from agent.store.backup import write_backup
 from agent.store.identity import identity_of
@@ -63,6 +64,8 @@ def make_children(
                     config_of(before, parent).ring.name,
                     (shard, shards, shards // current),
                 )
+        if not dry_run:
+            delete_copies(before.agent.data_dir)
         workers = min(jobs or _affordable_workers([*databases.values()]), len(tasks))
         stack.enter_context(safe_imports())
         pool = ProcessPoolExecutor(workers, multiprocessing.get_context("spawn"), _begin_worker)

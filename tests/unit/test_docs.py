@@ -26,6 +26,7 @@ from agent.errors import Indefinite, OutOfRange, Unavailable
 from agent.gossip.incidents import AlarmName
 from agent.ranks import keys
 from agent.ranks.client import ACL_RULES
+from agent.ranks.saved_copy import saved_keys
 from agent.service.tokens import Scope, Token
 from bench.__main__ import GROUPS
 from tests.unit import references
@@ -141,6 +142,7 @@ def redis_names(text: str) -> Problems:
                 names.progress,
                 names.window_index("BOARD").decode(),
                 names.identity_marker("NAME"),
+                *saved_keys(0),
                 names.samples("BOARD", "WINDOW", "DIGEST"),
             },
         ),
