@@ -48,10 +48,12 @@ async def ready(call: Call) -> Response:
 
 
 def ready_for(call: RankCall) -> str:
-    """What a readiness check requires to be available: "writes" or "ranks"."""
+    """What a readiness check requires to be available: "writes", "reads" or "ranks"."""
     served: str = call.query["for"]
-    if served not in ("writes", "ranks", "current"):
-        raise Malformed(f"for: expected 'writes', 'ranks' or 'current', got {served[:20]!r}")
+    if served not in ("writes", "reads", "ranks", "current"):
+        raise Malformed(
+            f"for: expected 'writes', 'reads', 'ranks' or 'current', got {served[:20]!r}"
+        )
     return "ranks" if served == "current" else served
 
 

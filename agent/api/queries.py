@@ -228,8 +228,8 @@ REBUILD_ID = Query("id", "string", "ID of a rebuild whose progress to include.")
 READY_FOR = Query(
     "for",
     "string",
-    "`writes`; `ranks` to require that rank reads are available too; or `current` to also require"
-    " that the region is still updating its ranks.",
+    "`writes`; `reads` to require that rank reads are available too; `ranks` to also require that"
+    " no full rebuild is running; or `current` to also require that the ranks are not stale.",
     "writes",
 )
 

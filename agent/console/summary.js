@@ -30,6 +30,7 @@ function ranksWords({ state, lag_ms: lag, filled, to_fill: all }) {
     return lag === null ? "ranks are up to date" : `ranks ${span(lag)} old`;
   if (state === "waiting") return "ranks are maintained by another agent in this region";
   if (state === "down" || state === "refused") return "ranks are unavailable here";
+  if (state === "starting") return "ranks are being checked";
   return all
     ? `ranks are being rebuilt, ${Math.floor((100 * filled) / all)} %`
     : "ranks are being rebuilt";

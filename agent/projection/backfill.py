@@ -30,7 +30,7 @@ SWEPT_KEYS_MAX = 100  # checked without yielding to requests
 COUNT_WINDOWS_MAX = 1_000  # windows whose members are counted per slice, within COUNT_S
 COUNT_S = 0.05
 FILL_WINDOWS_MAX = 32  # windows filled sequentially per slice
-SMALL_MEMBERS_MAX, SMALL_WINDOWS_MAX = 100, 256  # small windows share a read and a script call
+SMALL_WINDOWS_MAX = 256  # per read and script call
 FILL_MEMBERS_MAX = 1_000  # per script call, which blocks Redis for 2 to 3 ms
 
 
@@ -62,22 +62,17 @@ class Backfill:
         uncounted = rebuild_queue.uncounted(COUNT_WINDOWS_MAX)
         if uncounted:
             await self._count(uncounted)
-            if rebuild_queue.uncounted(1):
-                return True
         # Small windows are counted, filled and swapped in one slice. Otherwise the new windows that
         # each read of the log can bring would keep a rebuild from ending.
-        small = await self._fill_small()
-        members, has_more = 0, small > 0 and any(rebuild_queue.small(SMALL_MEMBERS_MAX))
-        for filled in range(1 if has_more else FILL_WINDOWS_MAX):
+        small, members = await self._fill_small(), 0
+        for filled in range(FILL_WINDOWS_MAX):
             filling = rebuild_queue.next_filling()
             if filling is None:
-                if not self._writer.in_full_rebuild:
-                    return small + filled > 0
-                await self._swap([each for each in rebuild_queue.fillings() if each.ready])
-                break
+                return len(uncounted) + small + filled > 0
             try:
                 if not filling.scanned:
                     await self._scan(filling)
+                    rebuild_queue.reorder(filling)
                 elif filling.strings_cursor is not None:
                     await self._drop_stale_counters(filling, filling.strings_cursor)
                 is_complete = await self._swap_complete([filling])
@@ -85,7 +80,7 @@ class Backfill:
                 await self._postpone(filling)
                 break
             members += filling.members
-            if members >= FILL_MEMBERS_MAX or not is_complete:
+            if members >= FILL_MEMBERS_MAX or not is_complete or any(rebuild_queue.small()):
                 break
         return True
 
@@ -94,7 +89,7 @@ class Backfill:
 
         On a busy agent each read waits for a thread, so thousands of them would take minutes.
         """
-        fillings = [*islice(self.windows.rebuild_queue.small(SMALL_MEMBERS_MAX), SMALL_WINDOWS_MAX)]
+        fillings = [*islice(self.windows.rebuild_queue.small(), SMALL_WINDOWS_MAX)]
         if not fillings:
             return 0
         windows = [(each.board_window, self._window_of(each).has_details) for each in fillings]
@@ -107,12 +102,9 @@ class Backfill:
         return len(written)
 
     async def _swap_complete(self, fillings: list[Filling]) -> bool:
-        """Swap in the complete windows; returns whether there are any.
-
-        A full rebuild instead swaps all windows together at its end.
-        """
+        """Swap in the complete windows; returns whether there are any."""
         complete = [*filter(self._is_complete, fillings)]
-        if complete and not self._writer.in_full_rebuild:
+        if complete:
             await self._swap(complete)
         return bool(complete)
 
@@ -142,6 +134,7 @@ class Backfill:
         totals = await self._parts.read(_count_members, windows=windows)
         for filling, total in zip(fillings, totals, strict=False):  # the next slice counts the rest
             filling.total = total
+            self.windows.rebuild_queue.reorder(filling)
 
     def _window_of(self, filling: Filling) -> MaterialisedWindow:
         window = self.windows.find(filling.id)
@@ -195,7 +188,8 @@ class Backfill:
         for start in range(0, max(len(pairs), len(strings), 2 * len(chunk.indexed)), size):
             end = start + size
             indexed = chunk.indexed[start // 2 : end // 2]
-            part = Members(pairs[start:end], strings[start:end], filling.after, indexed=indexed)
+            details = chunk.details[start:end]
+            part = Members(pairs[start:end], strings[start:end], filling.after, 0, indexed, details)
             await self._write([(filling, part)])
         self._counts.clamped += chunk.clamped
         filling.after = chunk.last or b""
@@ -210,6 +204,9 @@ class Backfill:
             added.append((filling, part))
             window, pairs = self._window_of(filling), part.scores_and_members
             self.windows.index(window, filling.key, part.indexed, change)
+            if part.details:
+                change.set_details(filling.key, part.details)
+                self.windows.expire_indexes(window, filling.key, change)
             if pairs:
                 self.windows.set_scores(window, filling.key, pairs, change)
             for name, value in zip(part.counters[::2], part.counters[1::2], strict=True):
@@ -217,6 +214,7 @@ class Backfill:
                     change.put(self._writer.client.keys.counter(name), value)
             # Redis stores members once more for each grouping, and their details.
             stored += pairs * (1 + len(filling.board_window.definition.groups or ()))
+            stored += part.details
             if window.has_details:
                 stored += (each for row in part.indexed for each in (row.data, row.member))
         if change:
@@ -253,11 +251,7 @@ class Backfill:
         filling.strings_cursor = cursor or None
 
     async def _swap(self, fillings: list[Filling]) -> None:
-        """Replace the sets of filled windows that were not evicted.
-
-        A full rebuild passes all windows, which may take several script calls. Nothing is served
-        until the last call writes the watermark.
-        """
+        """Replace the sets of filled windows that were not evicted."""
         if self._parts.memory.evicts:
             fillings = await self._not_evicted(fillings)
         change, changed = Change(), list[Filling]()
@@ -268,10 +262,7 @@ class Backfill:
                 change, changed = Change(), []
             self.windows.rebuild_queue.swap(self._window_of(filling), change)
             changed.append(filling)
-        if self._writer.in_full_rebuild:
-            await self._writer.finish(change)
-        else:
-            await self._writer.write(change)
+        await self._writer.write(change)
         self._record_swaps(changed)
 
     def _record_swaps(self, fillings: list[Filling]) -> None:

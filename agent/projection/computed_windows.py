@@ -41,7 +41,7 @@ class ComputedWindows:
             window = windows.find(decayed_id)
             if window is not None:
                 windows.mark_outdated(window)
-        running = sum(filling.refreshes for filling in windows.rebuild_queue.fillings())
+        running = windows.rebuild_queue.refreshes
         for outdated_id in list(windows.outdated):
             window = windows.find(outdated_id)
             if running >= CONCURRENT_REFRESHES_MAX:

@@ -1,8 +1,8 @@
 """Conditional writer: changes Redis only if it has the expected watermark, and renews the lease.
 
 All of the projector's changes go through this writer, and each advances the watermark. The expected
-watermark is the live one or, during a full rebuild (`in_full_rebuild`), the one in the progress
-key. On a mismatch nothing is changed and `WatermarkMismatch` is raised.
+watermark is the live one or, while Redis is prepared for a full rebuild (`is_preparing`), the draft
+in the progress key. On a mismatch nothing is changed and `WatermarkMismatch` is raised.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class ConditionalWriter:
         self._now_ms = now_ms
         self._on_move = on_move
         self._watermark: Watermark | None = None
-        self.in_full_rebuild = False
+        self.is_preparing = False
         self.is_stale = False
         self.changes = 0
 
@@ -81,7 +81,7 @@ class ConditionalWriter:
         return replace(self.watermark, batch=batch, lease_until_ms=until_ms, is_stale=self.is_stale)
 
     async def read_watermarks(self) -> tuple[Fields, Fields]:
-        """Read the live watermark and the watermark of a full rebuild."""
+        """Read the live watermark and the draft."""
         live, progress = await self.client.hashes(
             [self.client.keys.watermark, self.client.keys.progress]
         )
@@ -94,18 +94,14 @@ class ConditionalWriter:
 
     def adopt(self, watermark: Watermark) -> None:
         """Expect this live watermark from now on."""
-        self._watermark, self.in_full_rebuild = watermark, False
+        self._watermark, self.is_preparing = watermark, False
 
     async def rename_log(self, log: int) -> None:
         """Write the new id of this agent's log into the watermark."""
         moved = self.next()
         moved = replace(moved, claim=replace(moved.claim, log=log))
         change = Change()
-        fields = {"log": str(log)} | moved.steps_of()
-        change.fields(
-            self.client.keys.progress if self.in_full_rebuild else self.client.keys.watermark,
-            fields,
-        )
+        change.fields(self.client.keys.watermark, {"log": str(log)} | moved.steps_of())
         await self._apply(change, self._guards(), moved)
 
     async def take_over(self, watermark: Watermark, replaced: Watermark) -> None:
@@ -113,10 +109,10 @@ class ConditionalWriter:
         change = Change()
         change.fields(self.client.keys.watermark, watermark.fields())
         await self._apply(change, {self.client.keys.watermark: replaced.guard()}, watermark)
-        self.in_full_rebuild = False
+        self.is_preparing = False
 
     async def begin(self, watermark: Watermark, live: Fields, progress: Fields) -> None:
-        """Begin a full rebuild, if neither hash has changed since it was read."""
+        """Replace the watermark with a draft, if neither hash has changed since it was read."""
         change = Change()
         change.unlink(self.client.keys.watermark)
         change.unlink(self.client.keys.progress)
@@ -126,7 +122,7 @@ class ConditionalWriter:
             self.client.keys.watermark: guard_in(live),
         }
         await self._apply(change, guards, watermark)
-        self.in_full_rebuild = True
+        self.is_preparing = True
 
     async def write(
         self, change: Change, moved: Watermark | None = None, *, head: bool = False
@@ -139,18 +135,18 @@ class ConditionalWriter:
         moved = moved or self.next()
         fields = moved.steps_of() | (moved.includes() if head else {})
         change.fields(
-            self.client.keys.progress if self.in_full_rebuild else self.client.keys.watermark,
+            self.client.keys.progress if self.is_preparing else self.client.keys.watermark,
             fields,
         )
         await self._apply(change, self._guards(), moved)
 
-    async def finish(self, change: Change) -> None:
-        """Make the last change of a rebuild; its watermark becomes the live one."""
-        moved = self.next()
+    async def publish(self) -> None:
+        """Make the draft the live watermark, which lets readers trust the other keys."""
+        moved, change = self.next(), Change()
         change.unlink(self.client.keys.progress)
         change.fields(self.client.keys.watermark, moved.fields())
         await self._apply(change, self._guards(), moved)
-        self.in_full_rebuild = False
+        self.is_preparing = False
 
     async def with_lease(
         self,
@@ -212,7 +208,7 @@ class ConditionalWriter:
 
     def _guards(self) -> dict[str, Guard]:
         guard = self.watermark.guard()
-        if self.in_full_rebuild:
+        if self.is_preparing:
             return {self.client.keys.progress: guard, self.client.keys.watermark: ABSENT}
         return {self.client.keys.watermark: guard}
 

@@ -26,7 +26,7 @@ from agent.crdt.own_counter import (
     total_part,
 )
 from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_one
-from agent.crdt.total import NEVER_MS, Total, contribution
+from agent.crdt.total import NEVER_MS, Total
 from agent.projection.groups import (
     add_changed_groups,
     add_stored_groups,
@@ -35,6 +35,7 @@ from agent.projection.groups import (
 )
 from agent.projection.policy import FOLLOWED, Policy, policy_of
 from agent.projection.projected import Projected
+from agent.ranks.details import pack_details
 from agent.replica.exchange import VersionVector
 from agent.store.reads import Snapshot
 from agent.store.recent import Batch
@@ -70,7 +71,8 @@ class Members:
 
     counters: alternating names and exact values, for the `counters` board only.
     last: the member after which the scan continues; None at the end.
-    indexed: with groupings or details, the members that have a score or a group.
+    indexed: for the group index and details, the members that have a score or a group.
+    details: alternating members and packed details, where `indexed` is not needed.
     """
 
     scores_and_members: list[bytes]
@@ -78,6 +80,7 @@ class Members:
     last: bytes | None
     clamped: int = 0
     indexed: Sequence[Projected] = ()
+    details: Sequence[bytes] = ()
 
 
 def read_changes(snapshot: SqliteSnapshot, after: int, limit: int, catalog: Catalog) -> Changes:
@@ -238,33 +241,39 @@ def read_members(
 ) -> Members:
     """The next members of a window in name order, from about `cells_max` cells."""
     rule, encoding, space = board_window.board.scoring, board_window.encoding, board_window.space
-    if details or board_window.definition.groups:
+    if board_window.definition.groups or (details and rule.many_cells):
         return _read_indexed(snapshot, board_window, after, cells_max)
     if rule.many_cells:
         return _read_totals(snapshot, board_window, after, cells_max)
-    members = intact_after(snapshot, space, after, cells_max)
-    pairs: list[bytes] = []
-    counters: list[bytes] = []
+    members = snapshot.members_after(space, after, cells_max)
+    pairs, counters, packed = list[bytes](), list[bytes](), list[bytes]()
     scope, is_counters_board = board_window.scope, board_window.board.name == COUNTERS
     limit, composite = encoding.score_limit, encoding.composite
-    kinds = rule.kinds - ADJUSTMENT_KINDS if rule.plain_total else frozenset[Kind]()
-    clamped, hides = 0, policy_of(snapshot.state).hides
+    up = Kind.UP if rule.plain_total else None
+    register = None if rule.register is None else slot_of_one(rule.register)
+    clamped, policy = 0, policy_of(snapshot.state)
+    hides_any = bool(policy.bans or policy.erased)
     for member, slots in members:
-        if len(slots) == 1 and (kind := slots[0][0][0]) in kinds:  # the most frequent case
-            score, reached_ms, _, _ = contribution(kind, slots[0][1])
+        slot, value = slots[0]
+        is_single = len(slots) == 1 and is_value(value)  # the most frequent case
+        if is_single and slot[0] == up:
+            score, reached_ms, data = value[0], value[1], b""
+        elif is_single and slot == register:
+            score, reached_ms, data = rule.standing_in(value)
+        elif standing := rule.standing_of([cell for cell in slots if is_value(cell[1])]):
+            score, reached_ms, data = standing
         else:
-            standing = rule.standing_of(slots)
-            if standing is None:
-                continue
-            score, reached_ms, _ = standing
+            continue
         if is_counters_board:  # a ban hides a counter's rank but not its value
             counters += (member, b"%d" % score)
-        if hides(member, scope):
+        if hides_any and policy.hides(member, scope):
             continue
         if not -limit <= score <= limit:
             clamped += 1
         pairs += (b"%d" % composite(score, reached_ms), member)
-    return Members(pairs, counters, members[-1][0] if members else None, clamped)
+        if details:
+            packed += (member, pack_details(score, reached_ms, data))
+    return Members(pairs, counters, members[-1][0] if members else None, clamped, details=packed)
 
 
 def as_indexed(policy: Policy, scope: str, member: Projected) -> Projected:

@@ -168,9 +168,13 @@ class Follower:
             if done:
                 break
         await self.yesterday.update()
-        if not self._writer.in_full_rebuild:
-            self._computed_windows.begin_due(asyncio.get_running_loop().time())
+        self._computed_windows.begin_due(asyncio.get_running_loop().time())
         return done
+
+    async def end_rebuild(self) -> None:
+        """End a full rebuild once every window that fits in Redis is complete."""
+        if self._writer.watermark.is_rebuilding and self.windows.rebuild_queue.is_idle:
+            await self._writer.write(Change(), replace(self._writer.next(), is_rebuilding=False))
 
     async def catch_up(self) -> bool:
         """Write the next changes above the watermark; returns whether they reach the log head."""
@@ -284,17 +288,27 @@ async def take_over(parts: Parts, replaced: Watermark, claim: Claim) -> Follower
     _, fresh = await _start_at_head(parts, claim)
     vv, as_of = least_vv(replaced.vv, fresh.vv), least_as_of(replaced.as_of, fresh.as_of)
     watermark = replace(fresh, vv=vv, as_of=as_of, has_profiles=replaced.has_profiles)
+    watermark = replace(watermark, is_rebuilding=replaced.is_rebuilding)
     await parts.writer.take_over(watermark, replaced)
     parts.counts.take_overs += 1
     return await resume(parts, watermark)
 
 
 async def rebuild(parts: Parts, live: Fields, progress: Fields, claim: Claim) -> Follower:
-    """Start a full rebuild, which replaces everything in Redis."""
+    """Start a full rebuild, which replaces everything in Redis.
+
+    Readers trust every meta hash and window index while there is a watermark. It is therefore
+    published after the old meta hashes are deleted and the indexes are written. From then on, the
+    windows are filled and served like any others that are missing.
+    """
     start, watermark = await _start_at_head(parts, claim)
-    await parts.writer.begin(watermark, live, progress)
+    await parts.writer.begin(replace(watermark, is_rebuilding=True), live, progress)
     parts.counts.rebuilds += 1
-    return await _create_follower(parts, start.windows, {})
+    follower = await _create_follower(parts, start.windows, {})
+    while await follower.backfill.sweep():
+        await parts.writer.write(Change())  # renews the lease
+    await parts.writer.publish()
+    return follower
 
 
 async def _start_at_head(parts: Parts, claim: Claim) -> tuple[_Start, Watermark]:

@@ -67,7 +67,7 @@ class ProfileHash:
             self.is_used = self._is_served = True
             self._parts.on_swapped(PROFILES_ID, 0)
         else:  # in a full rebuild, the age of the hash is unknown
-            await self.refill(serve=not self._writer.in_full_rebuild)
+            await self.refill(serve=not self._writer.is_preparing)
 
     async def refill(self, *, serve: bool) -> None:
         """Schedule a refill from the start. With `serve`, keep the current hash meanwhile."""

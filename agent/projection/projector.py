@@ -35,6 +35,7 @@ from agent.projection.follower import Follower, rebuild, resume, take_over
 from agent.projection.foreign_writer import ForeignWriter
 from agent.projection.memory import EVERYTHING, Memory
 from agent.projection.missing_keys import populated_windows
+from agent.projection.outlook import Outlook, outlook_of
 from agent.projection.pace import Pace
 from agent.projection.parts import Parts
 from agent.projection.profiles import PROFILES
@@ -208,7 +209,8 @@ class Projector:
         behind_s = 0.0 if is_current_or_standby else now_s - (self._behind_since_s or now_s)
         queue = None if self._follower is None else self._follower.windows.rebuild_queue
         fillings = [each for each in queue.fillings() if not each.is_routine] if queue else []
-        done, total = progress_of(fillings)
+        completed = queue.throughput.members if queue and self._phase == Phase.REBUILDING else 0
+        done, total = progress_of(fillings, completed)
         watermark = self._holder_watermark if self._follower is None else self._writer.watermark
         return Status(
             phase=self._phase,
@@ -222,15 +224,26 @@ class Projector:
             counts=replace(self._parts.counts, batches=self._writer.changes),
         )
 
+    def outlook(self) -> Outlook | None:
+        """Which boards are not served, and for how long; None unless this agent projects."""
+        if self.windows is None:
+            return None
+        queue = self.windows.rebuild_queue
+        return outlook_of(self.windows.board_count, queue.fillings(), queue.throughput)
+
+    def prioritise(self, id_: WindowId) -> None:
+        """If a window is not served, fill it before those that nobody reads."""
+        if (windows := self.windows) is not None and (window := windows.find(id_)) is not None:
+            windows.rebuild_queue.request(window)
+
     def serves(self, window: WindowId) -> bool:
         """Whether the ranks of a window can be read, as far as this agent knows.
 
         A window that is not in Redis is empty. While another agent of the region projects, every
         window counts as readable, and only a read of Redis can show otherwise.
         """
-        if self._phase != Phase.FOLLOWING or self._follower is None:
+        if (windows := self.windows) is None:
             return self._phase == Phase.WAITING
-        windows = self._follower.windows
         materialised = windows.find(window)
         return windows.uses(window[0]) if materialised is None else materialised.served
 
@@ -257,6 +270,7 @@ class Projector:
         with self._pace.waiting(), suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while not self._includes(id_, lsn, stamp):
+                    self.prioritise(id_)
                     await self.moved.wait()
         return self._includes(id_, lsn, stamp)
 
@@ -269,8 +283,8 @@ class Projector:
 
     @property
     def follows(self) -> bool:
-        """Whether this agent is projecting and no full rebuild is running."""
-        return self._phase == Phase.FOLLOWING
+        """Whether this agent is projecting, although some windows may not be served yet."""
+        return self._follower is not None and self._phase in (Phase.FOLLOWING, Phase.REBUILDING)
 
     @property
     def watermark(self) -> Watermark | None:
@@ -333,7 +347,7 @@ class Projector:
 
     def rebuild(self, boards: Iterable[str] = ()) -> str | None:
         """Refill boards (by default all); returns the rebuild's ID, or None unless `follows`."""
-        if self._phase != Phase.FOLLOWING or self._follower is None:
+        if not self.follows or self._follower is None:
             return None
         names = {*boards} or {name for name, _ in self._follower.windows.ids()}
         if not boards and self.has_profiles:
@@ -408,6 +422,7 @@ class Projector:
                 logger.info("projection_take_over", reason=reason)
                 self._follower = await take_over(self._parts, watermark, claim)
             case Rebuild(reason) if self.memory.evicts and self.memory.waits(EVERYTHING):
+                self._follower = None
                 self._enter(
                     Phase.REBUILDING,
                     f"{reason}: Redis evicts each rebuild; set its maxmemory-policy to"
@@ -437,7 +452,7 @@ class Projector:
             case _:
                 assert_never(decision)
         self._projected_log = claim.log
-        self._enter(Phase.REBUILDING if self._writer.in_full_rebuild else Phase.FOLLOWING)
+        self._enter(Phase.REBUILDING if self._writer.watermark.is_rebuilding else Phase.FOLLOWING)
         await self._follow(self._follower)
 
     def _decide(self, live: Fields, progress: Fields, state: State) -> Decision:
@@ -470,7 +485,8 @@ class Projector:
                 )
             busy = not await follower.update_due() or busy
             busy = await follower.backfill.fill() or busy
-            if self._phase == Phase.REBUILDING and not self._writer.in_full_rebuild:
+            await follower.end_rebuild()
+            if self._phase == Phase.REBUILDING and not self._writer.watermark.is_rebuilding:
                 self._enter(Phase.FOLLOWING)
             busy = await follower.profiles.fill() or busy
             busy = await follower.yesterday.purge() or busy

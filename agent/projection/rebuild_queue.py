@@ -10,15 +10,39 @@ not advance.
 from __future__ import annotations
 
 import secrets
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterator
-from itertools import islice
+from itertools import count, islice, takewhile
+from math import inf
+from operator import attrgetter
 
 from agent.projection.memory import Memory
+from agent.projection.outlook import Throughput
 from agent.projection.status import Counts
 from agent.projection.window import Clock, Filling, MaterialisedWindow
 from agent.ranks.keys import AS_OF, TAKEN, as_of_text, meta_of
 from agent.ranks.scripts import Change
+
+SMALL_MEMBERS_MAX = 100  # smaller windows share a read and a script call
+REQUESTED, OPEN, PAST, STALE = range(4)
+_ORDER = attrgetter("order")
+
+
+def _priority(filling: Filling) -> tuple[float, ...]:
+    """Windows are filled one at a time in this order, so that each is served as early as possible.
+
+    A window of unknown size counts as small until one slice has failed to complete it. Large stale
+    windows never overtake each other, so that only one of them has two sets in memory.
+    """
+    size = filling.total if filling.total is not None else inf if filling.after else 0
+    if filling.served:
+        return STALE, size > SMALL_MEMBERS_MAX
+    if filling.is_requested:
+        return REQUESTED, size - filling.members
+    if filling.is_past:
+        return PAST, -filling.board_window.window.end_ms, size
+    return OPEN, size - filling.members
 
 
 class RebuildQueue:
@@ -27,95 +51,127 @@ class RebuildQueue:
     def __init__(self, counts: Counts, clock: Clock, memory: Memory) -> None:
         self.tenure = ""
         self.memory = memory
+        self.throughput = Throughput()
         self._counts = counts
         self._clock = clock
-        self._fillings: deque[Filling] = deque()
-        self._uncounted: deque[Filling] = deque()
-        self._refreshed = False  # whether the last slice refreshed a served computed window
+        self._rebuilds: list[Filling] = []  # sorted by `order`
+        self._refreshes: deque[Filling] = deque()
+        self._arrivals = count()
+        self._has_uncounted = False
+        self._refreshed = False  # whether the last slice was a refresh
 
     def begin(self, window: MaterialisedWindow, *, served: bool) -> None:
         """Add a window; it is filled under a new key."""
         key = window.keys.filling(*window.id, secrets.token_hex(6))
-        filling = Filling(window.board_window, key, served, wide=window.needs_wide)
-        window.filling = filling
+        filling = window.filling = Filling(window.board_window, key, served, wide=window.needs_wide)
         if not filling.is_routine:
             self._counts.refills += 1
-        # A new board is small and should not wait for large ones.
-        self._fillings.appendleft(filling)
-        self._queue_for_counting(filling)
+        if not self._rebuilds:
+            self.throughput = Throughput()
+        self._add(filling)
 
     def restart(self, window: MaterialisedWindow, change: Change) -> bool:
         """Restart the backfill of a window from its first member; returns whether it has one."""
         filling = window.filling
         if filling is None:
             return False
-        window.unlink(filling.key, change)
-        restarted = Filling(
+        self.abandon(window, change)
+        window.filling = Filling(
             filling.board_window, filling.key, filling.served, filling.in_place, window.needs_wide
         )
-        self._fillings[self._fillings.index(filling)] = window.filling = restarted
-        self._queue_for_counting(restarted)
+        window.filling.is_requested = filling.is_requested
+        self._add(window.filling)
         return True
-
-    def _queue_for_counting(self, filling: Filling) -> None:
-        if not filling.board_window.computed:
-            self._uncounted.append(filling)
 
     def abandon(self, window: MaterialisedWindow, change: Change) -> None:
         """Cancel a window's backfill, if any, and delete its new key."""
         if window.filling is not None:
             window.unlink(window.filling.key, change)
-            self._fillings.remove(window.filling)
+            self._remove(window.filling)
             window.filling = None
+
+    def _add(self, filling: Filling) -> None:
+        if filling.refreshes:
+            self._refreshes.appendleft(filling)
+            return
+        window = filling.board_window
+        filling.is_past = window.ends and window.window.end_ms <= self._clock.now_ms()
+        filling.order = *_priority(filling), next(self._arrivals)
+        insort(self._rebuilds, filling, key=_ORDER)
+        self._has_uncounted = True
+
+    def _remove(self, filling: Filling) -> None:
+        if filling.refreshes:
+            self._refreshes.remove(filling)
+        else:
+            removed = self._rebuilds.pop(bisect_left(self._rebuilds, filling.order, key=_ORDER))
+            assert removed is filling
+
+    def request(self, window: MaterialisedWindow) -> None:
+        """Note that a client waits for a window. May be called in the middle of a slice."""
+        if (filling := window.filling) is not None and not filling.is_requested:
+            filling.is_requested = True
+            self.reorder(filling)
+
+    def reorder(self, filling: Filling) -> None:
+        """Move a queued backfill to its place after it was counted, advanced or requested."""
+        if not filling.refreshes:
+            self._remove(filling)
+            filling.order = *_priority(filling), filling.order[-1]
+            insort(self._rebuilds, filling, key=_ORDER)
 
     @property
     def serves_stale(self) -> bool:
         """Whether a window that follows the log is served from an older set."""
-        return any(filling.served and not filling.refreshes for filling in self._fillings)
+        return bool(self._rebuilds) and self._rebuilds[-1].served
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no rebuild remains, except those that wait for memory."""
+        return not any(self._runnable())
+
+    @property
+    def refreshes(self) -> int:
+        """How many computed windows are being refreshed."""
+        return len(self._refreshes)
 
     def fillings(self) -> list[Filling]:
-        """All backfills."""
-        return list(self._fillings)
+        """All backfills: the rebuilds in order, then the refreshes."""
+        return [*self._rebuilds, *self._refreshes]
 
     def uncounted(self, limit: int) -> list[Filling]:
-        """The next backfills whose members have not been counted."""
-        while self._uncounted and self._uncounted[0].total is not None:
-            self._uncounted.popleft()
-        return list(islice(self._uncounted, limit))
+        """The first backfills whose members have not been counted."""
+        if not self._has_uncounted:
+            return []
+        fillings = [*islice(filter(_is_uncounted, self._rebuilds), limit)]
+        self._has_uncounted = bool(fillings)
+        return fillings
 
-    def small(self, members_max: int) -> Iterator[Filling]:
-        """The backfills that can start and whose windows have at most `members_max` members."""
-        for each in self._fillings:
-            is_small = each.total is not None and each.total <= members_max
-            if is_small and not each.after and not each.scanned and self._is_runnable(each):
-                yield each
+    def small(self) -> Iterator[Filling]:
+        """The small backfills at the front of the queue that have not started."""
+        return takewhile(_is_small, self._runnable())
 
     def next_filling(self) -> Filling | None:
-        """The backfill to advance next; None if all are ready or waiting for memory.
+        """The backfill to advance on its own, if any.
 
-        Unserved and computed windows go first, round-robin. Stale windows are filled one at a time,
-        so that at most one of them holds two sets in memory. They also get one slice after each
-        slice of a refresh, because continual refreshes would otherwise starve them.
+        Refreshes alternate with rebuilds, because either kind could starve the other.
         """
-        prefer_stale, self._refreshed = self._refreshed, False
-        if prefer_stale and (stale := self._next_stale()) is not None:
-            return stale
-        for _ in range(len(self._fillings)):
-            filling = self._fillings[0]
-            self._fillings.rotate(-1)
-            if self._is_runnable(filling) and (not filling.served or filling.refreshes):
-                self._refreshed = filling.refreshes
-                return filling
-        return self._next_stale()
+        rebuild = next(self._runnable(), None)
+        if rebuild is not None and _is_uncounted(rebuild):
+            rebuild = None
+        was_refresh, self._refreshed = self._refreshed, False
+        for _ in range(0 if was_refresh and rebuild else len(self._refreshes)):
+            self._refreshes.rotate(-1)
+            if self._is_runnable(self._refreshes[-1]):
+                self._refreshed = True
+                return self._refreshes[-1]
+        return rebuild
 
-    def _next_stale(self) -> Filling | None:
-        """The next backfill of a window served from a stale set, preferring one in progress."""
-        stale = [each for each in self._fillings if each.served and not each.refreshes]
-        runnable = filter(self._is_runnable, stale)
-        return min(runnable, key=lambda filling: not filling.after, default=None)
+    def _runnable(self) -> Iterator[Filling]:
+        return filter(self._is_runnable, self._rebuilds)
 
     def _is_runnable(self, filling: Filling) -> bool:
-        return not filling.ready and not self.memory.waits(filling.id)
+        return not self.memory.waits(filling.id)
 
     def swap(self, window: MaterialisedWindow, change: Change) -> None:
         """Add the steps that replace a window's set by the new one, and write its meta."""
@@ -143,8 +199,19 @@ class RebuildQueue:
         """Remove a window from the queue after its swap was written."""
         filling = window.filling
         assert filling is not None
-        self._fillings.remove(filling)
+        self._remove(filling)
+        if not filling.refreshes:
+            self.throughput.completed(filling)
         window.filling, window.wide, window.regrouping = None, filling.wide, False
         if window.board_window.computed:
             window.members = filling.members
             window.included = filling.since if window.outdated else None
+
+
+def _is_uncounted(filling: Filling) -> bool:
+    return filling.total is None and not filling.board_window.computed
+
+
+def _is_small(filling: Filling) -> bool:
+    is_started = filling.after or filling.scanned
+    return filling.total is not None and filling.total <= SMALL_MEMBERS_MAX and not is_started

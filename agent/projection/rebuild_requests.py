@@ -162,7 +162,7 @@ class Rebuilds:
             pending = [window for window in pending if _is_pending(window)]
             rebuild.incomplete = {window.id for window in pending}  # the others were removed
             fillings = [window.filling for window in pending if window.filling is not None]
-        done, total = progress_of(fillings)
+        done, total = progress_of(fillings, rebuild.members)
         if rebuild.boards or (windows is None and rebuild.incomplete):
             total = None
         return RebuildState(
@@ -170,14 +170,14 @@ class Rebuilds:
             ended=not (rebuild.boards or rebuild.incomplete or rebuild.awaits_profiles),
             windows=rebuild.windows,
             members=rebuild.members,
-            done=rebuild.members + done,
-            total=None if total is None else rebuild.members + total,
+            done=done,
+            total=total,
         )
 
 
-def progress_of(fillings: Iterable[Filling]) -> tuple[int, int | None]:
+def progress_of(fillings: Iterable[Filling], completed: int) -> tuple[int, int | None]:
     """Return the members written and their total (None if unknown), excluding computed windows."""
-    done, total, is_total_known = 0, 0, True
+    done, total, is_total_known = completed, completed, True
     for filling in fillings:
         if not filling.board_window.computed:
             done += filling.members

@@ -12,7 +12,7 @@ class Phase(StrEnum):
 
     STARTING = "starting"
     FOLLOWING = "following"
-    REBUILDING = "rebuilding"  # a full rebuild, during which no board is served
+    REBUILDING = "rebuilding"  # a full rebuild, which serves each window once it is complete
     WAITING = "waiting"  # another agent of the region holds the lease
     REFUSED = "refused"  # this Redis belongs to another ring or region
     DOWN = "down"  # Redis is unreachable or returns errors
@@ -48,7 +48,8 @@ class Status:
         another agent projects.
     boards_rebuilding: boards with a window that is being filled; it may be served meanwhile.
     refill_done, refill_total: the members of those windows written so far, and their total, which
-        is None until it is known. Computed windows are excluded.
+        is None until it is known. Computed windows are excluded. A full rebuild also counts the
+        windows that it has completed.
     """
 
     phase: Phase

@@ -45,7 +45,7 @@ class Included:
     as_of: Mapping[str, int | None]
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Filling:
     """The backfill of one window into a new key.
 
@@ -58,6 +58,9 @@ class Filling:
     strings_cursor: the SCAN cursor of the search for deleted counters' keys; None if not running.
     members: the number of members written so far.
     total: the number of members at the start; None until they are counted.
+    is_requested: a client has tried to read the window.
+    is_past: the window had ended when it was queued.
+    order: its sort key in the rebuild queue.
 
     For computed windows only:
     since: the writes that the new set includes; None before the scan begins.
@@ -79,6 +82,9 @@ class Filling:
     strings_cursor: int | None = None
     members: int = 0
     total: int | None = None
+    is_requested: bool = False
+    is_past: bool = False
+    order: tuple[float, ...] = ()
 
     def end_scan(self) -> None:
         """Note that every member is written."""

@@ -144,6 +144,11 @@ class MaterialisedWindows:
         sketched = (board.name for board in self.policy.catalog if board.scoring.sketched)
         return {*filter(None, map(self.find, stale))}.union(*map(self.of, sketched))
 
+    @property
+    def board_count(self) -> int:
+        """How many boards have a window."""
+        return len(self._boards)
+
     def ids(self) -> list[WindowId]:
         """The ids of all windows."""
         return [(name, window_id) for name, by_id in self._boards.items() for window_id in by_id]
@@ -544,6 +549,10 @@ class MaterialisedWindows:
                 if not row.keeps_score
             }
             change.details(key, details)
+        self.expire_indexes(window, key, change)
+
+    def expire_indexes(self, window: MaterialisedWindow, key: str, change: Change) -> None:
+        """Add the steps that set the expiry of a set's group index and details."""
         if (ttl_ms := window.ttl_ms(self.clock)) is not None:
             for other_key in window.keys_of(key)[1:]:
                 change.expire(other_key, ttl_ms)

@@ -71,7 +71,7 @@ class YesterdayCopies:
 
     async def _plan(self) -> None:
         catalog, now_ms = self._parts.state().catalog, self._parts.clock.now_ms()
-        is_rebuilding = self._writer.in_full_rebuild
+        is_rebuilding = self._writer.watermark.is_rebuilding
         if self._updated_for == (catalog, is_rebuilding) and now_ms < self._next_day_ms:
             return
         days = _days(catalog, now_ms)

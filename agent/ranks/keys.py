@@ -75,7 +75,7 @@ Fields: TypeAlias = Mapping[bytes, bytes]
 class Keys:
     """The names of one shard's keys. All have its hash tag, so a cluster keeps them on one node.
 
-    watermark, progress: the hashes with the watermark, and with that of a rebuild of everything.
+    watermark, progress: the hashes with the watermark, and with its draft before a full rebuild.
     boards, counters: patterns of all keys of boards, and of all counters.
     """
 
@@ -215,6 +215,7 @@ class Watermark:
     releases the lease. has_profiles: the hash of profiles should exist; a separate key could be
     evicted together with it. is_stale: the owner knows that the ranks lack writes. It is stored as
     the `batch` to which it applies, so that it lapses when an older agent moves the watermark.
+    is_rebuilding: a full rebuild has windows left; stored in the same way.
     """
 
     claim: Claim
@@ -227,6 +228,7 @@ class Watermark:
     tenure: str = ""
     has_profiles: bool = False
     is_stale: bool = False
+    is_rebuilding: bool = False
 
     def guard(self) -> Guard:
         """The fields that a change compares first."""
@@ -242,6 +244,7 @@ class Watermark:
             "lease_until_ms": str(self.lease_until_ms),
             **({"profiles": "1"} if self.has_profiles else {}),
             **({"stale": str(self.batch)} if self.is_stale else {}),
+            **({"rebuilding": str(self.batch)} if self.is_rebuilding else {}),
         }
 
     def includes(self) -> dict[str, str]:
@@ -308,6 +311,7 @@ def watermark_in(fields: Fields) -> Watermark | None:
             tenure=text.get(TENURE, ""),  # older versions did not write it
             has_profiles="profiles" in text,
             is_stale=text.get("stale") == text["batch"],
+            is_rebuilding=text.get("rebuilding") == text["batch"],
         )
     except (KeyError, ValueError, AttributeError):
         return None

@@ -79,9 +79,12 @@ class Change:
     def add(self, key: str, scores_and_members: Sequence[bytes]) -> None:
         """Set scores; scores and members alternate."""
         self._sets.add(key)
-        for start in range(0, len(scores_and_members), STEP_ARGUMENTS_MAX):
-            part = scores_and_members[start : start + STEP_ARGUMENTS_MAX]
-            self._step("PACKED", (key,), "ZADD", pack(part))
+        self._packed("ZADD", key, scores_and_members)
+
+    def _packed(self, command: str, key: str, arguments: Sequence[object]) -> None:
+        for start in range(0, len(arguments), STEP_ARGUMENTS_MAX):
+            part = arguments[start : start + STEP_ARGUMENTS_MAX]
+            self._step("PACKED", (key,), command, pack(part))
 
     def index(self, key: str, updates: Sequence[IndexUpdate]) -> None:
         """Update distinct members in the group index of a sorted set."""
@@ -93,10 +96,12 @@ class Change:
         """Set members' fields in the details of a sorted set; None deletes one."""
         deleted = [member for member, value in values.items() if value is None]
         stored = [part for each in values.items() if each[1] is not None for part in each]
-        for command, parts in (("HDEL", deleted), ("HSET", stored)):
-            for start in range(0, len(parts), STEP_ARGUMENTS_MAX):
-                part = parts[start : start + STEP_ARGUMENTS_MAX]
-                self._step("PACKED", (key + DETAILS_SUFFIX,), command, pack(part))
+        self._packed("HDEL", key + DETAILS_SUFFIX, deleted)
+        self.set_details(key, stored)
+
+    def set_details(self, key: str, members_and_values: Sequence[object]) -> None:
+        """Set fields in the details of a sorted set; members and values alternate."""
+        self._packed("HSET", key + DETAILS_SUFFIX, members_and_values)
 
     def unlink_set(self, key: str) -> None:
         """Delete a sorted set with its group index and details."""

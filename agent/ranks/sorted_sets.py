@@ -144,6 +144,9 @@ class Watermarks(Protocol):
 class Projection(Protocol):
     """What the projector knows of missing windows. A window is (board, window id)."""
 
+    def prioritise(self, window: tuple[str, str]) -> None:
+        """If a window is not served, fill it before those that nobody reads."""
+
     def lacks_room(self, window: tuple[str, str]) -> bool:
         """Whether a window is missing because Redis has no memory for it."""
 
@@ -270,8 +273,8 @@ class SortedSets:
         self._raise_floor(shard, Progress.of(watermark))
         return True
 
-    async def missing_shards(self) -> list[int]:
-        """The other shards that have no ranks in Redis, which fails every read of all shards.
+    async def missing_shards(self, *, complete: bool) -> list[int]:
+        """The other shards that have no ranks in Redis or, with `complete`, are rebuilding them.
 
         Raises:
             Unavailable: Redis cannot be read within the time limit of a rank read.
@@ -280,7 +283,9 @@ class SortedSets:
         return sorted(
             shard
             for shard, watermark in watermarks.items()
-            if not watermark or (watermark.claim.ring, watermark.claim.region) != self.owners[shard]
+            if not watermark
+            or (watermark.claim.ring, watermark.claim.region) != self.owners[shard]
+            or (complete and watermark.is_rebuilding)
         )
 
     async def fetch_watermarks(self, shards: Sequence[int]) -> dict[int, Watermark | None]:
@@ -450,17 +455,21 @@ class SortedSets:
                 continue
             if each.populated:
                 raise rebuilding(f"Redis has evicted or lost {_name(board_window)}")
-            if self._own is not None and shard == self.own and board_window.day is None:
-                await _check_empty(
-                    self._own, board_window, each.progress.lsn, has_meta=each.has_meta
-                )
-            elif each.populated is None:
+            if each.populated is None or (shard == self.own and board_window.day is None):
                 unconfirmed.append(shard)
-        if not unconfirmed:
+        # Query all shards even if one fails, so that they all prioritise the window.
+        checks = [self._is_empty(board_window, shard, sets[shard]) for shard in unconfirmed]
+        return await checks[0] if len(checks) == 1 else all(await asyncio.gather(*checks))
+
+    async def _is_empty(self, board_window: BoardWindow, shard: int, absent: ShardSet) -> bool:
+        """Ask the owner of an absent set whether it is empty; raises if it is being rebuilt."""
+        if self._own is not None and shard == self.own and board_window.day is None:
+            lsn = absent.progress.lsn
+            await _check_empty(self._own, board_window, lsn, has_meta=absent.has_meta)
             return True
         assert self.ask_owner is not None
-        states = await asyncio.gather(*(self.ask_owner(board_window, each) for each in unconfirmed))
-        return not any(size for size, _ in states)
+        size, _ = await self.ask_owner(board_window, shard)
+        return not size
 
 
 async def _check_empty(
@@ -472,6 +481,7 @@ async def _check_empty(
         if await own.projector.is_evicted(window, lsn):
             raise rebuilding(f"Redis has evicted {_name(board_window)}")
         return
+    own.projector.prioritise(window)
     single = board_window.window.name == board_window.counted.series.name
     start = board_window.space if single else board_window.counted.prefix
     spaces = await own.async_store.read(lambda snapshot: snapshot.spaces_of(start))

@@ -121,8 +121,8 @@ class ReaderSite:
         watermark, own = services.poller.watermark, services.shards.count
         if watermark and (shards := ShardId.of(watermark.claim.ring).count) != own:
             reasons.append(f"ring.shards is {own}, but the region has {shards}; restart the reader")
-        elif served == "ranks":
-            reasons += await region_rank_reasons(services)
+        elif served != "writes":
+            reasons += await region_rank_reasons(services, served)
         return probes.readiness_response(call, reasons)
 
     async def _metrics(self, _call: RankCall) -> Response:

@@ -13,6 +13,7 @@ NO_SEED = "no peer has responded at"
 OTHER_COUNT = "cannot join a ring with another shard count"  # see agent/startup/other_count.py
 OLD_MS = 30_000  # older ranks are a problem
 STOP_LAG_MS = 5_000  # up to which the next region of a split may stop
+BOARDS_SHOWN = 5
 GONE = ("left", "removed")
 
 
@@ -100,14 +101,8 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
                     "wait, or use another agent",
                 )
             )
-    elif ranks["state"] in ("starting", "rebuilding"):
-        total = "" if ranks["to_fill"] is None else f", {ranks['filled']:,} of {ranks['to_fill']:,}"
-        problems.append(
-            Problem(
-                f"the region's ranks are being rebuilt{total}; reads return 503 meanwhile",
-                "wait, or read from another region",
-            )
-        )
+    elif ranks["state"] == "rebuilding":
+        problems.append(Problem(rebuild_progress(ranks), "wait, or read from another region"))
     elif not ring["alarms"] and (ranks["lag_ms"] or 0) > OLD_MS:
         problems.append(
             Problem(
@@ -122,6 +117,31 @@ def ranks_of(ring: dict[str, Any]) -> dict[str, Any]:
     """The state of the region's Redis, which the first release does not report."""
     ranks: dict[str, Any] = ring.get("ranks", {"state": "not reported", "lag_ms": None})
     return ranks
+
+
+def rebuild_progress(ranks: dict[str, Any]) -> str:
+    """Which boards a rebuild serves, and the remaining time, as far as the agent reports them."""
+    total = f", {ranks['filled']:,} of {ranks['to_fill']:,}" if ranks["to_fill"] else ""
+    clauses = [f"the region's ranks are being rebuilt{total}"]
+    if (boards := ranks.get("boards")) is not None:
+        served = boards - len(ranks["unserved"])
+        clauses.append(f"current ranks are served for {served:,} of {boards:,} boards")
+    if names := ranks.get("unserved"):
+        clauses.append(f"waiting for {_boards(names)}{_estimate(ranks['open_left_s'])}")
+    if names := ranks.get("unserved_past"):
+        clauses.append(f"waiting for past windows of {_boards(names)}")
+    if left_s := ranks.get("left_s"):
+        clauses.append(f"about {duration_of(left_s)} remaining in total")
+    return "; ".join(clauses)
+
+
+def _boards(names: list[str]) -> str:
+    more = len(names) - BOARDS_SHOWN
+    return ", ".join(names[:BOARDS_SHOWN]) + (f" and {more:,} more" if more > 0 else "")
+
+
+def _estimate(seconds: int | None) -> str:
+    return "" if seconds is None else f" (about {duration_of(seconds)})"
 
 
 def peer_problems(ring: dict[str, Any]) -> list[Problem]:
@@ -156,6 +176,11 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
     for each in ring.get("finals", {}).get("working", ()):
         stage = "{stage}, {percent}%".format_map(each["progress"])
         waits.append(f"certifying {each['window']} of {each['board']} ({stage})")
+    ranks = ranks_of(ring)
+    if ranks["state"] == "starting" and "joining" not in ring.get("refuses", {}):
+        waits.append("checking the region's ranks")
+    elif ranks["state"] == "following" and (ranks.get("unserved") or ranks.get("unserved_past")):
+        waits.append(rebuild_progress(ranks))
     if split := split_progress(ring):
         waits.insert(0, split)
     if not ring["identity"]["complete"] and not waits:

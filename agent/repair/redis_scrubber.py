@@ -31,6 +31,7 @@ from agent.errors import StoreError
 from agent.pace import rest_after
 from agent.projection.profiles import PROFILES_ID
 from agent.projection.projector import Projector
+from agent.projection.status import Phase
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.ranks.client import RankClient
 from agent.repair.comparer import Comparison, Difference
@@ -212,7 +213,8 @@ class RedisScrubber:
 
     def _must_wait(self) -> bool:
         """Whether another agent maintains Redis now, or the projection is too far behind."""
-        return not self._projector.follows or self._projector.status().behind_s > BEHIND_MAX_S
+        status = self._projector.status()
+        return status.phase != Phase.FOLLOWING or status.behind_s > BEHIND_MAX_S
 
     async def compare(self, id_: WindowId) -> Comparison | None:
         """Compare a sample of a window and repair it; None if that must wait.

@@ -4,6 +4,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 import pytest_asyncio
+from redis import Redis
 
 from cluster.commands.api import Api
 from cluster.commands.terminal import CommandError
@@ -59,3 +60,48 @@ def test_reader_ranks_a_decaying_trend_and_writes(
         if reader_release == "current":
             with pytest.raises(CommandError, match="unauthorized"):
                 anonymous.send("POST", "/v1/counters/visits", {"by": 1})
+
+
+@pytest.mark.parametrize("release", ["c8f97a8e", "current"])
+def test_reader_serves_only_the_complete_windows_of_a_rebuild(
+    release, releases, redis_url, tmp_path
+):
+    sizes = {"small": 1, "large": 12_000}
+    with (
+        Agent(tmp_path, "eu", noon(MONDAY), ROOT, shards=2) as agent,
+        Agent(tmp_path, "reader", noon(MONDAY), (releases | {"current": ROOT})[release]) as reader,
+        Redis.from_url(redis_url) as redis,
+    ):
+
+        def total(api, board):
+            try:
+                count = api.get(f"/v1/boards/{board}/entries/p0")["total"]
+            except CommandError as error:
+                if "rebuilding" not in error.message:
+                    pytest.fail(error.message)
+                return None
+            assert count == sizes[board]
+            return count
+
+        def totals():
+            return [total(each.api, board) for board in sizes for each in (agent, reader)]
+
+        settings = f'{agent.config.read_text()}[redis]\nurl = "{redis_url}"\n'
+        for each in agent, reader:
+            each.config.write_text(settings)
+        agent.start()
+        for board, size in sizes.items():
+            agent.api.send("PUT", f"/v1/boards/{board}", {"rule": "sum"})
+            entries = [{"member": f"p{n}" + "x" * min(n, 200), "add": 1} for n in range(size)]
+            for start in range(0, size, 2_000):
+                agent.write(board, *entries[start : start + 2_000])
+        reader.start_reader()
+        wait_for(lambda: reader.api.get("/v1/boards/large/entries")["total"], 12_000)
+
+        # The memory limit leaves the large window unfinished in at least one shard.
+        with redis.pipeline() as fault:
+            used_bytes = redis.info("memory")["used_memory"]
+            fault.flushall().config_set("maxmemory", used_bytes - 1_500_000).execute()
+        wait_for(totals, [1, 1, None, None])
+        redis.config_set("maxmemory", 0)
+        wait_for(totals, [1, 1, 12_000, 12_000])

@@ -125,7 +125,9 @@ def window_kinds(text: str) -> Problems:
 def redis_names(text: str) -> Problems:
     parts = sections(text, 2)
     claim = keys.Claim("r", "g", "a", 1)
-    watermark = keys.Watermark(claim, 1, 1, {}, {}, 1, has_profiles=True, is_stale=True)
+    watermark = keys.Watermark(
+        claim, 1, 1, {}, {}, 1, has_profiles=True, is_stale=True, is_rebuilding=True
+    )
     names = keys.Keys()
     for heading, real in (
         (

@@ -163,6 +163,12 @@ def test_ages_are_in_seconds_from_5_s_on() -> None:
         ({"alarms": ["x"]}, "3 agents; x", True),
         ({"alarms": ["x", "y"], "us": {"state": "down"}}, "us is down (2 more below)", True),
         ({"ranks": {"state": "rebuilding"}}, "ranks are being rebuilt, 2 of 9", True),
+        ({"ranks": {"state": "starting"}}, "checking the region's ranks", False),
+        (
+            {"ranks": {"unserved": [*"abcdefg"], "open_left_s": 9, "left_s": 180}},
+            "waiting for a, b, c, d, e and 2 more (about 9 s); about 3 min remaining",
+            False,
+        ),
         ({"ranks": {"lag_ms": 45_000}}, "ranks are 45 s old", True),
         ({"leaving": {"phase": "draining", "waits_for": []}}, "rejects writes", True),
         ({"identity": {"complete": False}}, "catching up", False),

@@ -23,7 +23,8 @@ async def why_not_ready(services: Services, served: str, shards: Sequence[int]) 
     """List the reasons why some local shards, or this process if none are given, are not ready.
 
     Args:
-        served: "writes", or "ranks" to require rank reads as well, which cover the whole region.
+        served: "writes"; "reads" to require rank reads as well, which cover the whole region; or
+            "ranks" to also require that no full rebuild is running.
     """
     if shards:
         results = await ask_local_shards(services, shards, SHARD_READY, served)
@@ -34,8 +35,8 @@ async def why_not_ready(services: Services, served: str, shards: Sequence[int]) 
         ]
     else:
         reasons = await _reasons(services, served)
-    if not reasons and served == "ranks" and services.shards.count > 1:
-        return await region_rank_reasons(services)
+    if not reasons and served != "writes" and services.shards.count > 1:
+        return await region_rank_reasons(services, served)
     return reasons
 
 
@@ -67,7 +68,7 @@ async def _reasons(services: Services, served: str) -> list[str]:
     reasons = [*await _store_reasons(services), *_write_reasons(services.queue)]
     if seeds := missing_seeds(services.peers):
         reasons.append(f"seeds: waiting for {', '.join(seeds)}")
-    return reasons + _rank_reasons(services) if served == "ranks" else reasons
+    return reasons + _rank_reasons(services, served) if served != "writes" else reasons
 
 
 @SHARD_LEAVING
@@ -93,20 +94,24 @@ def _write_reasons(queue: CommitQueue) -> list[str]:
     return [f"writes: {cause}" for cause in (causes or ([busy] if busy else []))]
 
 
-async def region_rank_reasons(services: RankServices) -> list[str]:
+async def region_rank_reasons(services: RankServices, served: str) -> list[str]:
     """List the reasons why the ranks of the other shards cannot be read."""
     try:
-        missing = await services.ranks.sets.missing_shards()
+        missing = await services.ranks.sets.missing_shards(complete=served == "ranks")
     except Refused:
         return ["ranks: reads are failing"]
     return [f"ranks: shard {shard} is not in Redis" for shard in missing]
 
 
-def _rank_reasons(services: Services) -> list[str]:
+def _rank_reasons(services: Services, served: str) -> list[str]:
     projector = services.projector
     if projector.outage:
         return ["ranks: Redis is down or rejecting commands"]
     status = projector.status()
-    if status.phase not in (Phase.FOLLOWING, Phase.WAITING):
+    if not projector.follows and status.phase != Phase.WAITING:
         return [f"ranks: {status.phase}"]
+    if (watermark := projector.watermark) is None or (
+        served == "ranks" and watermark.is_rebuilding
+    ):
+        return [f"ranks: {Phase.REBUILDING}"]
     return ["ranks: reads are failing"] if services.ranks.sets.health.error else []

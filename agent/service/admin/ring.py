@@ -32,6 +32,7 @@ from agent.shards import ring_name
 from agent.store.snapshot import SqliteSnapshot
 from agent.tls import tls_of
 
+SEVERITY = {"starting": 1, "rebuilding": 2, "refused": 3, "down": 3}
 WELL = ("following", "waiting")  # states of a region's ranks
 Known = tuple[int | None, int | None, int | None]  # lag_ms, rows, age_ms
 
@@ -198,14 +199,19 @@ class JoinerAnswer(msgspec.Struct):
 class RanksAnswer(msgspec.Struct):
     """The state of the region's Redis.
 
-    state: `following` (this agent updates it), `waiting` (another agent does), `starting` or
-        `rebuilding` (boards are unavailable while they load), `refused` (it belongs to another
-        region or ring) or `down`.
+    state: `following` (this agent updates it), `waiting` (another agent does), `starting`,
+        `rebuilding` (each window is unavailable until it is loaded), `refused` (it belongs to
+        another region or ring) or `down`.
     detail: the cause of a problem and a suggested fix, or empty.
     as_of, lag_ms: the time up to which ranks include this region's writes, and the lag; null if
         unknown.
     filled, to_fill: completed and total members of the windows being rebuilt; `to_fill` is null
         until known.
+    boards: how many boards have ranks; null if it is unknown here which of them are served.
+    unserved, unserved_past: the boards with an open window that is not served yet, and those that
+        lack only past windows.
+    open_left_s, left_s: the estimated time until the open windows are served, and until all are;
+        null if unknown.
     """
 
     state: str
@@ -214,6 +220,11 @@ class RanksAnswer(msgspec.Struct):
     lag_ms: int | None
     filled: int
     to_fill: int | None
+    boards: int | None = None
+    unserved: list[str] = []
+    unserved_past: list[str] = []
+    open_left_s: int | None = None
+    left_s: int | None = None
 
 
 class BackupAnswer(msgspec.Struct):
@@ -325,15 +336,21 @@ def merge_rings(
 def _ranks_of_shards(parts: Sequence[RanksAnswer | None]) -> RanksAnswer:
     """The worst shard's state, with the oldest ranks and the progress of all rebuilds."""
     known = [part for part in parts if part is not None]
-    worst = max(known, key=lambda each: (each.state not in WELL, each.lag_ms or 0))
+    worst = max(known, key=lambda each: (SEVERITY.get(each.state, 0), each.lag_ms or 0))
     lag_ms = _worst([part.lag_ms if part else None for part in parts])
     rebuilding = [each.to_fill for each in known if each.to_fill or each.state not in WELL]
+    unserved = {board for each in known for board in each.unserved}
     return msgspec.structs.replace(
         worst,
         as_of=None if lag_ms is None else min(filter(None, (each.as_of for each in known))),
         lag_ms=lag_ms,
         filled=sum(each.filled for each in known),
         to_fill=_total(rebuilding) if rebuilding else worst.to_fill,
+        boards=_worst([part.boards if part else None for part in parts]),
+        unserved=sorted(unserved),
+        unserved_past=sorted({board for each in known for board in each.unserved_past} - unserved),
+        open_left_s=_worst([part.open_left_s if part else None for part in parts]),
+        left_s=_worst([part.left_s if part else None for part in parts]),
     )
 
 
@@ -559,7 +576,7 @@ def _identity(services: Services) -> IdentityAnswer:
 
 
 def _ranks(services: Services, now_ms: int) -> RanksAnswer:
-    status = services.projector.status()
+    status, outlook = services.projector.status(), services.projector.outlook()
     as_of_ms = status.as_of.get(services.config.agent.region)
     return RanksAnswer(
         state=str(status.phase),
@@ -568,6 +585,7 @@ def _ranks(services: Services, now_ms: int) -> RanksAnswer:
         lag_ms=None if as_of_ms is None else max(0, now_ms - as_of_ms),
         filled=status.refill_done,
         to_fill=status.refill_total,
+        **({} if outlook is None else outlook._asdict()),
     )
 
 

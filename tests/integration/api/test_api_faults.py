@@ -76,7 +76,7 @@ async def test_without_a_rank_store_writes_and_counters_go_on(tmp_path: Path) ->
             503,
             {"ready": False, "reasons": ["ranks: Redis is down or rejecting commands"]},
         )
-        assert (await api.get("/readyz?for=reads")).code == "malformed"
+        assert (await api.get("/readyz?for=scores")).code == "malformed"
         assert (await api.get("/healthz")).status == 200
         (alarm,) = (await api.get("/v1/ring")).body["alarms"]
         assert "cannot write to Redis" in alarm

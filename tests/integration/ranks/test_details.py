@@ -10,7 +10,7 @@ from agent.boards.groupings import Grouping
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import body
 from agent.entry import Entry
-from agent.projection import backfill
+from agent.projection import rebuild_queue
 from agent.ranks.details import unpack_details
 from tests.integration.fixtures.projection_rig import KEYS, rig
 from tests.waiting import eventually
@@ -39,7 +39,7 @@ def score(agent, member, value, data):
 @pytest.mark.parametrize("groups", [None, (Grouping("country"),)], ids=["plain", "grouped"])
 @pytest.mark.parametrize("rule", ["sum", "best", "latest"])
 async def test_random_history_matches_a_plain_model(tmp_path, server, monkeypatch, rule, groups):
-    monkeypatch.setattr(backfill, "SMALL_MEMBERS_MAX", 10)  # both ways to fill a window
+    monkeypatch.setattr(rebuild_queue, "SMALL_MEMBERS_MAX", 10)  # both ways to fill a window
     random, model, hidden = Random(rule), {}, set()
     async with rig(tmp_path / "eu", server.url, details=True) as agent, agent.projecting():
         agent.define("b", rule=rule, groups=groups)

@@ -107,7 +107,7 @@ async def test_profile_is_right_after_every_step_of_a_rebuild(agent, monkeypatch
 
     async def observed(writer, *arguments):
         await apply(writer, *arguments)
-        has_ranks = not writer.in_full_rebuild and await agent.redis.exists(KEYS.watermark)
+        has_ranks = not writer.is_preparing and await agent.redis.exists(KEYS.watermark)
         steps.append((has_ranks, await in_redis(agent), await looked_up(agent, "m119")))
 
     async with agent.projecting():

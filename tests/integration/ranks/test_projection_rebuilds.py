@@ -170,7 +170,7 @@ async def test_new_boards_in_every_slice_do_not_starve_a_rebuild(agent, monkeypa
     boards, fill = [], backfill.Backfill.fill
 
     async def with_a_new_board(self):
-        if len(boards) < 20 and self._writer.in_full_rebuild:
+        if len(boards) < 20 and self._writer.watermark.is_rebuilding:
             boards.append(f"b{len(boards)}")
             agent.define(boards[-1], rule="sum")
             agent.add(boards[-1], {"ann": 1})

@@ -170,27 +170,27 @@ async def fill(session: aiohttp.ClientSession, agent: LocalAgent, members: int) 
 
 
 async def half(session: aiohttp.ClientSession, agent: LocalAgent) -> None:
-    """Wait until about half of what is being filled is there, or all of it."""
+    """Wait until the first of the two windows is half filled, or the rebuild has ended."""
     began = False
 
     async def there() -> bool:
         nonlocal began
         _, said = await answer(session, agent, "GET", "/v1/rebuild")
         began = began or bool(said["boards"]) or said["phase"] == "rebuilding"
-        filled = said["total"] and said["done"] >= said["total"] / 2
+        filled = said["total"] and said["done"] >= said["total"] / 4
         return bool(filled) or (began and not said["boards"] and said["phase"] == "following")
 
     await eventually(there, steady=True)
 
 
 async def half_is_there(agent: LocalAgent) -> None:
-    """The agent died in the middle: there is a part under new keys, and nothing that is served."""
+    """The agent died in the middle: one window is missing, and the other is whole or missing."""
     async with Redis.from_url(agent.redis_url) as redis:
-        assert await redis.exists("lb:{s0}:wm:new") == 1
-        assert await redis.exists("lb:{s0}:wm", KEY, f"{KEY}:meta") == 0
-        new = cast("list[bytes]", await redis.keys("lb:*:new:*"))
-        sizes = [await redis.zcard(key.decode()) for key in new]
-        assert 0 < sum(sizes) < 2 * MEMBERS, sizes
+        rebuilding, batch = await redis.hmget("lb:{s0}:wm", "rebuilding", "batch")
+        assert rebuilding == batch is not None
+        metas = await redis.keys("lb:{s0}:cup:*:meta")
+        sizes = [await redis.zcard(key.removesuffix(b":meta")) for key in metas]
+        assert [*filter(None, sizes)] in ([], [MEMBERS])  # tomorrow's window may exist already
 
 
 async def is_red(session: aiohttp.ClientSession, agent: LocalAgent) -> bool:
