@@ -54,7 +54,7 @@ from agent.store.memtable import Version, View
 from agent.store.own_spaces import intact_rows, load_bans, load_erasures
 from agent.store.recent import SHORT_ROWS
 from agent.store.stored_log import logged_cells
-from agent.store.tables import UNFLUSHED, Cell, Tables, find_cell
+from agent.store.tables import CELL_COLUMNS, UNFLUSHED, VALUE_COLUMNS, Cell, Tables, find_cell
 from agent.store.total_fold import add_up
 from agent.store.working_set import load
 
@@ -259,9 +259,10 @@ class SqliteSnapshot(Tables):
         first: tuple[bytes, bytes],
         before: tuple[bytes, bytes] | None = None,
         page: int = 0,
+        columns: str = CELL_COLUMNS,
     ) -> Iterator[Cell]:
         """The cells with (member, slot) in [first, before); None means no upper bound."""
-        stored = super()._cells(space, first, before, page)
+        stored = super()._cells(space, first, before, page, columns)
         changed = self._changed(space, first, before)
         following = next(changed, None)
         return stored if following is None else _merged(stored, following, changed)
@@ -317,9 +318,8 @@ class SqliteSnapshot(Tables):
         name: bytes | None = None
         slots: list[tuple[bytes, Value]] = []
         cells_left = cells_max
-        for cell in self._cells(
-            space, (member + b"\0", b"")
-        ):  # a plain loop, because this is the hot path of Redis rebuilds
+        # A plain loop, because this is the hot path of Redis rebuilds.
+        for cell in self._cells(space, (member + b"\0", b""), columns=VALUE_COLUMNS):
             owner = cell[0]
             if owner != name:
                 if cells_left <= 0:
@@ -594,6 +594,9 @@ def _merged(
             columns, the new row or None to delete it).
     """
     for row in stored:
+        if following is None or row[0] < following[0][0]:  # most rows, so avoid the slices below
+            yield row
+            continue
         while following is not None and following[0] < row[: len(following[0])]:
             if following[1] is not None:
                 yield following[1]

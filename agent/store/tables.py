@@ -14,7 +14,8 @@ from agent.crdt.space import is_own
 from agent.store.lookup import RUNS_WITH, above, fetch_all, look_up
 from agent.store.runs import Runs, stored_sums
 
-CELL_COLUMNS = "member, slot, major, minor, body, inc, seq, print, lsn"
+VALUE_COLUMNS = "member, slot, major, minor, body"
+CELL_COLUMNS = f"{VALUE_COLUMNS}, inc, seq, print, lsn"
 MERGED_RUNS_MAX = 64  # in one statement; SQLite allows 500
 UNFLUSHED = 2**64 + 1  # no fingerprint yet; SQLite cannot return this, even from a corrupt row
 
@@ -75,11 +76,13 @@ class Tables:
         first: tuple[bytes, bytes],
         before: tuple[bytes, bytes] | None = None,
         page: int = 0,
+        columns: str = CELL_COLUMNS,
     ) -> Iterator[Cell]:
         """The cells with (member, slot) in [first, before); None means no upper bound.
 
         Args:
             page: how many to fetch at once, which is faster under load (lookup.py); 0 streams them.
+            columns: when streaming, the leading columns that the caller needs.
         """
         runs = self._runs[space]
         bound = "" if before is None else " AND (member, slot) < (?3, ?4)"
@@ -89,12 +92,12 @@ class Tables:
             part = runs[start : start + MERGED_RUNS_MAX]
             # SQLite merges the sorted runs as they are read.
             sources = (f"{cells} AND space = ?{5 + i}" for i in range(len(part)))
-            source = f" UNION ALL SELECT {CELL_COLUMNS} ".join(sources) + " ORDER BY member, slot"
+            source = f" UNION ALL SELECT {columns} ".join(sources) + " ORDER BY member, slot"
             values = (*(before or (None, None)), *part)
             cursors.append(
                 self._pages(source, first, values, page)
                 if page
-                else self._db.execute(f"SELECT {CELL_COLUMNS} {source}", (*first, *values))
+                else self._db.execute(f"SELECT {columns} {source}", (*first, *values))
             )
         return cursors[0] if len(cursors) == 1 else iter(merge(*cursors, key=lambda cell: cell[:2]))
 
