@@ -24,8 +24,8 @@ from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
 
-SCAN_CELLS_MAX = 2_000  # per chunk; a chunk is read while the previous one is written
-SCAN_CHUNKS = 6  # per slice: about 100 ms between two reads of the log
+SCAN_CELLS_MAX = 1_000  # per chunk; a chunk is read while the previous one is written
+SCAN_CHUNKS, SCAN_S = 20, 0.2  # limits of a slice, during which served windows get no changes
 SWEPT_KEYS_MAX = 100  # checked without yielding to requests
 COUNT_WINDOWS_MAX = 1_000  # windows whose members are counted per slice, within COUNT_S
 COUNT_S = 0.05
@@ -115,13 +115,14 @@ class Backfill:
     async def _postpone(self, filling: Filling) -> None:
         """Discard a backfill that was evicted or does not fit in Redis, and queue it again.
 
-        If the window follows the log and its old set is still served, that set is deleted to free
-        memory, because a set that may be wrong must not remain. The script starts with a deletion,
-        so even a full Redis lets it advance the watermark.
+        Unless this is a refresh, the old set is deleted to free memory: it is either not served or
+        may be wrong. The script starts with a deletion, so even a full Redis lets it advance the
+        watermark.
         """
         window, change = self._window_of(filling), Change()
-        if filling.served and not filling.refreshes:
+        if not filling.refreshes:
             window.unlink(window.key, change)
+        if filling.served and not filling.refreshes:
             change.unlink(window.meta)
             filling.served, filling.in_place = False, True
         else:
@@ -157,15 +158,16 @@ class Backfill:
                 buckets = filling.board_window.spaces(filling.at_ms)
                 filling.scan = SlidingScan(filling.board_window, buckets)
         chunk = await self._writer.with_lease(partial(self._read, filling, filling.after))
+        deadline_s = time.monotonic() + SCAN_S
         for chunks_left in range(SCAN_CHUNKS, 0, -1):
             if chunk.last is None:
                 filling.end_scan()
                 return
-            if chunks_left == 1:
+            if chunks_left == 1 or time.monotonic() >= deadline_s:
                 await self._put(filling, chunk)
-            else:
-                reading = partial(self._read, filling, chunk.last)
-                chunk = await self._writer.with_lease(reading, partial(self._put, filling, chunk))
+                return
+            reading = partial(self._read, filling, chunk.last)
+            chunk = await self._writer.with_lease(reading, partial(self._put, filling, chunk))
 
     async def _read(self, filling: Filling, after: bytes) -> Members:
         if filling.scan is not None:
@@ -342,8 +344,7 @@ def _first_chunks(
     """
     chunks, members = list[Members](), 0
     for each, details in windows:
-        cells_max = min(SCAN_CELLS_MAX, FILL_MEMBERS_MAX)
-        chunk = read_members(snapshot, each, b"", cells_max, details=details)
+        chunk = read_members(snapshot, each, b"", SCAN_CELLS_MAX, details=details)
         is_whole = chunk.last is None or read_members(snapshot, each, chunk.last, 1).last is None
         chunks.append(replace(chunk, last=None) if is_whole else chunk)
         members += max(len(chunk.scores_and_members) // 2, len(chunk.indexed))

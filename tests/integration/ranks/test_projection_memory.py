@@ -12,6 +12,7 @@ from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.projection.status import Counts
 from agent.ranks.keys import Keys
+from tests.integration.fixtures import projection_rig
 from tests.integration.fixtures.projection_rig import Rig, rig, valkey
 from tests.integration.ranks.test_group_index import shown, shows
 from tests.waiting import eventually
@@ -40,7 +41,7 @@ async def squeeze(agent: Rig) -> None:
         await agent.projected(f"b{BOARDS - 1}")
     full = int((await agent.redis.info("memory"))["used_memory"])
     await agent.redis.flushall()
-    await agent.redis.config_set("maxmemory", (empty + full) // 2)
+    await agent.redis.config_set("maxmemory", empty + (full - empty) * 2 // 3)
 
 
 async def served(agent: Rig) -> dict[str, str]:
@@ -58,7 +59,8 @@ async def served(agent: Rig) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
-async def test_what_fits_is_served_and_the_rest_says_why(agent: Rig, policy: str) -> None:
+async def test_what_fits_is_served_and_the_rest_says_why(agent: Rig, policy, monkeypatch) -> None:
+    monkeypatch.setattr(projection_rig, "PAGE", 100)  # a large response would evict keys
     await agent.redis.config_set("maxmemory-policy", policy)
     await squeeze(agent)
     projector = agent.projector
@@ -113,6 +115,18 @@ async def test_a_board_without_room_beside_its_old_set_is_filled_in_its_place(
         assert agent.projector.rebuild(["b0"])
         await agent.serving(SCORES, "b0")
         assert not agent.projector.memory.waiting()
+
+
+async def test_a_set_that_lost_its_meta_does_not_block_its_replacement(agent: Rig) -> None:
+    scores = {f"{number:0200}": number for number in range(1, 10 * MEMBERS + 1)}
+    agent.add("b0", {name: score for name, score in scores.items() if name not in SCORES})
+    async with agent.projecting():
+        await agent.serving(scores, "b0")
+        used = int((await agent.redis.info("memory"))["used_memory"])
+        await agent.redis.config_set("maxmemory", used + 1_500_000)  # half of that set
+        await agent.redis.delete(KEYS.meta("b0", "all"))
+        await eventually(agent.projector.memory.waiting, equals=[("b0", "all")])
+        await agent.serving(scores, "b0")
 
 
 async def test_a_policy_that_evicts_every_rebuild_comes_with_advice(agent: Rig) -> None:
