@@ -260,7 +260,7 @@ async def _keep_ranks(
     saved: SavedRanks, project: Loop, services: Services, left: asyncio.Event
 ) -> None:
     """Run the projector from the saved copy, and allow the next copy unless the agent has left."""
-    await saved.adopt()
+    await saved.adopt(services.projector.report_loading)
     try:
         await project()
     finally:

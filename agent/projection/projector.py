@@ -303,6 +303,10 @@ class Projector:
             self._follower.touch()
         self._pace.hurry()
 
+    def report_loading(self) -> None:
+        """Report, before `run`, that no ranks are served because Redis is loading a saved copy."""
+        self._enter(Phase.REBUILDING)
+
     def lacks_room(self, window: WindowId) -> bool:
         """Whether a window is missing because Redis has no memory for it."""
         return self.memory.waits(window)

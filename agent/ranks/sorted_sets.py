@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol
 import msgpack
 import msgspec
 from msgspec.structs import astuple
-from redis.exceptions import RedisError, ResponseError
+from redis.exceptions import BusyLoadingError, RedisError, ResponseError
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.score_encoding import WEIGHTS_SUFFIX
@@ -308,6 +308,8 @@ class SortedSets:
         self.health.failed(read)
         if isinstance(error, Unavailable):
             raise error
+        if isinstance(error, BusyLoadingError):
+            raise rebuilding("Redis is loading its saved data") from error
         raise Unavailable(
             "rank_store_down",
             "Redis is unavailable",  # the cause and the address appear only in the log

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 
 import msgspec
@@ -52,7 +53,7 @@ class SavedRanks:
         life, file = self._store.life, file_id(self._store.path)
         return f"{life.log}:{life.boot}:{life.nonce}:{life.lsn}:{life.clean}:{file}:{self._clock}"
 
-    async def adopt(self) -> None:
+    async def adopt(self, on_loading: Callable[[], None] = lambda: None) -> None:
         """Wait for the server to load, then publish or delete this shard's part of a copy."""
         try:
             async with asyncio.timeout(LOAD_S):
@@ -60,6 +61,7 @@ class SavedRanks:
                     try:
                         return await self._adopt()
                     except BusyLoadingError:
+                        on_loading()
                         await asyncio.sleep(POLL_S)
         except (RedisError, OSError, ValueError) as error:
             logger.info("saved_ranks_rejected", reason=words_of(error))

@@ -12,6 +12,7 @@ from redis.exceptions import BusyLoadingError
 from agent.boards.erasures import id_of, key_cell, tombstone_cell
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.cell import Row
+from agent.errors import Unavailable
 from agent.projection.backfill import Backfill
 from agent.projection.yesterday import YesterdayCopies
 from agent.ranks import embedded, saved_copy
@@ -100,9 +101,12 @@ async def test_an_endless_load_blocks_neither_start_nor_stop(machine, monkeypatc
     load_slowly(machine.folder, monkeypatch, key_us=100_000)
     monkeypatch.setattr(saved_ranks, "LOAD_S", 0.05)
     async with machine.running() as agent:
-        await machine.saved.adopt()
+        await machine.saved.adopt(agent.projector.report_loading)
         with pytest.raises(BusyLoadingError):
             await agent.watermark()
+        with pytest.raises(Unavailable) as refusal:
+            await agent.scores("points")
+        assert refusal.value.code == agent.projector.status().phase == "rebuilding"
     assert not machine.copy.exists()
 
 
