@@ -201,6 +201,8 @@ async def test_a_finished_board_takes_reads_and_writes_while_another_waits(tmp_p
         written = await api.call("POST", path, {"member": "ann", "add": 5})
         rank = await api.call("GET", f"{path}/ann?after={written.body['position']}")
         assert (rank.body["rank"], rank.body["total"]) == (1, 121)
+        # Reading the held board moves it ahead of any other that is still waiting.
+        await eventually(lambda: api.services.projector.serves(("counters", "all")))
         assert (await api.call("GET", "/v1/boards/large/entries")).code == "rebuilding"
         ring = (await api.call("GET", "/v1/ring")).body
         assert (ring["ranks"]["state"], ring["ranks"]["unserved"]) == ("rebuilding", ["large"])

@@ -73,12 +73,12 @@ async def machine(tmp_path):
         agent.define("points", rule="sum")
         agent.add("points", SCORES)
         await machine.serves(agent)
-        await agent.client.pipeline([("SET", f"tr:{{s0}}:pad:{n}", "x" * 1024) for n in range(50)])
+        await agent.client.pipeline([("SET", f"tr:{{s0}}:pad:{n}", "x" * 1024) for n in range(500)])
     assert b"x" * 1024 in machine.copy.read_bytes(), "compression would hide names from the tests"
     return machine
 
 
-def load_slowly(folder, monkeypatch, key_us=10_000):
+def load_slowly(folder, monkeypatch, key_us=1_000):
     script = folder / "slow-server"
     options = f"--key-load-delay {key_us} --loading-process-events-interval-bytes 1024"
     script.write_text(f'#!/bin/sh\nexec {embedded.server_binary()} {options} "$@"\n')
@@ -99,14 +99,17 @@ async def test_waits_for_a_slow_load_and_never_loads_again(machine, monkeypatch)
 
 async def test_an_endless_load_blocks_neither_start_nor_stop(machine, monkeypatch):
     load_slowly(machine.folder, monkeypatch, key_us=100_000)
-    monkeypatch.setattr(saved_ranks, "LOAD_S", 0.05)
     async with machine.running() as agent:
-        await machine.saved.adopt(agent.projector.report_loading)
+        adopting = asyncio.create_task(machine.saved.adopt(agent.projector.report_loading))
+        await eventually(lambda: agent.projector.status().phase, equals="rebuilding")
+        adopting.cancel()
+        monkeypatch.setattr(saved_ranks, "LOAD_S", 0.05)
+        await machine.saved.adopt()
         with pytest.raises(BusyLoadingError):
             await agent.watermark()
         with pytest.raises(Unavailable) as refusal:
             await agent.scores("points")
-        assert refusal.value.code == agent.projector.status().phase == "rebuilding"
+        assert refusal.value.code == "rebuilding"
     assert not machine.copy.exists()
 
 
