@@ -17,7 +17,8 @@ from agent.gossip.ring_secret import read_secrets
 from agent.node import prepare, run_agent, warn_of_agent_settings
 from agent.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes
 from agent.ranks.embedded import EmbeddedValkey, as_agent
-from agent.ranks.saved_copy import delete_copies, save
+from agent.ranks.saved_copy import save
+from agent.ranks.saved_files import delete_copies
 from agent.shards import config_of
 from agent.store.lock import locked
 from agent.store.migration_room import check_room

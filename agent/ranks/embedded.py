@@ -28,7 +28,7 @@ import structlog
 from redis.exceptions import RedisError
 
 from agent.errors import ConfigError, words_of
-from agent.ranks import saved_copy
+from agent.ranks import saved_files
 from agent.ranks.client import ACL_RULES, RankClient
 
 logger = structlog.get_logger()
@@ -126,7 +126,7 @@ class EmbeddedValkey:
     """
 
     def __init__(self, data_dir: Path, port: int, *, guarded: bool = False) -> None:
-        self._folder = (data_dir / saved_copy.FOLDER).resolve()
+        self._folder = (data_dir / saved_files.FOLDER).resolve()
         self._port_file = data_dir / "valkey.port"
         self._password_file = data_dir / "valkey.password"
         self._password = ""
@@ -163,10 +163,10 @@ class EmbeddedValkey:
         for attempts_left in range(STARTS_MAX, 0, -1):
             if not self._configured_port:
                 self.port = _free_port()
-            has_copy = await asyncio.to_thread(saved_copy.stage, self._folder)
+            has_copy = await asyncio.to_thread(saved_files.stage, self._folder)
             is_running = await self._launch(binary)
             # A server that responds has already opened the file.
-            await asyncio.to_thread(saved_copy.delete_files, self._folder)
+            await asyncio.to_thread(saved_files.delete_files, self._folder)
             if has_copy and not is_running:
                 logger.info("saved_ranks_rejected", reason="the server did not start with them")
                 is_running = await self._launch(binary)
@@ -204,7 +204,7 @@ class EmbeddedValkey:
         """Restart the server; False if that fails, for example for lack of memory."""
         try:
             binary = await asyncio.to_thread(server_binary)
-            await asyncio.to_thread(saved_copy.delete_files, self._folder, keep_copy=True)
+            await asyncio.to_thread(saved_files.delete_files, self._folder, keep_copy=True)
             return not self._stopping.is_set() and await self._launch(binary)
         except (OSError, ConfigError) as error:
             logger.warning("embedded_valkey_not_started", error=words_of(error))
@@ -217,7 +217,7 @@ class EmbeddedValkey:
         if process is not None and process.returncode is None:
             process.kill()
             await process.wait()
-        await asyncio.to_thread(saved_copy.delete_files, self._folder, keep_copy=True)
+        await asyncio.to_thread(saved_files.delete_files, self._folder, keep_copy=True)
 
     async def _launch(self, binary: str) -> bool:
         settings = {
@@ -226,7 +226,7 @@ class EmbeddedValkey:
             "protected-mode": "yes",
             "dir": str(self._folder),
             "save": "",
-            "dbfilename": saved_copy.WORKING,
+            "dbfilename": saved_files.WORKING,
             "rdbcompression": "no",
             "appendonly": "no",
             "maxmemory-policy": "noeviction",

@@ -8,8 +8,6 @@ rank is served from it until a shard has compared its seal with its database.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from pathlib import Path
 
 import msgspec
 import structlog
@@ -20,14 +18,11 @@ from agent.errors import words_of
 from agent.ranks.client import RankClient
 from agent.ranks.connection import Command
 from agent.ranks.keys import TAGS, Keys
+from agent.ranks.saved_files import FOLDER, SAVED, WORKING
 from agent.store.disk_reserve import missing_bytes
 
 logger = structlog.get_logger()
 
-FOLDER = "valkey"
-SAVED = "ranks.rdb"
-# The server's own name for it. What a client's SAVE writes there is never loaded.
-WORKING = "temp-ranks.rdb"
 RESPONSE_S = 2.0  # so that a frozen server barely delays a stop
 SAVE_S = 30.0  # half of the time that the deployments allow for a stop
 
@@ -42,31 +37,6 @@ class Seal(msgspec.Struct):
 def saved_keys(shard: int) -> tuple[str, str]:
     """The keys of a shard's seal, and of its watermark in a copy."""
     return f"tr:{{{TAGS[shard]}}}:saved:seal", f"tr:{{{TAGS[shard]}}}:saved:wm"
-
-
-def delete_files(folder: Path, *, keep_copy: bool = False) -> None:
-    """Delete the copy and the temporary files in a server's folder."""
-    for path in [*folder.glob("temp-*.rdb"), *(() if keep_copy else folder.glob(SAVED))]:
-        try:
-            path.unlink(missing_ok=True)
-        except OSError as error:
-            logger.warning("saved_ranks_not_deleted", path=str(path), error=error.strerror)
-
-
-def delete_copies(data_dir: Path, *, except_in: Path | None = None) -> None:
-    """Delete a machine's copies. If it runs a single shard, the copy is in that shard's folder."""
-    with suppress(OSError):  # the caller reports an unusable data directory
-        for folder in {data_dir, *data_dir.glob("shard-*-of-*")} - {except_in}:
-            delete_files(folder / FOLDER)
-
-
-def stage(folder: Path) -> bool:
-    """Move the copy to where the next server loads it; returns whether there is one."""
-    with suppress(OSError):
-        (folder / SAVED).replace(folder / WORKING)
-        return True
-    delete_files(folder)
-    return False
 
 
 async def save(config: Config, url: str) -> None:

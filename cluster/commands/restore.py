@@ -77,7 +77,7 @@ def restore(
     from agent.backups.restoring import RestoreNote
     from agent.config import load
     from agent.limits import TIME_MS_MAX
-    from agent.ranks.saved_copy import delete_copies
+    from agent.ranks.saved_files import delete_copies
     from agent.shards import config_of, url_of
     from agent.store.lock import locked
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from agent.config import Config
 from agent.errors import StoreError
-from agent.ranks.saved_copy import delete_copies
+from agent.ranks.saved_files import delete_copies
 from agent.shards import config_of
 from agent.store.backup import write_backup
 from agent.store.identity import identity_of
