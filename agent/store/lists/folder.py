@@ -172,6 +172,14 @@ class ListFolder:
         """The file of a list."""
         return self.folder / f"{_tag(held.space)}.{held.hash.hex()}.{held.members}.list"
 
+    def size_bytes(self, space: bytes) -> int:
+        """The size of a window's lists on disk."""
+        total = 0
+        for hash_, members in self.of(space).items():
+            with suppress(FileNotFoundError):
+                total += self.path(StoredList(space, hash_, members)).stat().st_size
+        return total
+
     def count(self) -> int:
         """The number of lists."""
         return sum(map(len, self._windows.copy().values()))
