@@ -170,7 +170,7 @@ class Conflict(Refused):
 
 
 class Gone(Refused):
-    """410: it existed and does not any more (key_expired, member_erased)."""
+    """410: it existed and does not any more (key_expired, member_erased, final_deleted)."""
 
     status = 410
     title = "Gone"

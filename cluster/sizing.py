@@ -56,6 +56,7 @@ class Workload:
     estimates: bool = False
     details: bool = False
     keep_yesterday: bool = False
+    keep_finals_days: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,6 +264,10 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
     backups_bytes = copies * live_bytes * costs.backup_percent / 100  # each copy uploads it
     list_bytes = costs.final_bytes + load.groupings * costs.group_final_bytes  # without the index
     lists_bytes_per_day = final_rows * list_bytes / max(1, load.history_days)
+    backup_lists_bytes = final_rows * list_bytes
+    if load.keep_finals_days is not None:  # a deleted list stays until its last backup expires
+        lists_bytes_per_day = scores_per_day * list_bytes
+        backup_lists_bytes += load.backup_days * scores_per_day * list_bytes
     results_per_day = load.players * load.matches
     extra_chains = results_per_day * costs.journal_bytes / shards // REPLAY_BYTES_MAX  # per day
     chain_bytes = extra_chains * backups_bytes + copies * results_per_day * costs.piece_bytes
@@ -290,14 +295,12 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         outage_disk_bytes_per_day=round(
             load.players * load.matches * costs.key_bytes + scores_per_day * score_bytes
         ),
-        backup_bytes=round(_backups_kept(load) * backups_bytes + final_rows * list_bytes),
+        backup_bytes=round(_backups_kept(load) * backups_bytes + backup_lists_bytes),
         backup_bytes_per_day=round(
             DAY_S / 60 / load.backup_minutes * backups_bytes + lists_bytes_per_day
         ),
         continuous_bytes=round(
-            (load.backup_days + 1) * backups_bytes
-            + chain_days * chain_bytes
-            + final_rows * list_bytes
+            (load.backup_days + 1) * backups_bytes + chain_days * chain_bytes + backup_lists_bytes
         ),
         continuous_bytes_per_day=round(backups_bytes + chain_bytes + lists_bytes_per_day),
         continuous_requests_per_day=copies * shards * DAY_S // UPLOAD_S,
@@ -352,6 +355,9 @@ def _stored_rows(load: Workload) -> tuple[int, int, int, int]:
     for length_days, members, retained in _windows(load):
         scores += load.modes * members * retained
         scores_per_day += load.modes * members // length_days
-        final_rows += load.modes * members * (load.history_days // length_days)
+        lists = load.history_days // length_days
+        if load.keep_finals_days is not None:  # a list also stays while its window is retained
+            lists = max(math.ceil(load.keep_finals_days / length_days), retained - 1)
+        final_rows += load.modes * members * lists
         largest_window = max(largest_window, members)
     return scores, scores_per_day, largest_window, final_rows

@@ -65,6 +65,11 @@ COMPARISON = Query(
 PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
 GENERATION = Query("generation", "integer", "Board generation. Defaults to the current one.")
+DELETION = (
+    Query("generation", "integer", "Delete only this generation."),
+    Query("before", "integer", "Delete only the generations before this one."),
+    Query("force", "boolean", "Also delete windows that are held for review.", False),
+)
 RANK_WINDOW = Query(
     "window", "string", "Window name or ID for `rank=true`. Defaults to the board's first window."
 )
@@ -281,7 +286,14 @@ ACTOR_CODES = (
 PROFILE_CODES = ("member_erased", "out_of_range", "feature_unsupported", *CLOSED_CODES)
 TIER_CODES = ("unknown_board", "member_erased", *CLOSED_CODES)
 BAN_CODES = ("member_erased", "out_of_range", "too_large", "feature_unsupported", *CLOSED_CODES)
-FINAL_CODES = ("unknown_board", "unknown_generation", "unknown_window", "not_certified", "busy")
+FINAL_CODES = (
+    "unknown_board",
+    "unknown_generation",
+    "unknown_window",
+    "not_certified",
+    "final_deleted",
+    "busy",
+)
 DEFINITION_CODES = (
     "board_conflict",
     "out_of_range",

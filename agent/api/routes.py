@@ -32,6 +32,7 @@ from agent.api.queries import (
     COUNTER_CHANGE_CODES,
     CURSOR,
     DEFINITION_CODES,
+    DELETION,
     DETAILS,
     DISQUALIFIED,
     DRY_RUN,
@@ -135,7 +136,7 @@ from agent.service.admin import (
     ring_changes,
 )
 from agent.service.answers import PageAnswer
-from agent.service.boards import definitions, listing, overruled
+from agent.service.boards import definitions, deletion, listing, overruled
 from agent.service.boards.descriptions import BoardAnswer
 from agent.service.finals import export, feed, late, member, override, pending, review, standings
 from agent.service.finals.standings import FinalAnswer
@@ -398,6 +399,20 @@ _BOARDS = (
         headers=IF_MATCH,
         codes=("unknown_board", "board_conflict", *CLOSED_CODES),
     ),
+    Route(
+        "POST",
+        "/v1/boards/{board}/delete",
+        deletion.delete_board,
+        query=(*DELETION, PREVIEW),
+        codes=(
+            "unknown_board",
+            "unknown_generation",
+            "board_conflict",
+            "final_conflict",
+            "feature_unsupported",
+            *CLOSED_CODES,
+        ),
+    ),
     Route("GET", "/v1/boards", listing.list_boards, query=(OFFSET, LIMIT, BOARD_PREFIX)),
     Route(
         "GET",
@@ -416,6 +431,7 @@ _BOARDS = (
             "unknown_board",
             "unknown_generation",
             "unknown_window",
+            "final_deleted",
             "unknown_agent",
             "too_stale",
         ),
@@ -466,6 +482,7 @@ _FINALS = (
         codes=(
             "unknown_board",
             "unknown_window",
+            "final_deleted",
             "unknown_agent",
             "final_conflict",
             "feature_unsupported",
@@ -697,7 +714,7 @@ _MODERATION = (
         "/v1/boards/{board}/jumps",
         jumps.list_jumps,
         query=(WINDOW, *JUMP_RULE, OFFSET, LIMIT, AFTER, MAX_LAG, PROFILES),
-        codes=RANK_CODES,
+        codes=(*RANK_CODES, "final_deleted"),
     ),
     Route(
         "GET",

@@ -134,6 +134,7 @@ class Board(CountedBoard):
     which only the generation has arrived so far (readable, not retired).
 
     slidings: the windows that are made of others.
+    deleted: ranges of generations whose scores and lists are deleted; never one that is in use.
     """
 
     version: int
@@ -146,6 +147,7 @@ class Board(CountedBoard):
     first_ends: definitions.FirstEnds = field(default_factory=dict)
     overruled: tuple[Overruled, ...] = ()
     cells: BoardCells = field(default_factory=dict)
+    deleted: tuple[range, ...] = ()
     _scoring: ScoringRule | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -169,6 +171,10 @@ class Board(CountedBoard):
     def scope(self) -> str:
         """Its scope for bans and erasures."""
         return board_scope(self.name, items=self.has_items)
+
+    def has_deleted(self, generation: int) -> bool:
+        """Whether the scores and lists of a generation are deleted."""
+        return any(generation in each for each in self.deleted)
 
     def seen(self) -> dict[str, int]:
         """By agent, the major of its definition known here."""
@@ -275,13 +281,14 @@ def board_of(name: str, cells: BoardCells) -> Board:
             counted = _counted(name, generation, definition, content)
         except (OutOfRange, Malformed):  # a generation beyond 32 bits has no space
             definition = None
+    retired = content.readable and content.definition is None and bool(written)
     return Board(
         name=name,
         generation=generation,
         version=version,
         agent=agent,
         definition=definition,
-        retired=content.readable and content.definition is None and bool(written),
+        retired=retired,
         readable=content.readable and definition is content.definition,
         counted=counted,
         slidings=() if definition is None else _slidings(definition, counted),
@@ -289,6 +296,11 @@ def board_of(name: str, cells: BoardCells) -> Board:
         first_ends=content.first_ends,
         overruled=tuple(overruled),
         cells=cells,
+        deleted=tuple(
+            range(int(slot[1:]), min(value[0] + 1, generation + retired))
+            for slot, value in sorted(cells.items())
+            if slot[0] == Kind.DELETED and slot[1:].isdigit()
+        ),
         has_items=definition is not None and definition.members == "items",
         has_adjusted_registers=REGISTERS_MARKER in cells,
         has_removals=REMOVALS_MARKER in cells,

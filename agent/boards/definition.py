@@ -452,10 +452,11 @@ def _checked_windows(definition: Definition) -> tuple[WindowSpec, ...]:
                 f"windows[{index}].name: rule {definition.rule!r} does not support sliding windows",
                 hint="use half_life to make old entries decay",
             )
-        if spec.certify_after and definition.rule_type.sketched:
-            raise Malformed(
-                f"windows[{index}].certify_after: rule {definition.rule!r} has no final standings"
-            )
+        for option in ("certify_after", "keep_finals"):
+            if getattr(spec, option) and definition.rule_type.sketched:
+                raise Malformed(
+                    f"windows[{index}].{option}: rule {definition.rule!r} has no final standings"
+                )
         if spec.keep_yesterday and definition.rule_type.sketched:
             raise Malformed(
                 f"windows[{index}].keep_yesterday: rule {definition.rule!r} has no exact ranks"

@@ -1,4 +1,4 @@
-"""Changes of boards: the cells that a definition, a reset or a retirement writes.
+"""Changes of boards: the cells that a definition, a reset, a retirement or a deletion writes.
 
 Every change is one or two cells of the board's member in the boards' space, written by the agent
 that took the request; catalog.py says how the cells of all agents resolve to one board. The
@@ -21,7 +21,7 @@ from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind, slot_of_name, slot_of_one
 from agent.crdt.space import BOARDS_SPACE
 from agent.errors import Conflict, TooLarge
-from agent.limits import BOARDS_MAX
+from agent.limits import BOARDS_MAX, VERSION_MAX
 
 Writes: TypeAlias = list[tuple[Key, Value]]
 
@@ -176,6 +176,36 @@ def retire(catalog: Catalog, agent: str, name: str, hlc: int) -> Writes:
         raise _built_in()
     version = Version(board.generation, board.version + 1, {})
     return [_definition(board, agent, name, version, None, hlc)]
+
+
+def delete(board: Board, agent: str, first: int, last: int, hlc: int) -> Writes:
+    """The cells that delete a range of generations; none if it is deleted already.
+
+    The current generation is also retired at the greatest version, so that no concurrent change of
+    its definition can put it back in use.
+
+    Raises:
+        Conflict: (`board_conflict`) a generation is in use.
+    """
+    if last >= board.generation + board.retired:
+        earlier = f", or delete only the generations before {board.generation}"
+        raise Conflict(
+            "board_conflict",
+            f"board: generation {board.generation} of {board.name!r} is in use",
+            hint=f"retire or reset the board first{earlier if board.generation else ''}",
+        )
+    if any(first in each and last in each for each in board.deleted):
+        return []
+    first = min([first, *(each.start for each in board.deleted if each.stop >= first)])
+    key = BOARDS_SPACE, board.name.encode(), slot_of_name(Kind.DELETED, str(first))
+    writes: Writes = []
+    if last == board.generation:
+        retirement = _definition(
+            board, agent, board.name, Version(last, VERSION_MAX, {}), None, hlc
+        )
+        writes.append(retirement)
+    writes.append((key, (last, 0, b"")))
+    return [(key, new) for key, new in writes if new > board.cells.get(key[2], (-1, 0, b""))]
 
 
 def _generation(name: str, number: int, hlc: int) -> tuple[Key, Value]:

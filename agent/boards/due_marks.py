@@ -141,7 +141,7 @@ def _for_removed(
     agents: Sequence[str],
     now_ms: int,
 ) -> Iterator[DueMark]:
-    """The marks for series that were removed from their board's definition.
+    """The marks for series that were removed from their board's definition, or deleted.
 
     Each agent acknowledges the newest window with cells, and collects once all have. Nothing is
     closed, because a concurrent definition that keeps the series may still win. Version 0.1 does
@@ -163,12 +163,14 @@ def _for_removed(
 
 
 def _removal_ms(series: bytes, catalog: Catalog) -> int:
-    """When a series of the current generation expires because no readable definition has it."""
+    """When a series expires because it was deleted, or removed from the current definition."""
     space = decode_space(series)
     board = None if space is None else catalog.find(space.board)
-    if space is None or board is None or board.definition is None:
+    if space is None or board is None or space.window == KEYS.name:
         return NEVER_MS
-    if space.window in (KEYS.name, TIERS_WINDOW) or space.generation != board.generation:
+    if board.has_deleted(space.generation):
+        return 0
+    if not board.definition or space.window == TIERS_WINDOW or space.generation != board.generation:
         return NEVER_MS
     if any(counted.marks == series for counted in board.counted):
         return NEVER_MS

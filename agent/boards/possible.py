@@ -93,6 +93,8 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.CLOSE: (_TIMES, _POSITIVE),
     Kind.ACK: (_TIMES, _POSITIVE),
     Kind.COLLECTED: (_TIMES, _POSITIVE),
+    Kind.APPLIED: (_TIMES, _POSITIVE),
+    Kind.DELETED: (_TIMES, _POSITIVE),
     Kind.DIGEST: (_COUNTS, _COUNTS),
     Kind.FROZEN: (_COUNTS, _COUNTS),
     Kind.OVERRIDE: (_COUNTS, _TIMES),
@@ -112,7 +114,7 @@ _LAST_KEYS = (
 def _mark_is_possible(row: Row) -> bool:
     """Whether a mark names a window of its own series that an agent can have seen the end of."""
     if row.space != MARKS_SPACE:
-        return True  # an agent's confirmation of an erasure
+        return True  # an agent's confirmation of an erasure, or deleted generations
     series, window = decode_space(row.member), row.body.decode(errors="replace")
     if series is None or name_of_id(window) != series.window:
         return False
@@ -140,6 +142,8 @@ _CHECKS: dict[Kind, Callable[[Row], bool]] = {
     Kind.CLOSE: _mark_is_possible,
     Kind.ACK: _mark_is_possible,
     Kind.COLLECTED: _mark_is_possible,
+    Kind.APPLIED: _mark_is_possible,
+    Kind.DELETED: _mark_is_possible,
     Kind.DEFINITION: lambda row: row.major & 2**32 - 1 <= VERSION_MAX,
     Kind.INCARNATION: lambda row: len(row.slot) != 9 or row.slot[1] < 128,  # 63 bits, as stored
     Kind.AGENT: lambda row: row.major <= EPOCH_MAX or row.minor == Status.REMOVED,

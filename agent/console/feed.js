@@ -60,7 +60,7 @@ function Newest({ board, boards }) {
   const generations = new Map(boards.map((each) => [each.board, each.generation]));
   const status = (final) => statusOf(final, finals, generations.get(final.board));
   // The board view shows only the current generation.
-  const window = ({ board: name, window: id, generation, current, version }) => (generation === generations.get(name)
+  const window = ({ board: name, window: id, generation, current, version, deleted }) => (!deleted && generation === generations.get(name)
     ? html`<a href=${boardLink(name, { window: id, version: !current && String(version) })}>${windowWords(id)}</a>`
     : windowWords(id));
   const columns = [
@@ -82,7 +82,8 @@ function Newest({ board, boards }) {
 }
 
 // An operator's version is a revision if it follows a certified one, which a truncated list may lack.
-function statusOf({ board, window, conflict, current, generation, mode, version }, finals, boardGeneration) {
+function statusOf({ board, window, conflict, current, deleted, generation, mode, version }, finals, boardGeneration) {
+  if (deleted) return html`<span class="tag muted">deleted</span>`;
   const isRevision = finals.some((other) =>
     other.version < version && other.window === window && other.board === board && other.generation === generation);
   const tags = [

@@ -54,6 +54,8 @@ class Kind(IntEnum):
     FROZEN = ord("f")
     COLLECTED = ord("g")
     ACK = ord("a")
+    APPLIED = ord("e")
+    DELETED = ord("x")  # also a board's range of deleted generations, by the first of them
     OVERRIDE = ord("o")  # name: an operator's override of certification, by version and agent
     CERTIFICATE = ord("Z")  # name: certifies a window's final standings, by version and agent
     SHARDED_OVERRIDE = ord("w")  # name: the two kinds above, for all shards of a sharded ring

@@ -49,7 +49,7 @@ class CertifiedWindows:
             self.in_review.add(space)
         else:
             self.in_review.discard(space)
-        if not final.conflict:
+        if final.is_deleted or not final.conflict:
             self.conflicts.discard(space)
         elif space not in self.conflicts:
             self.conflicts.add(space)

@@ -34,6 +34,7 @@ from agent.finals import obstacles
 from agent.finals.certified import CertifiedWindows, omission_marks
 from agent.finals.changes import final_marks_in
 from agent.finals.deadline import deadline_ms, with_deadline
+from agent.finals.kept_windows import KeptWindows
 from agent.finals.parts import Part
 from agent.finals.progress import CertificationProgress, Progresses
 from agent.finals.removed import scope_of
@@ -245,7 +246,7 @@ class Certifier:
         self._host, self._cutoff, self.unreachable = host, cutoff, host.unreachable
         self._certified, self._surveys = CertifiedWindows(host.log), Surveys(changes, host.survey)
         self._changes, self.agenda, self._to_mark = changes, changes.agenda(), changes.agenda()
-        self._surveyed_ms = 0
+        self._surveyed_ms, self._kept = 0, KeptWindows()
         self._certificates_read = False
         self._attend: set[bytes] = set()
         self._done: set[bytes] = set()  # certified here, as of each window's last step
@@ -471,8 +472,7 @@ class Certifier:
     async def _find_windows(self) -> None:
         """Attend the changed boards' unfinished windows, and once all with a certificate."""
         if not self._certificates_read:
-            kinds = kind_in(self._host.state().shard, Kind.CERTIFICATE), Kind.DIGEST
-            self._attend.update(await self._host.read(lambda snapshot: snapshot.marked(kinds)))
+            self._attend.update(await self._host.read(self._windows_at_start))
             self._certificates_read = True
         with self.agenda.taking(BOARDS_AT_ONCE) as boards:
             state = self._host.state()
@@ -490,7 +490,13 @@ class Certifier:
                     self._windows[board].remove(space)
             # Windows whose cells were collected meanwhile are among the pending ones alone.
             self._attend.update(closed - self._done, self._among(board, self.pending))
+            self._attend.update(self._kept.take_deleted(board, state))
             self._host.expect(board, self._lists_of(board))
+
+    def _windows_at_start(self, snapshot: Snapshot) -> list[bytes]:
+        state, lists_of = snapshot.state, self._host.lists_of
+        spaces = snapshot.marked([kind_in(state.shard, Kind.CERTIFICATE), Kind.DIGEST])
+        return [each for each in spaces if lists_of(each) or not state.deletes_lists(each)]
 
     def _window(self, space: bytes) -> PendingWindow:
         """A window's entry in `pending`, which is added if necessary."""
@@ -552,6 +558,7 @@ class Certifier:
     ) -> Callable[[], Awaitable[bool]] | None:
         """A window's next step, which returns whether another may follow at once; None to wait."""
         window, stored = self._window(space), self._host.lists_of(space)
+        self._kept.add(space, final)
         if self._certified.note(space, final, stored, state):
             self._changes.add([board_name(space)])
         running_s, due_ms = self._host.running_s(space), deadline_ms(space, state)
@@ -562,9 +569,10 @@ class Certifier:
         if running_s is not None:
             self._cutoff.working(space, final.version, running_s)
             return None
-        for certificate in final.lists:
-            if certificate.hash not in stored:
-                self._host.request(_stored(space, certificate), Need.EARLIER)
+        if final.is_deleted:
+            return partial(self._finish, space, ())
+        for certificate in (each for each in final.lists if each.hash not in stored):
+            self._host.request(_stored(space, certificate), Need.EARLIER)
         final = self._with_deadline(final, space, window)
         seeds = self._host.awaited_seeds() if final.override is None else ()
         is_paused = self._host.is_paused(space)

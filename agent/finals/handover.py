@@ -48,7 +48,7 @@ class Handover:
     def _certified(self, snapshot: SqliteSnapshot) -> tuple[list[StoredList], list[StoredList]]:
         current, earlier = list[StoredList](), list[StoredList]()
         for space in certified_spaces(snapshot):
-            for at, each in enumerate(final_in(snapshot, space).lists):
+            for at, each in enumerate(final_in(snapshot, space).kept_lists):
                 if each.hash in self._lists.of(space):
                     (earlier if at else current).append(StoredList(space, each.hash, each.members))
         return current, earlier

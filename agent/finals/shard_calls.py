@@ -36,6 +36,7 @@ class BoardReport(msgspec.Struct, array_like=True):
     late: by window, if any member differs.
     pending: the windows that are being certified.
     lists: the current ones, of windows that have not expired.
+    applied: by series, the result of `applied_by_all`.
     """
 
     collected: dict[bytes, str] = {}
@@ -44,6 +45,7 @@ class BoardReport(msgspec.Struct, array_like=True):
     late: dict[bytes, LateCount] = {}
     pending: list[bytes] = []
     lists: list[StoredList] = []
+    applied: dict[bytes, str] = {}
 
 
 class Report(NamedTuple):

@@ -20,6 +20,7 @@ from agent.finals.shard_calls import BoardReport, Report
 from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.due import SharedExpiry
+from agent.retention.list_expiry import applied_by_all
 from agent.store.reads import Snapshot
 
 UNKNOWN = BoardReport()  # it lets nothing expire
@@ -82,7 +83,10 @@ def report_in(snapshot: Snapshot, state: State, board: str) -> BoardReport:
         if (place := series_window_of(space)) and place.series in collected
     ]
     acknowledged = {each: marks.window(Kind.ACK, each, state.agent) for each in collected}
-    return BoardReport(collected, windows, acknowledged if state.caught_up else {})
+    if not state.caught_up:
+        return BoardReport(collected, windows)
+    applied = {each: upto for each in collected if (upto := applied_by_all(state, each))}
+    return BoardReport(collected, windows, acknowledged, applied=applied)
 
 
 def acknowledged_in(reports: Sequence[BoardReport], series: bytes) -> str:
@@ -99,6 +103,10 @@ def shared_expiry(
         {*pending}.union(*(report.windows for report in reports)),
         {
             each: max((report.collected.get(each, "") for report in reports), default="")
+            for each in series
+        },
+        applied={
+            each: min((report.applied.get(each, "") for report in reports), default="")
             for each in series
         },
     )

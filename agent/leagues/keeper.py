@@ -32,6 +32,7 @@ from itertools import chain
 from typing import NamedTuple, Protocol, TypeVar
 
 from agent.agenda import Schedule
+from agent.boards.due_marks import DueMark
 from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.windows.series import Window
 from agent.crdt import tier
@@ -42,11 +43,13 @@ from agent.errors import TallyringError, Unavailable
 from agent.finals.steps import gets_final, is_closed
 from agent.leagues.moves import Decision, Moves, MovesQuery
 from agent.leagues.seats import Unseated, scored_after, scored_among, unseated
+from agent.replica.collection import SetRetentionMarks
 from agent.replica.final_marks import changed_since
 from agent.replica.leagues import ApplyMoves, MarkSeated, OpenSeating, SeatMembers
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
+from agent.retention.list_expiry import retentions_of
 from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList
 from agent.store.reads import Snapshot
@@ -256,6 +259,7 @@ class Keeper:
         if any(each.lacks_lists for each in decisions):
             self._deadlines.put(league.board.name, 0)
         progress.after = league.counted.prefix + collected.encode()
+        await self._release_lists(league)
         progress.windows = {*await host.read(lambda snapshot: snapshot.spaces_of(league.prefix))}
         decided = {each.current.space: each for each in decisions}
         windows = self._undecided(progress, decided)
@@ -267,6 +271,19 @@ class Keeper:
             await host.submit(OpenSeating(league, newest.start_ms))
         for space, window in reversed(windows.items()):
             await self._seat(progress, window, () if space in decided else changed)
+
+    async def _release_lists(self, league: BoardLeague) -> None:
+        """Let `keep_finals` delete the lists that all leagues of a series have finished with."""
+        counted, state = league.counted, self._host.state()
+        if any(each.counted == counted for each in retentions_of(league.board)):
+            leagues = self._leagues.get(league.board.name, ())
+            after = min(
+                (its.after for its in leagues if its.league.counted == counted), default=b""
+            )
+            window = counted.series.window(after.removeprefix(counted.prefix).decode())
+            if window and window.id > state.marks.window(Kind.APPLIED, counted.marks, state.agent):
+                mark = DueMark(Kind.APPLIED, counted.marks, window)
+                await self._host.submit(SetRetentionMarks((mark,)))
 
     def _undecided(
         self, progress: _Progress, decisions: dict[bytes, Decision]

@@ -69,10 +69,10 @@ class Moves(NamedTuple):
 def decisions_in(
     snapshot: Snapshot, prefix: bytes, after: bytes, lists_of: Callable[[bytes], Collection[bytes]]
 ) -> list[Decision]:
-    """The certified windows of a series that follow the space `after`, oldest first."""
+    """The certified windows of a series that follow `after` and are not deleted, oldest first."""
     decisions = []
     for space in snapshot.marked([kind_in(snapshot.state.shard, Kind.CERTIFICATE)], prefix, after):
-        if space <= after:
+        if space <= after or snapshot.state.deletes_lists(space):
             continue
         final = final_in(snapshot, space)
         if (current := final.in_force) is None:

@@ -1,4 +1,4 @@
-"""Operations on boards: define, reset and retire them."""
+"""Operations on boards: define, reset, retire and delete them."""
 
 from __future__ import annotations
 
@@ -71,6 +71,7 @@ def _require_features(state: State, definition: Definition) -> None:
         (features.CALENDARS, calendars),
         (features.DEADLINES, any(spec.certify_after for spec in definition.windows)),
         (features.YESTERDAY, any(spec.keep_yesterday for spec in definition.windows)),
+        (features.DELETION, any(spec.keep_finals for spec in definition.windows)),
         (features.ITEMS, definition.members == "items"),
         (features.PUBLIC, definition.public),
         (features.REVIEW, definition.review),
@@ -162,3 +163,20 @@ class Retire(BoardChange):
         """A definition that retires the board."""
         state = batch.state
         return definition_changes.retire(state.catalog, state.agent, self.board, hlc)
+
+
+@dataclass(frozen=True, slots=True)
+class Delete(BoardChange):
+    """Delete the scores and final standings of the generations from `first` to `last`."""
+
+    board: str
+    first: int
+    last: int
+    expected: frozenset[str] | None = None
+
+    def cells(self, batch: WriteBatch, hlc: int) -> Writes:
+        """The range of deleted generations."""
+        state = batch.state
+        state.ring.require(features.DELETION)
+        board = state.catalog.find(self.board) or state.catalog.board(self.board)
+        return definition_changes.delete(board, state.agent, self.first, self.last, hlc)

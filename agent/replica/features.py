@@ -38,6 +38,7 @@ YESTERDAY = "yesterday"  # the window option `keep_yesterday`
 COUNTER_OPTIONS = "counters"  # a stored definition of the built-in board
 ITEMS = "items"  # the board option `members`
 TIMER = "timer"  # the window option `review`, and votes on the revision that ends a timed review
+DELETION = "deletion"  # the window option `keep_finals`, and deleted generations
 
 FEATURES = frozenset(
     {
@@ -72,5 +73,6 @@ FEATURES = frozenset(
         COUNTER_OPTIONS,
         ITEMS,
         TIMER,
+        DELETION,
     }
 )

@@ -13,7 +13,7 @@ from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.possible import Aside, aside_in
 from agent.boards.rules.base import Buckets, EntryKey, ReadSet, Standing
-from agent.boards.windows.retention_marks import RetentionMarks
+from agent.boards.windows.retention_marks import RetentionMarks, series_window_of
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
 from agent.crdt.own_counter import (
     CHANGED,
@@ -25,7 +25,7 @@ from agent.crdt.own_counter import (
     total_part,
 )
 from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE, ERASED_SPACE, MARKS_SPACE
+from agent.crdt.space import BANS_SPACE, ERASED_SPACE, MARKS_SPACE, board_name, decode_space
 from agent.crdt.total import Total
 from agent.replica.exchange import NO_BOOT, Boot, Reading, Times, VersionVector
 from agent.replica.membership import Retirement, Ring
@@ -138,6 +138,15 @@ class State:
         senders = {reading.agent for reading in self.cursors.values()} - {self.agent}
         unread = names.difference(read) if names else senders - self.ring.agents.keys()
         return sorted(unread or (seeds if names.isdisjoint(self.times) else ()))
+
+    def deletes_lists(self, space: bytes) -> bool:
+        """Whether `keep_finals` or the deletion of its generation has deleted a window's lists."""
+        board, place = self.catalog.find(board_name(space)), series_window_of(space)
+        if place is None or (series := decode_space(place.series)) is None:
+            return False
+        if board is not None and board.has_deleted(series.generation):
+            return True
+        return "" < place.window <= self.marks.deleted(place.series)
 
     def copied(self, space: bytes) -> State:
         """The state with a private copy of one system space, which `note` may then change."""

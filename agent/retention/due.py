@@ -19,9 +19,10 @@ from agent.crdt.fingerprint import Stored, is_intact
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, board_prefix
 from agent.replica.collection import DeleteCells, DropSpaces, SetRetentionMarks
-from agent.replica.features import ONE_LIST
+from agent.replica.features import DELETION, ONE_LIST
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
+from agent.retention.list_expiry import due_deletions, next_deadlines_ms
 from agent.store.lists.marks import final_in, held_in
 from agent.store.reads import Snapshot
 
@@ -38,12 +39,14 @@ class SharedExpiry(NamedTuple):
     expired: by series, the newest window that can no longer be certified. Only in shard 0.
     known_ms: when `limits` were requested; 0 until then, and None in shard 0. They omit a series
         that was defined later, so only what was due for deletion by then may be deleted.
+    applied: by series, the newest window whose lists their leagues have applied. Only in shard 0.
     """
 
     limits: Mapping[bytes, str]
     windows: Collection[bytes] = ()
     expired: Mapping[bytes, str] = {}
     known_ms: int | None = None
+    applied: Mapping[bytes, str] = {}
 
 
 class DueWork(NamedTuple):
@@ -114,6 +117,10 @@ def find_due(
         # An unknown agent may have entries, and an older one would expire its shard on its own.
         if awaits_seeds or state.ring.agents_lacking(ONE_LIST):
             due = [mark for mark in due if mark.kind != Kind.ACK or mark.series not in series]
+        if not (state.shard or awaits_seeds or state.ring.agents_lacking(DELETION)):
+            for each in filter(None, [state.catalog.find(board)] if board else state.catalog):
+                due += due_deletions(snapshot, state, each, heard_ms, shared and shared.applied)
+                expiries += next_deadlines_ms(state, each, heard_ms)
     # Of a window whose members were all erased, nothing but such marks may be left here.
     expired = set(filter(marks.collects, marked))
     collected = {space for space in expired if _passing_marks(snapshot, space)}

@@ -25,7 +25,7 @@ from agent.service.finals.certificates import Mode, certificate_answer
 from agent.service.finals.lookup import board_of, generation_of, window_stage
 from agent.service.finals.names import name_of, prefix_of
 from agent.service.services import Services
-from agent.store.lists.marks import certified_spaces, final_in
+from agent.store.lists.marks import final_in, kept_spaces
 from agent.store.snapshot import SqliteSnapshot
 
 Ids = Mapping[str, set[str]]
@@ -118,7 +118,7 @@ async def list_windows(context: Context, request: ListWindows) -> WindowsAnswer:
     held, certified = await services.async_store.read(
         lambda snapshot: (
             _ids(board, partial(_spaces_of, snapshot, elsewhere)),
-            _ids(board, partial(certified_spaces, snapshot)),
+            _ids(board, partial(kept_spaces, snapshot)),
         )
     )
     listed = [
@@ -153,7 +153,7 @@ async def _list_earlier(services: Services, request: ListWindows, generation: in
 
     def read(snapshot: SqliteSnapshot) -> WindowsAnswer:
         by_window: dict[tuple[str, str], bytes] = {}
-        for space in certified_spaces(snapshot, prefix_of(board, generation)):
+        for space in kept_spaces(snapshot, prefix_of(board, generation)):
             decoded = decode_space(space)
             if decoded is not None:
                 by_window[name_of_id(decoded.window), name_of(snapshot, space)] = space

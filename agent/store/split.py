@@ -97,10 +97,10 @@ def missing_lists(database: Path) -> int:
         snapshot = SqliteSnapshot(db)
         if old_spaces(db) or not snapshot.state.ring.peers_of(snapshot.state.agent):
             return 0
-        current = ((s, final_in(snapshot, s).in_force) for s in certified_spaces(snapshot))
         return sum(
-            version is not None and version.hash not in lists.of(space)
-            for space, version in current
+            current.hash not in lists.of(space)
+            for space in certified_spaces(snapshot)
+            for current in final_in(snapshot, space).kept_lists[:1]
         )
     return 0
 

@@ -371,6 +371,7 @@ class Window(TypedDict, total=False):
     certify_after: str | None
     reset_hour: int
     keep_yesterday: bool
+    keep_finals: str | None
     review: bool
     week_start: Literal[
         "monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"

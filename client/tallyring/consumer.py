@@ -5,6 +5,7 @@ generation and window ID. The TypeScript client uses the same format.
 
     cursor/BOARD            the feed's cursor
     pending/BOARD           the result that the caller may not have finished, or false
+    missed/BOARD            each unfinished WINDOW whose rows were deleted, until it is reported
     window/WINDOW           the first, newest and finished version, and the roster's pages; it
                             outlives the two below, so that a repeated item is never replayed
     roster/WINDOW/NUMBER    members that have had a row, to find those that a revision removes
@@ -27,7 +28,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Protocol, TypeAlias
 
 from tallyring.answers import answer
-from tallyring.errors import TallyringError
+from tallyring.errors import FinalDeleted, TallyringError, refusal
 from tallyring.finals import Final, FinalEntry, FinalResult, Finals
 
 Row: TypeAlias = Mapping[str, Any]
@@ -89,14 +90,35 @@ async def consume(
         yield StoreCall(pending.key, False)
 
     yield (stored := StoreCall(f"{name}/cursor/{board or ''}"))
+    yield (unreported := StoreCall(f"{name}/missed/{board or ''}"))
+    missed: list[str] = unreported.loaded([])
     feed: Finals = await feed_after(stored.loaded(), board=board)
     while feed.finals:
+        skipped: dict[str, int] = {}
         for final in feed:
             if final.current and not final.conflict:
-                async for step in _version(name, pending.key, final, rows_of(final)):
-                    yield step
+                try:
+                    async for step in _version(name, pending.key, final, rows_of(final)):
+                        yield step
+                except FinalDeleted:
+                    skipped[_where(final)] = final.version
+        if skipped:
+            yield StoreCall(unreported.key, missed := [*dict.fromkeys([*missed, *skipped])])
+        for where, version in skipped.items():  # a restore must not replay what was settled
+            yield (window := StoreCall(f"{name}/window/{where}"))
+            yield StoreCall(window.key, {**window.loaded(), "done": version})
         yield StoreCall(stored.key, feed.next)
         feed = await feed_after(feed.next, board=board)
+    if missed:
+        yield StoreCall(unreported.key, [])
+        more = f" and {len(missed) - 1} more" if missed[1:] else ""
+        problem = {
+            "code": "final_deleted",
+            "detail": f"skipped deleted final standings: {missed[0]}{more}",
+            "hint": "settle them manually; all other results were yielded",
+            "missed": missed,
+        }
+        raise refusal(problem, 410)
 
 
 def _where(final: Final) -> str:

@@ -168,6 +168,10 @@ class FinalChanged(Refused):
     """The final standings have another hash than expected. Read the feed's item again."""
 
 
+class FinalDeleted(Refused):
+    """`keep_finals` or the deletion of their board has deleted these final standings."""
+
+
 class BoardConflict(Refused):
     """The change conflicts with the board's stored scores or current definition."""
 

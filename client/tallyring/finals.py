@@ -108,13 +108,17 @@ class FinalPage(FinalVersion):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Final(FinalVersion):
-    """An item of the feed. `id` is equal in every region; `current` is False once it is revised."""
+    """An item of the feed. `id` is equal in every region; `current` is False once it is revised.
+
+    Reading the rows of a `deleted` item raises FinalDeleted.
+    """
 
     id: str
     current: bool
     mode: str
     members: int
     certified_at: datetime
+    deleted: bool = False
 
     def checked(self, page: FinalPage) -> FinalPage:
         """Return a page if it belongs to these standings, or raise FinalChanged."""

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from typing import Any
@@ -15,6 +16,7 @@ import click
 from agent.limits import SCORE_MAX
 from cluster.commands.api import Api, Command, api_options, segment
 from cluster.commands.band_option import BAND_OPTION, add_bands
+from cluster.commands.board_delete import delete, list_lines
 from cluster.commands.board_export import export_board
 from cluster.commands.board_import import import_board
 from cluster.commands.board_rewind import rewind
@@ -56,6 +58,7 @@ board.add_command(export_board)
 board.add_command(set_score)
 board.add_command(remove_score)
 board.add_command(rewind)
+board.add_command(delete)
 
 
 def definition_options(*, required: bool) -> Callable[[Command], Command]:
@@ -108,7 +111,7 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
                 multiple=True,
                 help="Time window, for example 'day,zone=Europe/Berlin,grace=10m,keep=8d',"
                 " 'day,certify_after=6h', 'week,week_start=sunday,reset_hour=4',"
-                " 'all,keep_yesterday=true', 'day,review=false' or"
+                " 'all,keep_yesterday=true', 'day,review=false', 'day,keep_finals=90d' or"
                 " 'season:cup,start=2027-03-06T00:00:00Z,every=7d,duration=2d';"
                 " can be repeated.",
             ),
@@ -197,8 +200,8 @@ def _window(text: str) -> dict[str, Any]:
             )
         word = value.strip()
         window[field.strip()] = _TRUTH.get(word, word)
-        if field.strip() == "certify_after" and word == "never":
-            window["certify_after"] = None
+        if field.strip() in ("certify_after", "keep_finals") and word == "never":
+            window[field.strip()] = None
         if field.strip() == "reset_hour" and word.isdecimal():
             window["reset_hour"] = int(word)
     start, end = window.get("start"), window.get("end")
@@ -246,8 +249,9 @@ def show(api: Api, name: str) -> None:
 @click.argument("name")
 @definition_options(required=True)
 @dry_run_option
+@yes_option
 @api_options
-def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
+def define(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None:
     """Create board NAME, or replace its definition, in every region.
 
     Omitted options revert to their defaults: order 'high', window 'all', and the rule's tie policy
@@ -258,8 +262,8 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     current = _current_definition(api, name)
     definition = _keeping_members(definition, current)
     before = [window["name"] for window in current["windows"]]
-    query = {"preview": "true"} if dry_run else {}
-    answer = api.send("PUT", f"/v1/boards/{segment(name)}", definition, query)
+    send = partial(api.send, "PUT", f"/v1/boards/{segment(name)}", definition)
+    answer = _change(api, send, dry_run, yes)
     warning = _left_out(before, answer, dry_run)
     if warning or any(
         change["field"] not in (definition or ()) for change in answer.get("changes", ())
@@ -288,6 +292,7 @@ def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     help="Restore this option's default; 'score' is --min and --max, 'add' both --add bounds.",
 )
 @dry_run_option
+@yes_option
 @api_options
 def update(
     api: Api,
@@ -296,6 +301,7 @@ def update(
     remove_group: tuple[str, ...],
     unset: tuple[str, ...],
     dry_run: bool,
+    yes: bool,
     **options: Any,
 ) -> None:
     """Change the named options of board NAME and keep the others.
@@ -320,11 +326,23 @@ def update(
                 items[item["name"]] = items.get(item["name"], {}) | item
             patch[f"{kind}s"] = [each for key, each in items.items() if key not in removed[kind]]
         headers["If-Match"] = '"{generation}.{version}.{written_by}"'.format_map(known)
-    answer = api.send("PATCH", path, patch, {"preview": "true"} if dry_run else {}, headers=headers)
-    lines = (_changed(answer, dry_run), *(() if dry_run else _changes(answer)))
+    answer = _change(api, partial(api.send, "PATCH", path, patch, headers=headers), dry_run, yes)
     warnings = _left_out(before, answer, dry_run) + _coarse_ties(answer)
     _warn(answer)
-    api.show(answer, lambda: "\n".join(lines) + warnings)
+    api.show(answer, lambda: _changed(answer, dry_run, lists_changes=True) + warnings)
+
+
+def _change(
+    api: Api, send: Callable[[dict[str, str]], dict[str, Any]], dry_run: bool, yes: bool
+) -> dict[str, Any]:
+    """Send a definition. In a terminal, ask first if it deletes final standings."""
+    if dry_run or (not yes and is_interactive(api.as_json)):
+        planned = send({"preview": "true"})
+        if dry_run:
+            return planned
+        if planned.get("deleted_finals"):
+            confirm(_changed(planned, True))
+    return send({})
 
 
 @board.command(
@@ -373,7 +391,8 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
 def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
     """Retire board NAME in every region. It stops accepting entries and serving ranks.
 
-    In a terminal, the command asks first.
+    Its scores and final standings stay on disk until 'board delete'. In a terminal, the command
+    asks first.
     """
     what = "be retired: its keys in every region's Redis would be removed"
     if dry_run:
@@ -559,15 +578,20 @@ def _coarse_ties(answer: dict[str, Any]) -> str:
     )
 
 
-def _changed(answer: dict[str, Any], dry_run: bool) -> str:
+def _changed(answer: dict[str, Any], dry_run: bool, *, lists_changes: bool = False) -> str:
     would = "would be " if dry_run else ""
     created = answer.get("created", (answer["generation"], answer["version"]) == (0, 1))
     done = "created" if created else "changed"
     what = f"{would}{done}" if answer["changed"] else "unchanged"
     version = f"generation {answer['generation']}, version {answer['version']}"
     lines = [f"{answer['board']}: {what} ({version})"]
-    if dry_run:
+    if dry_run or lists_changes:
         lines += _changes(answer)
+    if deleted := answer.get("deleted_finals"):
+        verb = "would" if dry_run else "will"
+        lines += [f"keep_finals {verb} delete these final standings:", *list_lines(deleted)]
+    elif deleted is not None:
+        lines.append("no final standings are due for deletion yet")
     return "\n".join([*lines, *_dropped_tiers(answer)])
 
 

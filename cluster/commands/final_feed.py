@@ -33,13 +33,14 @@ def finals(api: Api, board: str | None, cursor: str | None, limit: int) -> None:
         say(review_line(window))
     table = Table("id", "board", "window", ">version", ">members", "")
     for final in answer["finals"]:
+        note = "revised" if not final["current"] else "CONFLICT" if final["conflict"] else ""
         table.add_row(
             final["id"],
             safe(final["board"]),
             safe(final["window"]),
             str(final["version"]),
             str(final["members"]),
-            "revised" if not final["current"] else "CONFLICT" if final["conflict"] else "",
+            "deleted" if final.get("deleted") else note,
         )
     if answer["finals"]:
         show_table(table)

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
+from agent.durations import DURATION, UNIT_MS, parse_duration
 from agent.region.diagnosis import duration_of
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
 from cluster.helm_values import helm_values
@@ -38,6 +39,13 @@ class Number(click.ParamType[int]):
         if number <= 0:
             self.fail(f"{text!r} is not a positive number such as 800k or 25M", param, ctx)
         return number
+
+
+def _days(text: str) -> int:
+    """A duration in whole days, rounded up."""
+    if not DURATION.fullmatch(text):
+        raise click.BadParameter(f"{text!r} is not a duration such as 90d")
+    return -(-parse_duration(text, "--keep-finals") // UNIT_MS["d"])
 
 
 def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], F]:
@@ -75,6 +83,13 @@ def _option(field: str, kind: click.ParamType[Any], text: str) -> Callable[[F], 
 @_option("weeks", click.IntRange(1), "Weekly windows retained, including the current one.")
 @_option("seasons", click.IntRange(1), "Seasons retained, including the current one.")
 @_option("history_days", click.IntRange(0), "Days of final standings to provide disk for.")
+@click.option(
+    "--keep-finals",
+    "keep_finals_days",
+    type=_days,
+    metavar="DURATION",
+    help="The windows' keep_finals, such as 90d. It replaces --history-days.",
+)
 @_option("key_hours", click.FloatRange(0, 168), "Idempotency key retention, in hours.")
 @_option("facts_max", Number(), "The agent.facts_max setting: live keys per shard.")
 @_option("backup_minutes", click.IntRange(1, 10_080), "The backup.every setting, in minutes.")
@@ -140,6 +155,8 @@ def size(
         say('Set redis.read = "replica". Each replica needs the memory of its primary.')
     if found.shards > 1:
         say("All final standings are stored on the machines that run shard 0.")
+    if game.keep_finals_days is None:
+        say("Final standings accumulate unless windows set keep_finals; see --keep-finals.")
     if found.reader_processes and not game.details:
         say("Rank reads must send details=false, so that readers do not call the shards.")
         say("Alternatively, set redis.details, and plan its memory with --details.")

@@ -45,7 +45,7 @@ _BY_STATUS = {
         "final_conflict",
         "feature_unsupported",
     ),
-    410: ("key_expired", "member_erased"),
+    410: ("key_expired", "member_erased", "final_deleted"),
     412: ("final_changed",),
     413: ("too_large",),
     415: ("unsupported_media",),

@@ -248,6 +248,7 @@ class Final:
     returns: by version, since when all shards have the entries of the agents that it excludes.
     approvals: by version, when it was approved or released by time.
     absent: the agents that this agent leaves out because the deadline has passed; not replicated.
+    is_deleted: see `State.deletes_lists`. The certificates remain.
     """
 
     digests: dict[str, Said] = field(default_factory=dict)
@@ -258,6 +259,7 @@ class Final:
     returns: dict[int, int] = field(default_factory=dict)
     approvals: dict[int, int] = field(default_factory=dict)
     absent: tuple[str, ...] = ()
+    is_deleted: bool = False
 
     def take(self, slot: bytes, value: Value) -> None:
         """Add a cell. Cells of other kinds and unreadable ones are ignored."""
@@ -336,7 +338,8 @@ class Final:
     @property
     def is_held(self) -> bool:
         """Whether the window is certified, and waits for its review."""
-        return self.in_force is not None and not self.is_released(self.in_force.version)
+        current = self.in_force
+        return current is not None and not (self.is_deleted or self.is_released(current.version))
 
     @property
     def review_ends_ms(self) -> int | None:
@@ -411,6 +414,11 @@ class Final:
         """One certificate for each version and hash, newest first."""
         unique = {its.identity: its for _, (_, its) in sorted(self.certificates.items())}
         return [unique[key] for key in sorted(unique, reverse=True)]
+
+    @property
+    def kept_lists(self) -> list[Certificate]:
+        """Those of `lists` that every agent should store."""
+        return [] if self.is_deleted else self.lists
 
     @property
     def known(self) -> str:

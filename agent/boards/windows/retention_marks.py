@@ -6,6 +6,8 @@ By agent, a mark names the newest window of a series of which all up to it are
     closed        the agent takes no more entries for them
     acknowledged  the agent holds everything that any agent wrote for them
     collected     their cells may be deleted, and are accepted from no peer any more
+    applied       the agent's leagues no longer need their lists
+    deleted       their lists are deleted (agent/retention/list_expiry.py)
 
 A mark only moves forward, so it is a cell like any other. The ids of one series sort by time, so
 marks are compared without a board's definition. An agent writes its close mark first, and never
@@ -29,7 +31,7 @@ from agent.crdt.slot import Kind, name_of, slot_of_name
 from agent.crdt.space import MARKS_SPACE, decode_space, encode_space, is_own, shape_prefix
 from agent.errors import Malformed
 
-KINDS = (Kind.CLOSE, Kind.ACK, Kind.COLLECTED)
+KINDS = (Kind.CLOSE, Kind.ACK, Kind.COLLECTED, Kind.APPLIED, Kind.DELETED)
 
 
 class SeriesWindow(NamedTuple):
@@ -194,6 +196,11 @@ class RetentionMarks:
     def collected(self, series: bytes) -> str:
         """The window up to which a series is collected; empty where nothing of it is."""
         return self._collected.get(series, "")
+
+    def deleted(self, series: bytes) -> str:
+        """The window up to which a series' lists are deleted; never one that is not collected."""
+        windows = (mark.window for mark in self.of(Kind.DELETED, series).values())
+        return min(max(windows, default=""), self.collected(series))
 
     def collected_since(self, before: RetentionMarks) -> dict[bytes, str]:
         """`collected` of each series in which it differs from an earlier version's."""

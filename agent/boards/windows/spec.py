@@ -71,6 +71,8 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     keep_yesterday: keep the ranks from the start of today, for `compare=yesterday`. With it, `all`
         and seasons also have a `zone` and a `reset_hour`, which say when a day starts.
     review: false exempts it from the board's `review`, so that it is released when certified.
+    keep_finals: how long after its end its final standings are deleted; by default, never. They
+        stay while they are held, can be revised, or are needed by a league.
     """
 
     name: Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
@@ -87,6 +89,7 @@ class WindowSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_d
     duration: Duration | None = None
     keep_yesterday: bool = False
     review: bool = True
+    keep_finals: Duration | None = None
 
     @property
     def slides(self) -> bool:
@@ -166,6 +169,7 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         duration,
         spec.keep_yesterday,
         spec.review,
+        _keep_finals(spec, f"{field}.keep_finals"),
     )
     if every:
         _check_schedule(normal, field)
@@ -223,6 +227,12 @@ def _certify_after(spec: WindowSpec, field: str) -> str | None:
             hint="omit it to wait for every agent",
         )
     return duration_text(ms)
+
+
+def _keep_finals(spec: WindowSpec, field: str) -> str | None:
+    if spec.keep_finals is not None and (spec.endless or spec.slides):
+        raise Malformed(f"{field}: not allowed for {spec.name!r}", hint="it has no final standings")
+    return _duration(spec.keep_finals, 0, _KEEP_MS_MIN, _KEEP_MS_MAX, field)
 
 
 def _calendar_options(spec: WindowSpec, kind: str, field: str) -> tuple[Weekday | None, int | None]:

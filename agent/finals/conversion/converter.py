@@ -226,7 +226,9 @@ class Converter:
         for space, final, is_unknown in zip(spaces, finals, is_converting, strict=True):
             stored = lists.of(space)
             missing = [
-                StoredList(space, *each[1:3]) for each in final.lists if each.hash not in stored
+                StoredList(space, *each[1:3])
+                for each in final.kept_lists
+                if each.hash not in stored
             ]
             may_follow = is_mixed and not final.certified_by(())
             if not self._is_sharded:

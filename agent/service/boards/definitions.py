@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from agent.boards import definition as definitions
+from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition
 from agent.boards.definition_changes import check_expected, tag_of
 from agent.boards.score_encoding import check_budget
@@ -12,7 +13,8 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import Conflict, Malformed
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_closed
-from agent.service.boards.descriptions import BoardAnswer, describe, full
+from agent.service.boards.deletion import expiring_lists, unlimited_warnings
+from agent.service.boards.descriptions import BoardAnswer, DeletedLists, describe, full
 from agent.service.boards.held_windows import held_warnings
 from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import field_changes, preview, removed_fields
@@ -134,10 +136,12 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
     """Store or preview a change, and describe the resulting board."""
     current = services.queue.state.catalog.find(change.board)
     before = None if current is None or current.definition is None else full(current.definition)
+    expiring: list[DeletedLists] | msgspec.UnsetType = msgspec.UNSET
     if isinstance(change, Define) and current is not None and current.definition is not None:
         proposed, _ = preview(services, change)
         await check_scores_fit(services, current, proposed.board(change.board))
         await check_seasons_are_new(services, current, proposed.board(change.board))
+        expiring = await expiring_lists(services, current, proposed.board(change.board))
     replaced = services.queue.state.catalog
     if is_preview:
         catalog, changed = preview(services, change)
@@ -151,9 +155,9 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
     if current is not None and (is_preview or isinstance(change, Define)):  # a reset deletes them
         dropped = await dropped_tiers(services, current, catalog.board(change.board))
         answer.dropped_tiers = dropped or msgspec.UNSET
-    if held := held_warnings(services, replaced, catalog):
-        answer.warnings = [*held, *(answer.warnings or ())]
-    answer.preview = is_preview
+    if warnings := _change_warnings(services, change.board, replaced, catalog):
+        answer.warnings = [*warnings, *(answer.warnings or ())]
+    answer.preview, answer.deleted_finals = is_preview, expiring
     return answer
 
 
@@ -162,8 +166,14 @@ async def retire_board(context: Context, request: BoardChange) -> RetiredAnswer:
     """Retire a board. It accepts no entries and has no ranks until it is defined again."""
     services, before = context.services, context.services.queue.state.catalog
     receipt = await services.queue.submit(Retire(request.board, request.expected))
-    held = held_warnings(services, before, receipt.state.catalog)
-    return RetiredAnswer(request.board, retired=True, warnings=held or msgspec.UNSET)
+    warnings = _change_warnings(services, request.board, before, receipt.state.catalog)
+    return RetiredAnswer(request.board, retired=True, warnings=warnings or msgspec.UNSET)
+
+
+def _change_warnings(services: Services, name: str, before: Catalog, after: Catalog) -> list[str]:
+    old, new = before.find(name), after.find(name)
+    unlimited = unlimited_warnings(services, old, new) if old and new else []
+    return held_warnings(services, before, after) + unlimited
 
 
 def _checked_name(name: str) -> str:

@@ -26,6 +26,7 @@ from agent.boards.windows.series import Weekday
 from agent.boards.windows.spec import WindowSpec, series_of
 from agent.durations import duration_text
 from agent.entry import Score, rfc3339
+from agent.retention.list_expiry import retentions_of
 from agent.service.answers import answer_from, time_text
 from agent.service.stored_tiers import DroppedTier
 
@@ -35,7 +36,7 @@ class FullWindow(msgspec.Struct):
 
     `certify` is present for windows that end, and enables certified final standings. `week_start`
     and `reset_hour` are present unless they are Monday and midnight, and `certify_after`, `every`,
-    `duration` and `keep_yesterday` if they are set. `review` is present if it is false.
+    `duration`, `keep_yesterday` and `keep_finals` if they are set. `review` is present if false.
     """
 
     name: str
@@ -52,6 +53,7 @@ class FullWindow(msgspec.Struct):
     duration: str | UnsetType = UNSET
     keep_yesterday: bool | UnsetType = UNSET
     review: bool | UnsetType = UNSET
+    keep_finals: str | UnsetType = UNSET
 
 
 class FullDefinition(msgspec.Struct):
@@ -129,6 +131,20 @@ class FieldChange(msgspec.Struct):
     after: Any
 
 
+class DeletedLists(msgspec.Struct):
+    """The final standings of one window name that a change deletes.
+
+    first, last: the oldest and the newest window's ID.
+    lists, bytes: the number and size of their files on this agent, including earlier versions.
+    """
+
+    generation: int
+    first: str
+    last: str
+    lists: int
+    bytes: int
+
+
 class BoardAnswer(msgspec.Struct):
     """An active board.
 
@@ -143,7 +159,8 @@ class BoardAnswer(msgspec.Struct):
 
     `dropped_tiers` is present if a definition removes tiers, and when a league's reset is
     previewed. `removed` names what a replaced definition had and the new one omits, such as
-    `review` or `windows.week`.
+    `review` or `windows.week`. `deleted_finals` is present if a change sets `keep_finals`, and has
+    the final standings that are already past it.
     """
 
     board: str
@@ -161,6 +178,7 @@ class BoardAnswer(msgspec.Struct):
     preview: bool | UnsetType = UNSET
     warnings: list[str] | UnsetType = UNSET
     removed: list[str] | UnsetType = UNSET
+    deleted_finals: list[DeletedLists] | UnsetType = UNSET
 
 
 def describe(board: Board, now_ms: int) -> BoardAnswer:
@@ -175,7 +193,7 @@ def describe(board: Board, now_ms: int) -> BoardAnswer:
         score=_effective_range(board.definition),
         windows=windows_of(board, now_ms),
         overruled=UNSET,
-        warnings=_warnings(board.definition) or UNSET,
+        warnings=[*_warnings(board.definition), *_outlasting_keep(board)] or UNSET,
     )
 
 
@@ -193,6 +211,15 @@ def _warnings(definition: Definition) -> list[str]:
                 " give the tier the size 'all'"
             )
     return warnings
+
+
+def _outlasting_keep(board: Board) -> list[str]:
+    return [
+        f"{series.name}: final standings can be revised for {duration_text(series.keep_ms)}, and"
+        f" stay that long. To delete them after {duration_text(keep_ms)}, lower `keep` too"
+        for counted, keep_ms in retentions_of(board)
+        if (series := counted.series).keep_ms is not None and series.keep_ms > keep_ms
+    ]
 
 
 def _effective_range(definition: Definition) -> EffectiveRange:
@@ -251,6 +278,7 @@ def _full_window(spec: WindowSpec) -> FullWindow:
         spec.duration or UNSET,
         spec.keep_yesterday or UNSET,
         UNSET if spec.review else False,
+        spec.keep_finals or UNSET,
     )
 
 

@@ -12,14 +12,14 @@ from agent.boards.definition import Definition
 from agent.boards.definition_changes import check_expected
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Row
-from agent.replica.board_changes import Define, Reset
+from agent.replica.board_changes import BoardChange
 from agent.replica.state import WorkingSet
 from agent.replica.write_batch import WriteBatch
 from agent.service.boards.descriptions import FieldChange, FullDefinition
 from agent.service.services import Services
 
 
-def preview(services: Services, change: Define | Reset) -> tuple[Catalog, bool]:
+def preview(services: Services, change: BoardChange) -> tuple[Catalog, bool]:
     """Return the catalog as it would be after a change, and whether it differs."""
     state, now_ms = services.queue.state, services.board_now_ms()
     check_expected(state.catalog, change.board, change.expected)

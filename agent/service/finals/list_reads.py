@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from agent.boards.finals.protocol import Certificate
 from agent.errors import NotFound, Unavailable
-from agent.service.finals.lookup import RequestedFinal
+from agent.service.finals.lookup import RequestedFinal, check_kept
 from agent.service.services import Services
 from agent.store.lists.list_file import ListReader, StoredList
 
@@ -28,12 +28,15 @@ async def read_list(
     Raises:
         Unavailable: (`busy`) the list is still being fetched.
         NotFound: no reachable agent has it, and it is not the current one.
+        Gone: it has been deleted since the lookup.
     """
     held, supply = requested.held(certificate), services.supply
+    check_kept(services, requested)
     for is_retry in (False, True):
         try:
             return await asyncio.to_thread(_read, services, held, read)
         except ValueError:
+            check_kept(services, requested)
             if is_retry or supply.has_failed(held):
                 break
             await supply.wait_for(held, fetch_wait_s)

@@ -16,7 +16,7 @@ from agent.boards.finals.blockers import Lack, Stage
 from agent.boards.finals.protocol import Certificate, Final, certifiable
 from agent.crdt.space import holds_items
 from agent.entry import rfc3339
-from agent.errors import Changed, NotFound, Unavailable
+from agent.errors import Changed, Gone, NotFound, Unavailable
 from agent.finals.parts import outdated_agents
 from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import gets_final, waits
@@ -183,7 +183,23 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
             f" of board {board.name!r}",
             hint="GET /v1/boards/{board}/windows?generation= lists the certified windows",
         )
+    check_kept(services, requested)
     return requested
+
+
+def check_kept(services: Services, requested: RequestedFinal) -> None:
+    """Raise `final_deleted` if a window's lists are deleted."""
+    if services.queue.state.deletes_lists(requested.space):
+        board, generation = requested.board, requested.generation
+        cause = (
+            f"with generation {generation}" if board.has_deleted(generation) else "by keep_finals"
+        )
+        raise Gone(
+            "final_deleted",
+            f"the final standings of {requested.window} of board {board.name!r} were deleted"
+            f" {cause}",
+            hint="only an export or an earlier backup can still have them",
+        )
 
 
 def check_converted(services: Services, space: bytes) -> None:

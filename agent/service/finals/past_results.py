@@ -15,7 +15,7 @@ from cachetools import LRUCache
 
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.finals.protocol import certifiable
-from agent.errors import Malformed, Unavailable
+from agent.errors import Gone, Malformed, Unavailable
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.service.finals.list_reads import read_list
@@ -96,7 +96,7 @@ async def past_results(
     members: Sequence[str],
     grouping: str | None = None,
 ) -> PastResults | None:
-    """Look up members. Returns None if the window is not certified, or not with this grouping.
+    """Look up members. Returns None if the window has no list, or none with this grouping.
 
     Raises:
         NotFound: the board has no such window.
@@ -121,6 +121,13 @@ async def past_results(
 
 @SHARD_PAST
 async def _look_up(services: Services, lookup: _Lookup) -> PastResults | None:
+    try:
+        return await _look_up_kept(services, lookup)
+    except Gone:  # a comparison must not fail the page that it annotates
+        return None
+
+
+async def _look_up_kept(services: Services, lookup: _Lookup) -> PastResults | None:
     services.overload.check(Reads.RANKS)
     requested, grouping = await find_final(services, lookup.final), lookup.grouping
     if (certificate := requested.final.in_force) is None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable
+from itertools import filterfalse
 
 from agent.boards.finals.protocol import Final, final_of, kind_in
 from agent.crdt.slot import Kind
@@ -37,12 +38,19 @@ def possibly_late(snapshot: SqliteSnapshot, lists: Iterable[StoredList]) -> list
 
 def final_in(snapshot: Snapshot, space: bytes) -> Final:
     """The certification state of a window, read from its marks."""
-    return final_of(snapshot.slots_of(MARKS_SPACE, space), snapshot.state.shard)
+    final = final_of(snapshot.slots_of(MARKS_SPACE, space), snapshot.state.shard)
+    final.is_deleted = snapshot.state.deletes_lists(space)
+    return final
 
 
 def certified_spaces(snapshot: SqliteSnapshot, prefix: bytes = b"") -> list[bytes]:
     """The windows with a prefix that have a certificate."""
     return snapshot.marked([kind_in(snapshot.state.shard, Kind.CERTIFICATE)], prefix)
+
+
+def kept_spaces(snapshot: SqliteSnapshot, prefix: bytes) -> list[bytes]:
+    """Those of `certified_spaces` whose lists are not deleted."""
+    return [*filterfalse(snapshot.state.deletes_lists, certified_spaces(snapshot, prefix))]
 
 
 def released_versions(snapshot: Snapshot, spaces: Iterable[bytes]) -> dict[tuple[bytes, int], int]:

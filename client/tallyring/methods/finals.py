@@ -103,6 +103,10 @@ class FinalMethods(BaseClient):
             store: keeps the cursor and the results so far: an object with `get` and `set`, such as
                 a Redis client, or a mapping. It must be as durable as what you do with them.
             name: the prefix of its keys. Consumers with different names are independent.
+
+        Raises:
+            FinalDeleted: after the last result, if standings were deleted before this consumer
+                finished them. `document["missed"]` lists them, and the next run continues.
         """
         async with aclosing(self._result_steps(board, name)) as steps:
             async for step in steps:

@@ -1,4 +1,4 @@
-// Made by `make typescript` from d134dada589752e9
+// Made by `make typescript` from 0d2836f3ea50793e
 import type { Final, FinalMethods } from "./finals.js";
 import type { Schemas, Scored } from "./types.js";
 type Row<S> = Scored<Schemas["FinalEntry"], S>;

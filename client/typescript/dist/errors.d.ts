@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1443305b2444a93
+// Made by `make typescript` from 49dd7dced1f51ccc
 /** Error types, and which errors are retryable. */
 import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];
@@ -24,6 +24,8 @@ export declare class Refused extends TallyringError {
     readonly status: number;
     readonly retryAfterMs: number;
     readonly code: string;
+    /** With `final_deleted` from `finalResults`, the windows that it skipped. */
+    missed?: string[];
     constructor(problem: Partial<Schemas["Problem"]>, status: number, retryAfterMs: number);
 }
 /** Whether the request may succeed later or in another region. */

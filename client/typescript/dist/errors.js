@@ -1,4 +1,4 @@
-// Made by `make typescript` from c1443305b2444a93
+// Made by `make typescript` from 49dd7dced1f51ccc
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.
@@ -31,6 +31,8 @@ export class Refused extends TallyringError {
     status;
     retryAfterMs;
     code;
+    /** With `final_deleted` from `finalResults`, the windows that it skipped. */
+    missed;
     constructor(problem, status, retryAfterMs) {
         super(`${problem.code ?? status}: ${problem.detail ?? "request rejected"}`);
         this.problem = problem;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 03b5aa887e575417
+// Made by `make typescript` from 6df37467e93519ca
 import { type FinalResult, type Store } from "./consumer.js";
 import { type Id } from "./ids.js";
 import { ReadMethods } from "./reads.js";
@@ -41,6 +41,9 @@ export declare class FinalMethods extends ReadMethods {
      * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
      * finished when you request the next one. A run starts by repeating an unfinished result with the
      * same `key`, even if its version has been replaced. Run one consumer per `name` at a time.
+     *
+     * If standings were deleted before this consumer finished them, it throws `final_deleted` after
+     * the last result. The error's `missed` lists them, and the next run continues.
      */
     finalResults<S = number>(store: Store, { board, name }?: {
         board?: string;

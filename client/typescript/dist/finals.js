@@ -1,4 +1,4 @@
-// Made by `make typescript` from 03b5aa887e575417
+// Made by `make typescript` from 6df37467e93519ca
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
@@ -40,6 +40,9 @@ export class FinalMethods extends ReadMethods {
      * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
      * finished when you request the next one. A run starts by repeating an unfinished result with the
      * same `key`, even if its version has been replaced. Run one consumer per `name` at a time.
+     *
+     * If standings were deleted before this consumer finished them, it throws `final_deleted` after
+     * the last result. The error's `missed` lists them, and the next run continues.
      */
     finalResults(store, { board, name = "tallyring" } = {}) {
         return consume(this, store, name, board);

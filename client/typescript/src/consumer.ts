@@ -1,5 +1,5 @@
 /** Turns the feed into each member's results, in the format of client/tallyring/consumer.py. */
-import { TallyringError } from "./errors.js";
+import { Refused, TallyringError, refusal } from "./errors.js";
 import type { Final, FinalMethods } from "./finals.js";
 import type { Schemas, Scored } from "./types.js";
 
@@ -115,12 +115,36 @@ export async function* consume(
 
   const query = board === undefined ? {} : { board };
   const cursorKey = `cursor/${board ?? ""}`;
+  const missedKey = `missed/${board ?? ""}`;
+  const missed = new Set<string>((await load(missedKey)) ?? []);
   let feed = await client.finals((await load(cursorKey)) ?? undefined, query);
   while (feed.finals.length) {
+    const skipped: Final[] = [];
     for (const final of feed.finals) {
-      if (final.current && !final.conflict) yield* ofVersion(final);
+      try {
+        if (final.current && !final.conflict) yield* ofVersion(final);
+      } catch (error) {
+        if (!(error instanceof Refused && error.code === "final_deleted")) throw error;
+        skipped.push(final);
+        missed.add(whereOf(final));
+      }
+    }
+    if (skipped.length) await save(missedKey, [...missed]);
+    for (const final of skipped) {
+      const key = `window/${whereOf(final)}`; // a restore must not replay what was settled
+      await save(key, { ...(await load(key)), done: final.version });
     }
     await save(cursorKey, feed.next);
     feed = await client.finals(feed.next, query);
   }
+  if (!missed.size) return;
+  await save(missedKey, []);
+  const more = missed.size > 1 ? ` and ${missed.size - 1} more` : "";
+  const error = refusal({
+    code: "final_deleted",
+    status: 410,
+    detail: `skipped deleted final standings: ${[...missed][0]}${more}`,
+    hint: "settle them manually; all other results were yielded",
+  });
+  throw Object.assign(error, { missed: [...missed] });
 }

@@ -34,6 +34,8 @@ export class OutboxFull extends TallyringError {}
 /** A region rejected the request. `code` is the stable error code, or empty for a proxy. */
 export class Refused extends TallyringError {
   readonly code: string;
+  /** With `final_deleted` from `finalResults`, the windows that it skipped. */
+  missed?: string[];
 
   constructor(
     readonly problem: Partial<Schemas["Problem"]>,

@@ -69,6 +69,9 @@ export class FinalMethods extends ReadMethods {
    * `store` keeps the cursor and the results so far, under keys that start with `name`. A result is
    * finished when you request the next one. A run starts by repeating an unfinished result with the
    * same `key`, even if its version has been replaced. Run one consumer per `name` at a time.
+   *
+   * If standings were deleted before this consumer finished them, it throws `final_deleted` after
+   * the last result. The error's `missed` lists them, and the next run continues.
    */
   finalResults<S = number>(
     store: Store,

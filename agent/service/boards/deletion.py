@@ -1,0 +1,164 @@
+"""The action that deletes a board's generations, and previews of what deletions remove."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+import msgspec
+import structlog
+
+from agent.boards.catalog import Board
+from agent.boards.windows.series import KEYS
+from agent.boards.windows.spec import name_of_id
+from agent.crdt.space import board_prefix, decode_space
+from agent.crdt.tier import TIERS_WINDOW
+from agent.errors import Conflict, Malformed
+from agent.region.shard_client import ShardCall
+from agent.replica.board_changes import Delete
+from agent.retention.list_expiry import retentions_of
+from agent.service.boards.descriptions import DeletedLists
+from agent.service.boards.previews import preview
+from agent.service.dispatch import Context, Request, action
+from agent.service.finals.lookup import board_of, check_converted, generation_of
+from agent.service.services import Services
+from agent.store.lists.marks import held_in, kept_spaces
+from agent.store.snapshot import SqliteSnapshot
+
+SHARD_SPACES: ShardCall[str, list[bytes]]
+SHARD_SPACES = ShardCall("board_spaces", str, list[bytes])
+
+
+class DeletionAnswer(msgspec.Struct):
+    """What a deletion removes, as stored in this region.
+
+    windows: the number of windows with scores. They are freed once every agent has the deletion.
+    held: the windows that are held for review, and will never be released.
+    changed: false if these generations were deleted already.
+    preview: true if nothing was stored.
+    """
+
+    board: str
+    first_generation: int
+    last_generation: int
+    windows: int
+    finals: list[DeletedLists]
+    held: list[str]
+    changed: bool
+    preview: bool
+
+
+class DeleteBoard(Request, kw_only=True):
+    """One generation, those before one, or by default all of them. `preview` stores nothing."""
+
+    board: str
+    generation: int | None = None
+    before: int | None = None
+    force: bool = False
+    preview: bool = False
+
+
+@action("admin", writes=True, placement="policy")
+async def delete_board(context: Context, request: DeleteBoard) -> DeletionAnswer:
+    """Permanently delete the scores and standings of a retired board or of earlier generations."""
+    services, name, prefix = context.services, request.board, board_prefix(request.board)
+    first, last = _generations(board_of(services, name), request)
+    _, changed = preview(services, change := Delete(name, first, last))
+    check_converted(services, b"")
+
+    def selected(spaces: Iterable[bytes]) -> dict[bytes, str]:
+        decoded = {space: decode_space(space) for space in spaces}
+        return {
+            key: at.window for key, at in decoded.items() if at and first <= at.generation <= last
+        }
+
+    def read(snapshot: SqliteSnapshot) -> tuple[list[DeletedLists], list[str]]:
+        lists = _summaries(services, selected(kept_spaces(snapshot, prefix)))
+        return lists, [*selected(held_in(snapshot, prefix)).values()]
+
+    others = await SHARD_SPACES.ask_others(services.shards, name)
+    scored = selected({*await _spaces_here(services, name)}.union(*others)).values()
+    windows = sum(name_of_id(each) not in (KEYS.name, TIERS_WINDOW) for each in scored)
+    finals, held = await services.async_store.read(read)
+    if held and not request.force:
+        more = f" and {len(held) - 1} more are" if held[1:] else " is"
+        raise Conflict(
+            "final_conflict",
+            f"board: {held[0]}{more} held for review, so no prizes were paid",
+            hint="approve and pay first, or use `force` to delete without a release",
+        )
+    if not request.preview and (changed := bool((await services.queue.submit(change)).changed)):
+        by = context.caller.name
+        structlog.get_logger().info("board_deleted", board=name, first=first, last=last, by=by)
+    return DeletionAnswer(name, first, last, windows, finals, held, changed, request.preview)
+
+
+def _generations(board: Board, request: DeleteBoard) -> tuple[int, int]:
+    if request.before is None:
+        return request.generation or 0, generation_of(board, request.generation)
+    if request.generation is not None:
+        raise Malformed("before: cannot be combined with `generation`")
+    if request.before < 1:
+        raise Malformed("before: must be at least 1, because the first generation is 0")
+    return 0, generation_of(board, request.before - 1)
+
+
+@SHARD_SPACES
+async def _spaces_here(services: Services, board: str) -> list[bytes]:
+    return await services.async_store.read(lambda view: view.spaces_of(board_prefix(board)))
+
+
+def _summaries(services: Services, spaces: Iterable[bytes]) -> list[DeletedLists]:
+    folder = services.async_store.store.lists
+    by_name = defaultdict[tuple[int, str], dict[bytes, str]](dict)
+    for space in spaces:
+        if at := decode_space(space):
+            by_name[at.generation, name_of_id(at.window)][space] = at.window
+    return [
+        DeletedLists(
+            generation,
+            min(ids.values()),
+            max(ids.values()),
+            sum(len(folder.of(space)) for space in ids),
+            sum(map(folder.size_bytes, ids)),
+        )
+        for (generation, _), ids in sorted(by_name.items())
+    ]
+
+
+async def expiring_lists(
+    services: Services, current: Board, proposed: Board
+) -> list[DeletedLists] | msgspec.UnsetType:
+    """The lists that are past a proposed `keep_finals`; UNSET if no such window changes."""
+    changed = [each for each in retentions_of(proposed) if each not in retentions_of(current)]
+    now_ms = services.board_now_ms()
+
+    def read(snapshot: SqliteSnapshot) -> list[DeletedLists]:
+        spaces: list[bytes] = []
+        for retention in changed:
+            counted, series = retention.counted, retention.counted.series
+            ended = series.latest_ended(now_ms - retention.keep_ms)
+            expired = series.latest_closed(now_ms - (series.keep_ms or 0))
+            upto = max(expired.id if expired else "", snapshot.state.marks.collected(counted.marks))
+            windows = retention.deletable(snapshot, min(upto, ended.id if ended else ""))
+            spaces += map(counted.space_of, windows)
+        return _summaries(services, spaces)
+
+    return await services.async_store.read(read) if changed else msgspec.UNSET
+
+
+def unlimited_warnings(services: Services, before: Board, after: Board) -> list[str]:
+    """Warn if a change leaves lists behind, to which `keep_finals` no longer applies."""
+    marks, remaining = services.queue.state.marks, {each.marks for each in after.counted}
+    names = [
+        counted.series.name
+        for counted, _ in retentions_of(before)
+        if counted.marks not in remaining
+        and (counted.series.repeats or not marks.deleted(counted.marks))
+    ]
+    remedy = "leave a window in the definition until they are deleted"
+    if after.retired or after.generation != before.generation:
+        command = f"tallyring board delete {before.name} --generation {before.generation}"
+        remedy = f"delete them with '{command}'"
+    text = f"keep_finals no longer applies to the existing final standings of {', '.join(names)}"
+    return [f"{text}; {remedy}"] if names else []

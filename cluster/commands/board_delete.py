@@ -1,0 +1,69 @@
+"""`tallyring board delete` deletes the scores and final standings of unused generations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from cluster.commands.api import Api, api_options, segment
+from cluster.commands.terminal import confirm, dry_run_option, is_interactive, plural, yes_option
+
+
+@click.command(
+    short_help="Delete a retired board, or earlier generations.",
+    epilog="Example: tallyring board delete cup.friday --dry-run",
+)
+@click.argument("name")
+@click.option("--generation", type=int, help="Delete only this generation.")
+@click.option(
+    "--before", type=int, metavar="GENERATION", help="Delete only the generations before this one."
+)
+@click.option("--force", is_flag=True, help="Also delete windows that are held for review.")
+@dry_run_option
+@yes_option
+@api_options
+def delete(api: Api, name: str, force: bool, dry_run: bool, yes: bool, **which: int | None) -> None:
+    """Permanently delete the scores and final standings of retired board NAME in every region.
+
+    With --generation or --before, delete what resets left behind; the board can stay in use.
+    In a terminal, the command asks first.
+    """
+    path = f"/v1/boards/{segment(name)}/delete"
+    query = {key: str(value) for key, value in which.items() if value is not None}
+    query |= {"force": "true"} if force else {}
+    if dry_run or (not yes and is_interactive(api.as_json)):
+        planned = api.send("POST", path, None, query | {"preview": "true"})
+        if dry_run or not planned["changed"]:
+            api.show(planned, lambda: f"{_text(planned)}\nNothing was changed.")
+            return
+        confirm(f"{_text(planned)}\nThis cannot be undone.")
+        if "generation" not in query:  # exclude any that has begun since the preview
+            query["before"] = str(planned["last_generation"] + 1)
+    answer = api.send("POST", path, None, query)
+    api.show(answer, lambda: _text(answer))
+
+
+def _text(answer: dict[str, Any]) -> str:
+    first, last = answer["first_generation"], answer["last_generation"]
+    which = f"generation {last}" if first == last else f"generations {first} to {last}"
+    scores = f"the scores of {plural(answer['windows'], 'window')}"
+    if not answer["changed"]:
+        waiting = f"; {scores} stay on disk until every agent has confirmed that"
+        return f"{answer['board']}: already deleted {which}{waiting if answer['windows'] else ''}"
+    verb = "would delete" if answer["preview"] else "deleted"
+    finals = "these final standings:" if answer["finals"] else "no final standings"
+    lines = [f"{answer['board']}: {verb} {which}, with {scores} and {finals}"]
+    lines += list_lines(answer["finals"])
+    lines += [f"  held for review, and never released: {each}" for each in answer["held"]]
+    return "\n".join(lines)
+
+
+def list_lines(finals: list[dict[str, Any]]) -> list[str]:
+    """One line for each range of deleted final standings."""
+    return [
+        f"  {' to '.join(dict.fromkeys((each['first'], each['last'])))}"
+        f" (generation {each['generation']}): {plural(each['lists'], 'list')},"
+        f" {each['bytes']:,} bytes"
+        for each in finals
+    ]
