@@ -127,6 +127,7 @@ class Certifying:
 
     followed: the windows whose sums have changed since they were last checked.
     changes, feed_revision: of certificates, and up to where the feed has read them.
+    wanted: the requested lists, and whether an attempt to fetch each has failed.
     listeners: called after each commit.
     """
 
@@ -155,7 +156,7 @@ class Certifying:
         self._is_unconfirmed = self._is_paused = self._has_changed = False
         self._turn: Task | None = None
         self._fetch: Task | None = None
-        self._wanted: dict[StoredList, bool] = {}  # whether an attempt has failed
+        self.wanted: dict[StoredList, bool] = {}
         self.followed = set[bytes]()
         self.changes = FinalChanges()
         self.feed_revision: Revision | None = None
@@ -232,7 +233,7 @@ class Certifying:
         return part_of(space, state, total, has_entries=has_entries, unreachable=unreachable)
 
     async def _fetch_wanted(self) -> None:
-        for held in [*self._wanted]:
+        for held in [*self.wanted]:
             chunks, count = list[bytes](), chunk_count(held.members, lists.CHUNK_ROWS)
             while len(chunks) < count and (database := self._list_at_peer(held)):
                 chunks.append(lists.chunks_of(database)[len(chunks)])
@@ -241,12 +242,12 @@ class Certifying:
                 stored, database = lists.written(held.space, *rows_in(chunks), self.state().erased)
                 assert stored == held, "the rows of a list do not match its hash"
                 self._disk.add_list(held, database)
-                self._wanted.pop(held, None)
+                self.wanted.pop(held, None)
                 self.certifier.fetched(held)
                 self._seen["final fetched"] += 1
                 self._has_changed = True
-            elif self._wanted.get(held) is False:
-                self._wanted[held] = self._has_changed = True
+            elif self.wanted.get(held) is False:
+                self.wanted[held] = self._has_changed = True
 
     def _list_at_peer(self, held: StoredList) -> bytes | None:
         return next(filter(None, (peer.list_of(*held[:2]) for peer in self.around.peers)), None)
@@ -280,10 +281,10 @@ class Certifying:
         return self._is_paused
 
     def request(self, held: StoredList, need: Need) -> None:
-        self._wanted.setdefault(held, False)
+        self.wanted.setdefault(held, False)
 
     def has_failed(self, held: StoredList) -> bool:
-        return self._wanted.get(held, False)
+        return self.wanted.get(held, False)
 
     is_overdue = has_failed
 
@@ -292,8 +293,8 @@ class Certifying:
         return 0
 
     async def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
-        for held in [e for e in self._wanted if e.space == space and e.hash not in hashes]:
-            del self._wanted[held]
+        for held in [e for e in self.wanted if e.space == space and e.hash not in hashes]:
+            del self.wanted[held]
         if self.lists_of(space).keys() - {*hashes}:
             self._disk.keep_lists(space, frozenset(hashes))
 

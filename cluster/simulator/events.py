@@ -341,7 +341,8 @@ class ShardStep:
         shards, a round of background "work" in all regions, or a fault of some of its `shards` for
         some `minutes`: they are "down", "isolate"d from other regions, "detach"ed from shard 0, or
         "lag" because they read nothing from peers. With a league, a request can also set a member's
-        "tier" or "country".
+        "tier" or "country". With deletions, a "clock" can be ahead, and a request can "approve",
+        "reset", "retire", "delete" the generation `number`, or "keep" lists for `number` minutes.
     """
 
     at: int

@@ -30,6 +30,7 @@ def expiry_problems(
             {space for its in parts for space in its.windows},
             {series: upto for its in parts for series, upto in its.expired.items()},
             parts[0].known_ms,
+            {series: upto for its in parts for series, upto in its.applied.items()},
         )
         if parts
         else None

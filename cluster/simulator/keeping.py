@@ -30,6 +30,7 @@ from cluster.simulator.full_scan import expiry_problems
 from cluster.simulator.prizes import in_oldest_window, review_operation
 
 MARKED = {Kind.CLOSE: "window closed", Kind.ACK: "window acknowledged", Kind.COLLECTED: "collected"}
+MARKED[Kind.DELETED] = "deletion marked"
 COMMITS_MAX = 1_000  # more than any turn has
 COMPENSATES = 64  # in the first byte of an incarnation: see rules.py, rule W
 ENTRY_KINDS = b"+-MLCKHFOPNQU"

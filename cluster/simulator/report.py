@@ -15,6 +15,8 @@ from cluster.simulator.faults import MakeDisk
 from cluster.simulator.group_events import has_groups
 from cluster.simulator.rules import WithoutRules, patched
 from cluster.simulator.script import Settings, script_of, settings_of
+from cluster.simulator.shard_events import has_deletions
+from cluster.simulator.shards.deletions import DeletionWorld
 from cluster.simulator.shards.items import ItemWorld, has_items
 from cluster.simulator.shards.leagues import LeagueWorld
 from cluster.simulator.shards.world import ShardedWorld
@@ -116,6 +118,7 @@ def play(
             make_disk = stack.enter_context(sqlite_disks())
         sharded = LeagueWorld if has_groups(settings.seed) else ShardedWorld
         sharded = ItemWorld if has_items(settings.seed) else sharded
+        sharded = DeletionWorld if has_deletions(settings.seed) else sharded
         world = (
             sharded(settings, make_disk, trace=trace)
             if settings.theme == "shards"

@@ -83,7 +83,7 @@ class _Process:
         return self.agent.state
 
     def now_ms(self) -> int:
-        return self._ring.now_ms
+        return self._ring.clock_ms(self._node)
 
     def steady_s(self) -> float:
         return self._ring.now_ms / 1000
@@ -112,7 +112,7 @@ class _Process:
                 has_seat = self.agent.disk.value((space, member, LEAGUE.slot)) is not None
                 self._seen["seat replaced" if has_seat else "member seated later"] += 1
                 self._seen["member seated after certification"] += operation.is_certified
-        (answer,) = self.agent.run([operation], self._ring.now_ms)
+        (answer,) = self.agent.run([operation], self.now_ms())
         if isinstance(answer, TallyringError):
             raise answer
 

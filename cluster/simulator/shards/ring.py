@@ -25,6 +25,7 @@ from cluster.simulator.script import Settings
 from cluster.simulator.shard_events import MINUTE_MS, REGIONS, SHARDS_MAX, Layout
 
 RING = "sim"
+AHEAD_MS = 180 * MINUTE_MS
 
 
 @dataclass(slots=True, eq=False)
@@ -115,6 +116,10 @@ class ShardedRing:
             (each.act, each.region) == (fault, node.region) and node.shard in each.shards
             for each in self._faults
         )
+
+    def clock_ms(self, node: Node) -> int:
+        """The time by a node's clock, which it treats as confirmed even if it is wrong."""
+        return self.now_ms + AHEAD_MS * self.has("clock", node)
 
     def advance(self, now_ms: int) -> None:
         """Set the time, and stop or start the processes accordingly."""
@@ -220,11 +225,11 @@ class ShardedRing:
         if agent is None or self.has("lag", node):
             self._seen["shard lagged"] += agent is not None and start < theirs.lsn
             return
-        times = peer.agent.state.times_at(self.now_ms) if peer.agent else {}
+        times = peer.agent.state.times_at(self.clock_ms(peer)) if peer.agent else {}
         if start < theirs.lsn or agent.state.times.get(peer.name, 0) < times.get(peer.name, 0):
             snapshot = peer.disk.snapshot()
             chunk = exchange.build_chunk(snapshot, theirs.log, start, agent.state.vv, times, limits)
-            agent.run([Merge(peer.name, chunk, snapshot.vv)], self.now_ms)
+            agent.run([Merge(peer.name, chunk, snapshot.vv)], self.clock_ms(node))
             self.exchanges += 1
             if not chunk.head:
                 return

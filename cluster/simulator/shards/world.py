@@ -133,8 +133,9 @@ class ShardedWorld:
         if self._layout.definition.rule == "sum":
             entry = Entry(event.member, add=event.number)
         if isinstance(agent.run([Write((BoardEntries(BOARD, [entry], [0]),))], now_ms)[0], Written):
-            (frame,) = plain.frames(self._layout.definition, now_ms)
-            space = agent.state.catalog.board(BOARD).counted[0].prefix + frame.id.encode()
+            frame, *_ = plain.frames(self._layout.definition, now_ms)
+            (hours,) = (e for e in agent.state.catalog.board(BOARD).counted if not e.series.endless)
+            space = hours.prefix + frame.id.encode()
             self._oracle.results[space].append(Result(agent.name, member, event.number))
             self.writes += 1
 
@@ -216,7 +217,7 @@ class ShardedWorld:
 
     def _keep(self, node: Node, agent: SimulatedAgent) -> None:
         """Run the collector if its input has changed; doing so in every round is slow."""
-        now_ms, certifier = self._ring.now_ms, agent.certifying.certifier
+        now_ms, certifier = self._ring.clock_ms(node), agent.certifying.certifier
         shared = [certifier.expiry(board.name) for board in agent.state.catalog]
         limits = shared, agent.certifying.cutoff.erasures() is None
         heard_ms = agent.heard.at(agent.state, now_ms, now_ms)
@@ -229,7 +230,8 @@ class ShardedWorld:
     def _around(self, node: Node) -> Surroundings:
         ring = self._ring
         peers = [peer.disk for peer in ring.peers(node)]
-        around = Surroundings(ring.now_ms, peers, ring.unreachable(node), self._judge.copied)
+        now_ms = ring.clock_ms(node)
+        around = Surroundings(now_ms, peers, ring.unreachable(node), self._judge.copied)
         return around._replace(shards=ring.other_shards(node.region))
 
     def _certify(self, node: Node, agent: SimulatedAgent, moves: int) -> None:
