@@ -69,6 +69,12 @@ def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp
         eu.api.send("POST", revise, {"revise": True, "reason": "bot"})
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
 
+        limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
+        eu.api.send("DELETE", "/v1/boards/cup")
+        for request in (("PUT", "/v1/boards/new", limited), ("POST", "/v1/boards/cup/delete")):
+            with pytest.raises(CommandError, match="feature_unsupported"):
+                eu.api.send(*request)
+
 
 def test_agent_of_0_6_certifies_and_releases_the_revision_of_a_timer(tmp_path):
     with released_ring(tmp_path, "1380ced5", shards=1) as ring:
@@ -88,6 +94,12 @@ def test_agent_of_0_6_certifies_and_releases_the_revision_of_a_timer(tmp_path):
         for agent in ring:
             agent.set_clock(noon(WEDNESDAY))
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+
+        limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
+        eu.api.send("DELETE", "/v1/boards/cup")
+        for request in (("PUT", "/v1/boards/new", limited), ("POST", "/v1/boards/cup/delete")):
+            with pytest.raises(CommandError, match="feature_unsupported"):
+                eu.api.send(*request)
         for agent in ring:
             feed = partial(agent.api.get, "/v1/finals", board="cup")
             wait_for(lambda feed=feed: [each["version"] for each in feed()["finals"]], [1])
@@ -128,6 +140,12 @@ def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
 
         upgrade(us, TUESDAY)
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
+
+        limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
+        eu.api.send("DELETE", "/v1/boards/cup")
+        for request in (("PUT", "/v1/boards/new", limited), ("POST", "/v1/boards/cup/delete")):
+            with pytest.raises(CommandError, match="feature_unsupported"):
+                eu.api.send(*request)
 
 
 def test_review_and_revisions_wait_until_the_last_agent_of_0_4_is_upgraded(tmp_path):

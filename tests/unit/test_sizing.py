@@ -412,3 +412,16 @@ def test_yesterdays_ranks_are_one_more_copy_of_each_week_and_season() -> None:
     added = size_of(replace(load, keep_yesterday=True), COSTS).redis_bytes
     added -= size_of(load, COSTS).redis_bytes
     assert added == pytest.approx(3 * (2_000 + 4_000 + 2_000) * COSTS.rank_bytes, abs=1)
+
+
+def test_keep_finals_plans_for_the_lists_that_remain():
+    def planned(*options):
+        result = CliRunner().invoke(size, ["--players=1M", "--boards=1", "--json", *options])
+        return json.loads(result.output)
+
+    limited = planned("--keep-finals=90d")
+    assert limited["finals_bytes"] == planned("--history-days=90")["finals_bytes"]
+    assert limited["backup_bytes"] == planned("--history-days=104")["backup_bytes"]
+    revisable = planned("--history-days=8")["finals_bytes"]
+    assert planned("--keep-finals=1h")["finals_bytes"] == revisable
+    assert CliRunner().invoke(size, ["--players=1M", "--keep-finals=90"]).exit_code == 2

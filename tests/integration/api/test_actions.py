@@ -177,6 +177,7 @@ async def use_actors_and_results(call):
     assert (await call("retract_result", board="runs", member=FAR, key="run")).changed
     assert (await call("list_results", board="runs", member=FAR)).results[0].retracted
     assert (await call("retire_board", board="runs")).retired
+    assert (await call("delete_board", board="runs")).changed
 
 
 async def use_leagues(call):

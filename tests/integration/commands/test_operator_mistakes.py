@@ -95,6 +95,15 @@ async def test_set_score_on_several_windows_shows_each_change_and_asks(ring):
     assert "by only-admin: refund" in explained
 
 
+async def test_delete_asks_in_a_terminal(ring):
+    await board_with_history(ring, "old")
+    await run(ring, "board", "retire", "old")
+    for reply, exit_code, is_kept in (("n", 1, True), ("y", 0, False)):
+        code, shown = await in_terminal(ring, reply, "board", "delete", "old", who="only-admin")
+        assert (code, QUESTION in shown, "2 windows" in shown) == (exit_code, True, True)
+        assert (await run(ring, "board", "delete", "old", "--dry-run"))["changed"] == is_kept
+
+
 @pytest.mark.parametrize("command", ["reset", "retire"])
 async def test_reset_and_retire_ask_only_in_a_terminal(ring, command):
     await board_with_history(ring, command)
