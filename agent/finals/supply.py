@@ -148,7 +148,7 @@ class Supply:
             is_stored = await self.obtain(stored)
         finally:
             wanted.attempted.set()
-        if is_stored:
+        if is_stored or self._queue.state.deletes_lists(stored.space):
             self._wanted.pop(stored, None)
         else:
             now_s = time.monotonic()

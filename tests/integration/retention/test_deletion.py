@@ -12,7 +12,9 @@ from agent.service.finals.member import show_final_member
 from agent.service.finals.review import Approval, approve_final, list_reviews
 from agent.service.leagues import show_tier
 from agent.service.windows import list_windows
+from agent.store.lists.list_file import StoredList
 from tests.integration.fixtures.deletion_rig import LEAGUE, two_regions
+from tests.integration.fixtures.finals_rig import space_of
 
 pytestmark = pytest.mark.virtual_time
 
@@ -47,6 +49,8 @@ async def test_lists_are_deleted_at_their_deadline_and_never_return(regions):
     await regions.define("xp", LIMITED, {"name": "week", "keep": "1h"})
     await play_days(regions, 2)
     copies = {path: path.read_bytes() for path in regions.files()}
+    space, agent = space_of(regions.agents["a"], "xp"), regions.agents["a"]
+    (stored,) = agent.async_store.store.lists.of(space).items()
     await regions.wait(days=3.49)
     assert (await regions.call(show_final_member, board="xp", window=FIRST, member="p6")).rank == 1
 
@@ -58,6 +62,9 @@ async def test_lists_are_deleted_at_their_deadline_and_never_return(regions):
     assert listed & {FIRST, SECOND} == {SECOND}
     feed = (await regions.call(list_finals, "b")).finals
     assert [each.window for each in feed if each.deleted] == [FIRST]
+    agent.services.supply.unavailable(StoredList(space, *stored))  # as for a lagging shard
+    await regions.wait()
+    regions.assert_healthy()
 
     await regions.define("xp", DAY, {"name": "week", "keep": "1h"})
     await regions.stop("a")
