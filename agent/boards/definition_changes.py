@@ -192,7 +192,8 @@ def delete(board: Board, agent: str, first: int, last: int, hlc: int) -> Writes:
         raise Conflict(
             "board_conflict",
             f"board: generation {board.generation} of {board.name!r} is in use",
-            hint=f"retire or reset the board first{earlier if board.generation else ''}",
+            hint=f"retire the board first{earlier if board.generation else ''}. To delete only old"
+            " final standings, set the window option `keep_finals`",
         )
     if any(first in each and last in each for each in board.deleted):
         return []

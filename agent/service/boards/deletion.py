@@ -156,7 +156,7 @@ def unlimited_warnings(services: Services, before: Board, after: Board) -> list[
         if counted.marks not in remaining
         and (counted.series.repeats or not marks.deleted(counted.marks))
     ]
-    remedy = "leave a window in the definition until they are deleted"
+    remedy = "they are deleted only while the definition has that window"
     if after.retired or after.generation != before.generation:
         command = f"tallyring board delete {before.name} --generation {before.generation}"
         remedy = f"delete them with '{command}'"

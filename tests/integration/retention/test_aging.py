@@ -16,6 +16,7 @@ import pytest
 from agent.backups.schedule import BackupSchedule
 from agent.crdt.space import decode_space
 from agent.entry import rfc3339
+from agent.replica.exchange import ChunkLimits
 from agent.service.boards.definitions import retire_board
 from agent.service.boards.deletion import delete_board
 from agent.service.erasures import erase_member
@@ -108,7 +109,7 @@ class Game:
 @pytest.mark.timeout(600)
 async def test_the_second_year_adds_no_lists_scores_or_backups(tmp_path, monkeypatch):
     site = Site(tmp_path / "site", monkeypatch, is_continuous=False)
-    async with two_regions(tmp_path) as regions:
+    async with two_regions(tmp_path, chunks=ChunkLimits(1_000, 2**20)) as regions:
         await regions.define("xp", {"name": "week", **RETENTION}, groups=[LEAGUE])
         await regions.define("puzzle", {"name": "day", **RETENTION}, review="1d")
         await regions.wait()
@@ -120,3 +121,4 @@ async def test_the_second_year_adds_no_lists_scores_or_backups(tmp_path, monkeyp
     assert first["backup_objects"] > 2 * 8
     assert [growth[name] for name in ("list_files", "scores", "backup_objects")] == [0, 0, 0]
     assert growth["feed_items"] == 3 * WEEKS
+    assert growth["database_bytes"] < 2_000 * growth["feed_items"]

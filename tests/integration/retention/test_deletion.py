@@ -234,3 +234,10 @@ async def test_seasons_with_similar_names_have_their_own_retention(regions):
     assert [await regions.final("xp", each) for each in ("season:s", "season:s2")] == [GONE, 6]
     assert regions.file_counts() == {1}
     assert not (await regions.define("xp", *others)).warnings
+
+    await regions.define("xp", others[1])
+    await regions.wait(days=30)
+    assert await regions.final("xp", "season:s2") == 6
+    await regions.define("xp", others[1], limited | others[0])
+    await regions.wait()
+    assert regions.file_counts() == {0}
