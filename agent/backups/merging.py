@@ -38,6 +38,7 @@ from agent.store.backup import SCHEDULED_FOLDER
 from agent.store.backup_format import Backup, unpack, verify
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import UNFINISHED, ListFolder, RestoredLists
+from agent.store.lists.marks import certified_spaces
 from agent.store.schema import open_writer
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.split import keep_shard
@@ -172,6 +173,8 @@ class BackupMerge:
         limits = ChunkLimits(gossip.chunk_rows_max, gossip.chunk_bytes_max)
         connection.execute("BEGIN")
         snapshot = SqliteSnapshot(connection)
+        for space in filter(self._queue.state.deletes_lists, certified_spaces(snapshot)):
+            self._lists.keep_only(space, ())  # the backup has added its lists again
         while True:
             covered = self._queue.state.vv
             chunk = build_chunk(snapshot, header.log, lsn, covered, {}, limits)

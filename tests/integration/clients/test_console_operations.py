@@ -351,3 +351,13 @@ async def test_a_long_feed_shows_its_end(api, page):  # noqa: F811
     await page.route("**/v1/finals?*", serve)
     await page.goto(f"{api.url}/#/finals")
     await expect(page.locator("tbody code")).to_have_text([each["id"] for each in feed[:-201:-1]])
+
+
+async def test_the_feed_does_not_link_deleted_standings(api, page):  # noqa: F811
+    (item,) = (await api.get("/v1/finals?board=b")).body["finals"]
+    feed = {"finals": [item | {"id": "old", "deleted": True}, item], "next": "end"}
+    await page.route("**/v1/finals?*", lambda route: route.fulfill(json=feed))
+    await page.goto(f"{api.url}/#/finals")
+    rows = page.locator("tbody tr:has(code)")
+    await expect(rows.locator(".tag")).to_have_text(["current", "deleted"])
+    await expect(rows.get_by_role("link")).to_have_count(1)

@@ -4,16 +4,13 @@ Each week has a league, a reviewed day, a tournament that is deleted, an erasure
 `pytest -s` prints the growth that docs/operations/retention.md reports.
 """
 
-import asyncio
 import sqlite3
 from collections import Counter
 from contextlib import closing
-from dataclasses import replace
 from random import Random
 
 import pytest
 
-from agent.backups.schedule import BackupSchedule
 from agent.crdt.space import decode_space
 from agent.entry import rfc3339
 from agent.replica.exchange import ChunkLimits
@@ -38,13 +35,7 @@ class Game:
     def __init__(self, regions, site):
         self.regions, self.site, self.random = regions, site, Random(112)
         self.league, self.week = ExpectedLeague(LEAGUE), 0
-        self.backups = [*map(self.backups_of, regions.agents.values())]
-
-    def backups_of(self, agent):
-        (site,) = self.site.configs()  # it does not wait for peers, whose times are the machine's
-        config = replace(agent.config, backup=site.backup, gossip=site.gossip)
-        stores = agent.queue, agent.async_store
-        return BackupSchedule(config, *stores, self.regions.clock, asyncio.Event(), 1)
+        self.backups = [regions.backups(name, site) for name in regions.agents]
 
     async def play_week(self):
         regions, cup, now_ms = self.regions, f"cup.{self.week}", self.regions.clock.ms

@@ -4,6 +4,7 @@ import pytest
 
 from agent.errors import Refused, Unavailable
 from agent.leagues.keeper import Keeper
+from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.retention import collector
 from agent.service.boards.definitions import reset_board, retire_board
 from agent.service.boards.deletion import delete_board
@@ -13,6 +14,7 @@ from agent.service.finals.review import Approval, approve_final, list_reviews
 from agent.service.leagues import show_tier
 from agent.service.windows import list_windows
 from agent.store.lists.list_file import StoredList
+from tests.integration.fixtures.chain_rig import Site
 from tests.integration.fixtures.deletion_rig import LEAGUE, two_regions
 from tests.integration.fixtures.finals_rig import space_of
 
@@ -241,3 +243,24 @@ async def test_seasons_with_similar_names_have_their_own_retention(regions):
     await regions.define("xp", others[1], limited | others[0])
     await regions.wait()
     assert regions.file_counts() == {0}
+
+
+async def test_a_merged_backup_brings_nothing_back(tmp_path, monkeypatch):
+    site = Site(tmp_path / "site", monkeypatch, is_continuous=False)
+    async with two_regions(tmp_path) as regions:
+        await regions.define("xp", DAY)
+        await play_days(regions, 1)
+        await regions.stop("a")
+        await regions.agents["b"].add("ann", 7)
+        site.now_ms = regions.clock.ms
+        await regions.backups("b", site)._turn()
+        await regions.stop("b")
+
+        await regions.start("a")
+        await regions.call(retire_board, board="xp")
+        await regions.call(delete_board, board="xp")
+        await regions.wait(days=1)
+        await regions.agents["a"].do(SetCheckpoints({Checkpoint.MERGE_UNTIL: regions.clock.ms}))
+        await regions.backups("a", site)._merge.finish()
+        await regions.wait()
+        assert (await regions.agents["a"].total("ann"), regions.files()) == (7, [])
