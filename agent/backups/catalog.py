@@ -2,7 +2,7 @@
 
     RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.backup   shard K (see backup_format.py), no lists
     RING/REGION/SCHEDULED/K-of-N.TAKEN.AGENT.json     its manifest, written last
-    RING/REGION/finals/NAME.SHA256                    a list of final standings
+    RING/REGION/finals/NAME.SHA256                    a list of final standings (list_upload.py)
     _journal/RING/REGION/K-of-N.STARTED.AGENT/NUMBER.SCHEDULED.TAKEN.COPY   a piece of a chain
 
 No ring can be named `_journal`, so listing full copies never lists pieces. All their times are in
@@ -132,7 +132,10 @@ class Part(NamedTuple):
 
 
 class ListFile(msgspec.Struct, frozen=True):
-    """A list of final standings. Its file is hashed again only if size or time have changed."""
+    """A list of final standings. Its file is hashed again only if size or time have changed.
+
+    `modified_ns` is 0 for a stored version that may have more names than the agent's file.
+    """
 
     name: Annotated[str, msgspec.Meta(pattern=f"^{FILE_NAME.pattern}$")]
     size_bytes: int
@@ -163,6 +166,8 @@ class Manifest(msgspec.Struct, frozen=True):
 
     `version` is that of the agent. Older versions neither write nor read it, `lineage` or `as_of`.
     `starts_chain` tells whether pieces continue a full copy; versions before 0.8.0 omit it.
+    `unpurged` names the deleted lists whose stored version may still have erased names. Versions
+    that omit it can restore only the exact objects in `lists`.
     """
 
     format: int
@@ -172,6 +177,7 @@ class Manifest(msgspec.Struct, frozen=True):
     as_of: AsOf | None = None
     version: str | None = None
     starts_chain: bool = False
+    unpurged: list[str] | None = None
 
 
 class Scheduled(NamedTuple):
@@ -230,6 +236,18 @@ def complete_backups(keys: Collection[str]) -> list[Scheduled]:
         if parts.keys() == set(range(shards))
     )
     return sorted(backups, key=lambda backup: (backup.taken_ms, backup))
+
+
+def list_name(key: str) -> str:
+    """The file name of the list in an object."""
+    return key.rpartition("/")[2].rpartition(".")[0]
+
+
+def newest_lists(objects: Mapping[str, Stored]) -> dict[str, ListFile]:
+    """By name, the version of each of a region's lists that replaces the others."""
+    keys = sorted(filter(LIST_KEY.fullmatch, objects), key=lambda it: (objects[it].written_ms, it))
+    lists = (ListFile(list_name(key), objects[key].size_bytes, 0, key[-64:]) for key in keys)
+    return {each.name: each for each in lists}
 
 
 def chains_folder(ring: str, region: str) -> str:

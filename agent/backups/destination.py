@@ -13,6 +13,7 @@ from agent.backups.catalog import ListFile, Part
 from agent.backups.task_process import bucket_at
 from agent.errors import StoreError
 from agent.store.disk_reserve import missing_bytes
+from agent.store.list_changes import open_unchanging
 
 
 class Destination:
@@ -32,16 +33,13 @@ class Destination:
         self.bucket.write(key, content)
 
     def write_lists(
-        self, part: Part, paths: Iterable[Path], keys: Container[str], hashed: Iterable[ListFile]
+        self, part: Part, paths: Iterable[Path], keys: Container[str]
     ) -> Iterator[ListFile]:
-        """Store the lists that are not among `keys`. Unchanged ones in `hashed` are not read."""
-        known = {(each.name, each.size_bytes, each.modified_ns): each for each in hashed}
+        """Store the lists that are not among `keys`."""
         for path in paths:
-            # Only a list that was never certified can be deleted meanwhile.
-            with suppress(FileNotFoundError), path.open("rb") as content:
+            with suppress(FileNotFoundError), open_unchanging(path) as content:  # deleted meanwhile
                 status = os.fstat(content.fileno())
-                identity = path.name, status.st_size, status.st_mtime_ns
-                listed = known.get(identity) or ListFile(*identity, sha256_of(content))
+                listed = ListFile(path.name, status.st_size, status.st_mtime_ns, sha256_of(content))
                 if (key := part.list_key(listed)) not in keys:
                     self.write(key, content)
                 yield listed

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
@@ -17,6 +17,7 @@ from agent.backups.catalog import (
     Manifest,
     Part,
     Scheduled,
+    newest_lists,
     parse_manifest,
     read_manifest,
 )
@@ -31,6 +32,7 @@ from agent.store.backup_format import Progress, no_progress, pack, unpack, verif
 from agent.store.journal import Changes
 from agent.store.lock import make_folder
 
+Result = TypeVar("Result")
 LATEST = "latest"
 
 
@@ -67,10 +69,12 @@ def download_part(
             copy, manifest, lists = _read_chain(bucket, part, Path(name), progress)
             stored = bucket.objects(copy.folder).get(copy.data_key)
             save(copy.data_key, manifest.sha256, stored.size_bytes if stored else 0, target)
-            files = [
-                save(part.list_key(each), each.sha256, each.size_bytes, Path(name, each.name))
-                for each in (lists if with_lists else ())
-            ]
+            files = _read_lists(
+                bucket,
+                part,
+                lists if with_lists else (),
+                lambda key, it: save(key, it.sha256, it.size_bytes, Path(name, it.name)),
+            )
             if not (files or part.number):
                 return
             header, database = verify(target, progress)[0], Path(name, "copy.db")
@@ -86,14 +90,35 @@ def download_part(
 
 def verify_backup(bucket: Bucket, backup: Scheduled, intact: set[str]) -> None:
     """Check every byte of a backup, except the objects in `intact`, to which it adds its own."""
+
+    def check(key: str, content: Manifest | ListFile) -> None:
+        if key not in intact:
+            for _ in _checked(bucket, key, content.sha256):
+                pass
+            intact.add(key)
+
     for part in backup.parts:
         copy, manifest, lists = _read_chain(bucket, part, None, no_progress)
-        digests = {part.list_key(each): each.sha256 for each in lists}
-        for key, sha256 in {copy.data_key: manifest.sha256, **digests}.items():
-            if key not in intact:
-                for _ in _checked(bucket, key, sha256):
-                    pass
-                intact.add(key)
+        check(copy.data_key, manifest)
+        _read_lists(bucket, part, lists, check)
+
+
+def _read_lists(
+    bucket: Bucket, part: Part, lists: Sequence[ListFile], read: Callable[[str, ListFile], Result]
+) -> list[Result]:
+    """Read each list by its key. A newer version may replace it, even during this call."""
+    results: list[Result] = []
+    newest: dict[str, ListFile] = {}
+    while len(results) < len(lists):
+        listed = lists[len(results)]
+        key = part.list_key(listed := newest.get(listed.name, listed))
+        try:
+            results.append(read(key, listed))
+        except StoreError:
+            newest = newest_lists(objects := bucket.objects(key.rpartition("/")[0]))
+            if key in objects or listed.name not in newest:
+                raise
+    return results
 
 
 def _read_chain(

@@ -21,7 +21,15 @@ from pathlib import Path
 import msgspec
 
 from agent.backups.bucket import Bucket
-from agent.boards.erasures import HASH_BYTES, KEY_BYTES, KEY_MEMBER
+from agent.boards.erasures import (
+    HASH_BYTES,
+    KEY_BYTES,
+    KEY_MEMBER,
+    Erasures,
+    key_cell,
+    tombstone_cell,
+)
+from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE
 from agent.errors import StoreError
@@ -29,6 +37,7 @@ from agent.store.own_spaces import intact_rows
 from agent.store.schema import describe_error, open_reader
 
 FORMAT = 1
+WITHOUT_NAME = 2  # the major of a tombstone: see agent/boards/erasures.py
 _KEY = re.compile(r"([^/]+)/[^/]+/erasures/[^/]+")
 _TOMBSTONE = struct.Struct(f">{HASH_BYTES}sq")
 _DIGEST_BYTES = 32
@@ -44,6 +53,14 @@ class ErasureList(msgspec.Struct, frozen=True):
     def entries(self) -> Iterator[tuple[bytes, int]]:
         """Each hash, and when its name was erased."""
         return _TOMBSTONE.iter_unpack(self.tombstones)
+
+    def missing_rows(self, known: Erasures) -> Iterator[Row]:
+        """The keys and tombstones that `known` lacks."""
+        for cell, value in map(key_cell, set(self.keys) - known.keys):
+            yield Row(*cell, *value, 0, 0)
+        for id_, erased_ms in self.entries():
+            if not known.has(id_):
+                yield Row(*tombstone_cell(id_), WITHOUT_NAME, erased_ms, b"", 0, 0)
 
     def union(self, other: ErasureList) -> ErasureList:
         """The erasures of both lists."""
@@ -69,7 +86,7 @@ def upload_erasures(bucket: Bucket, task: ErasureTask) -> None:
         content = b"".join(bucket.read(key))
         with suppress(ValueError):
             stored = _decode(content, f"{bucket.url}: {key}")
-    if (erasures := stored.union(_erasures_in(Path(task.database)))) != stored:
+    if (erasures := stored.union(erasures_in(Path(task.database)))) != stored:
         content = msgspec.msgpack.encode(erasures)
         bucket.write(key, hashlib.sha256(content).digest() + content)
 
@@ -99,7 +116,8 @@ def _decode(content: bytes, where: str) -> ErasureList:
     return erasures
 
 
-def _erasures_in(database: Path) -> ErasureList:
+def erasures_in(database: Path) -> ErasureList:
+    """The erasures in the tables of a database that may be in use. Raises StoreError."""
     try:
         with closing(open_reader(database)) as db:
             db.execute("BEGIN")

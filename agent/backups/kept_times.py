@@ -7,6 +7,7 @@ from collections.abc import Collection
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 ALL_MS, HOURLY_MS = 6 * HOUR_MS, 2 * DAY_MS
 PIECES_MS = 2 * DAY_MS  # of continuous backups, unless `backup.keep` is shorter
+LIST_REFRESH_MS = 7 * DAY_MS  # between the uploads of a list, unless `backup.keep` is shorter
 REPLAY_BYTES_MAX = 2**30  # of a chain's commits before compression; this bounds a restore's replay
 
 

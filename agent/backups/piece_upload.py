@@ -47,7 +47,7 @@ def upload_piece(task: PieceTask, report: Callable[[ListFile], object]) -> None:
         folder = f"{part.ring}/{part.region}/finals"
         keys = destination.bucket.objects(folder) if task.is_retry else {}
         paths = (lists_folder(database) / name for name in task.lists)
-        lists = [*destination.write_lists(part, paths, keys, ())]
+        lists = [*destination.write_lists(part, paths, keys)]
     for each in lists:
         report(each)
     manifest = msgspec.json.encode(Manifest(FORMAT, "", lists, task.lineage, task.as_of))

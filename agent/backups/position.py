@@ -7,7 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Part, list_pieces, read_manifest
+from agent.backups.catalog import Part, list_name, list_pieces, newest_lists, read_manifest
 
 
 class Position(NamedTuple):
@@ -35,5 +35,6 @@ def missing_objects(bucket: Bucket, position: Position, *, with_lists: bool = Tr
         missing |= {f"{point.folder}/{n:06}.*" for n in {*range(1, point.number + 1)} - numbers}
     if with_lists and not missing:
         needed = {*list_keys, *map(copy.list_key, read_manifest(bucket, copy).lists)}
-        missing = needed - bucket.objects(f"{copy.ring}/{copy.region}/finals").keys()
+        stored = newest_lists(bucket.objects(f"{copy.ring}/{copy.region}/finals"))
+        missing = {key for key in needed if list_name(key) not in stored}
     return sorted(missing)

@@ -12,6 +12,8 @@ from agent.backups.catalog import (
     chains_folder,
     complete_backups,
     finished_parts,
+    list_name,
+    newest_lists,
     part_of,
     read_manifest,
 )
@@ -114,13 +116,15 @@ def _extra_copies(keys: Collection[str], before_ms: int) -> Iterator[str]:
 
 
 def _unused_lists(bucket: Bucket, objects: Mapping[str, Stored], before_ms: int) -> list[str]:
-    """A newer list may belong to a manifest that another agent has yet to write."""
-    unused = {
-        key
-        for key, stored in objects.items()
-        if LIST_KEY.fullmatch(key) and stored.written_ms < before_ms
-    }
+    """Replaced versions, and old lists that no backup names. A new one may await its manifest."""
+    newest = newest_lists(objects)
+    keys = {*filter(LIST_KEY.fullmatch, objects)}
+    replaced = {key for key in keys if not key.endswith(newest[list_name(key)].sha256)}
+    unused = replaced | {key for key in keys if objects[key].written_ms < before_ms}
     for part in reversed(finished_parts(objects)):
         if unused and part.shard == 0:
-            unused -= {part.list_key(each) for each in read_manifest(bucket, part).lists}
+            manifest = read_manifest(bucket, part)
+            unused -= {part.list_key(newest.get(each.name, each)) for each in manifest.lists}
+            if manifest.unpurged is None:  # for a rollback to the release that wrote it
+                unused -= {*map(part.list_key, manifest.lists)}
     return sorted(unused)

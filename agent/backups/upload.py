@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from importlib.metadata import version
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from typing import Literal
 
@@ -29,6 +29,7 @@ from agent.backups.chains import Chains
 from agent.backups.destination import Destination, sha256_of
 from agent.backups.erasure_list import ErasureTask, upload_erasures
 from agent.backups.lineage import is_related
+from agent.backups.list_upload import ListUpload
 from agent.backups.position import CheckTask, Position, missing_objects
 from agent.backups.task_process import bucket_at, serve_task
 from agent.backups.thinning import thin
@@ -37,7 +38,6 @@ from agent.limits import TIME_MS_MAX
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
 from agent.store.backup_format import AsOf
 from agent.store.gradual_files import remove_gradually
-from agent.store.lists.folder import list_files, lists_folder
 
 ROOM_FACTOR = 2  # a copy of the database, and the compressed file
 POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
@@ -130,7 +130,7 @@ class Upload:
             with suppress(StoreError):  # an unreadable manifest needs a new copy too
                 if not missing_objects(self._bucket, Position(last)):
                     return last
-        return self._upload(keys, last)
+        return self._upload(last)
 
     def _check_related(self, keys: Collection[str]) -> None:
         """A ring that started empty must neither become `latest` nor expire the old backups."""
@@ -175,7 +175,7 @@ class Upload:
             time.sleep(min(pause_s, left_s))
             pause_s = min(2 * pause_s, POLL_MAX_S)
 
-    def _upload(self, keys: Collection[str], previous: Part | None) -> Part:
+    def _upload(self, previous: Part | None) -> Part:
         shutil.rmtree(self._scratch, ignore_errors=True)
         self._destination.require_room(ROOM_FACTOR * self._database.stat().st_size)
         self._scratch.mkdir()
@@ -192,7 +192,7 @@ class Upload:
             )
             part = self._part._replace(taken_ms=self._now_ms())
             # After the database is copied, because a list exists before its certificate.
-            lists = self._upload_lists(keys, previous) if part.shard == 0 else []
+            lists, unpurged = self._upload_lists(part, previous) if part.shard == 0 else ([], [])
             with file.open("rb") as content:
                 sha256 = sha256_of(content)
                 self._destination.write(part.data_key, content)
@@ -200,20 +200,22 @@ class Upload:
             remove_gradually(file)
             shutil.rmtree(self._scratch, ignore_errors=True)
         lineage = msgspec.structs.replace(self._task.lineage, writes=writes)
-        starts_chain = self._task.copies == "always"
+        as_of, starts_chain = self._task.as_of, self._task.copies == "always"
         manifest = Manifest(
-            FORMAT, sha256, lists, lineage, self._task.as_of, version("tallyring"), starts_chain
+            FORMAT, sha256, lists, lineage, as_of, version("tallyring"), starts_chain, unpurged
         )
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
         return part
 
-    def _upload_lists(self, keys: Collection[str], previous: Part | None) -> list[ListFile]:
-        hashed = []
-        if previous is not None:
-            with suppress(StoreError):  # it only saves hashing
-                hashed = read_manifest(self._bucket, previous).lists
-        paths = list_files(lists_folder(self._database))
-        return [*self._destination.write_lists(self._part, paths, keys, hashed)]
+    def _upload_lists(self, part: Part, previous: Part | None) -> tuple[list[ListFile], list[str]]:
+        objects, manifest = self._bucket.objects(self._prefix), None
+        others = (each for each in reversed(finished_parts(objects)) if each.shard == 0)
+        for each in chain([previous] if previous else (), others):
+            with suppress(StoreError):  # an unreadable manifest must not prevent a backup
+                manifest = read_manifest(self._bucket, each)
+                break
+        upload = ListUpload(self._destination, self._database, part, objects, self._task.keep_ms)
+        return upload.run(manifest)
 
 
 def _run(task: Task | CheckTask | ErasureTask, report: Callable[[Report], None]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import islice
 from threading import Event
 
@@ -24,9 +24,7 @@ from agent.backups.restoring import (
     source_region,
     write_note,
 )
-from agent.boards.erasures import Erasures, key_cell, tombstone_cell
 from agent.config import Config
-from agent.crdt.cell import Row
 from agent.entry import rfc3339
 from agent.errors import Indefinite, Refused, StoreError
 from agent.limits import TIME_MS_MAX
@@ -41,7 +39,6 @@ from agent.store.lock import DATABASE
 logger = structlog.get_logger()
 
 BATCH_ROWS = 2_000
-WITHOUT_NAME = 2  # the major of a tombstone: see agent/boards/erasures.py
 
 
 def plan_merge(config: Config) -> None:
@@ -120,7 +117,7 @@ async def complete_restore(config: Config, queue: CommitQueue) -> None:
     try:
         note = msgspec.msgpack.decode(await asyncio.to_thread(path.read_bytes), type=RestoreNote)
         known = queue.state.erased
-        rows = _missing_rows(note.erasures, known)
+        rows = note.erasures.missing_rows(known)
         while batch := tuple(islice(rows, BATCH_ROWS)):
             await queue.submit(Import(batch))
         checkpoints = {
@@ -133,11 +130,3 @@ async def complete_restore(config: Config, queue: CommitQueue) -> None:
         raise StoreError(f"{path}: cannot complete the restore: {error}") from error
     if note.restored_ms:
         logger.info("restore_completed", erasures_repeated=len(queue.state.erased) - len(known))
-
-
-def _missing_rows(erasures: ErasureList, known: Erasures) -> Iterator[Row]:
-    for cell, value in map(key_cell, set(erasures.keys) - known.keys):
-        yield Row(*cell, *value, 0, 0)
-    for id_, erased_ms in erasures.entries():
-        if not known.has(id_):
-            yield Row(*tombstone_cell(id_), WITHOUT_NAME, erased_ms, b"", 0, 0)

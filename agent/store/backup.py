@@ -109,6 +109,8 @@ def write_backup(  # noqa: PLR0913 -- independent keyword options
     try:
         with _copied(database, copy, step) as journal:
             backup, vv = _without_identity(copy, journal, taken_ms, with_lists=with_lists)
+        if not with_lists and lists_folder(database).exists():
+            _forget_purges(copy)
         on_vector(vv)
         backup = replace(backup, as_of=as_of)
         if gradually:
@@ -315,6 +317,16 @@ def _without_identity(
                 " WHERE (space, hash) NOT IN (SELECT space, hash FROM final_chunks)"
             )
         return _finish(connection, copy, taken_ms), Tables(connection).vv
+
+
+def _forget_purges(copy: Path) -> None:
+    """Make a restored agent purge again: lists that are stored apart may predate an erasure."""
+    from agent.replica.checkpoints import Checkpoint  # noqa: PLC0415 -- it loads all scoring rules
+
+    with closing(sqlite3.connect(copy)) as connection, connection:
+        connection.execute("PRAGMA synchronous = OFF")
+        stages = Checkpoint.CONFIRMED, Checkpoint.ATTESTED
+        connection.execute("UPDATE cursors SET lsn = 0 WHERE log IN (?, ?)", stages)
 
 
 def _finish(connection: sqlite3.Connection, copy: Path, taken_ms: int) -> Backup:

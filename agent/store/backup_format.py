@@ -25,6 +25,7 @@ import msgspec
 import zstandard
 
 from agent.errors import StoreError
+from agent.store.list_changes import open_unchanging
 from agent.store.lock import sync_file
 
 MAGIC = b"TALLYBAK"
@@ -156,8 +157,7 @@ def _content(
             yield block
             progress("compress", source.tell(), backup.database_bytes)
     for number, path in enumerate(lists, 1):
-        # Only a list that was never certified can be deleted meanwhile.
-        with suppress(FileNotFoundError), path.open("rb") as source:
+        with suppress(FileNotFoundError), open_unchanging(path) as source:  # deleted meanwhile
             name = path.name.encode()
             yield _LIST.pack(len(name), os.fstat(source.fileno()).st_size) + name
             while block := source.read(BLOCK_BYTES):

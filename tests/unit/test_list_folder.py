@@ -145,3 +145,17 @@ def test_erasing_from_one_list_does_not_delay_another_window(lists):
 
     assert len([*lists.erasing(erasures(b"ann"), [b"ann"], add_another)]) == 1
     assert (names_in(lists, large), names_in(lists, others[0])) == ([None, b"bob"], [b"cy"])
+
+
+def test_deleted_lists_leave_no_entries(lists, tmp_path):
+    kept, _, lost = (add(lists, space, [b"ann"]) for space in (b"kept", b"deleted", b"lost"))
+    for space in (b"deleted", b"unknown"):
+        lists.keep_only(space, ())
+    assert (len(lists._windows), lists._members.covered) == (2, lists.names())
+    lists.path(lost).unlink()
+    sizes = [*map(lists.size_bytes, (b"kept", b"deleted", b"lost"))]
+    assert sizes == [lists.path(kept).stat().st_size, 0, 0]
+    with closing(ListFolder(tmp_path, lambda _: 0)) as restarted:
+        assert len(restarted._members.covered) == 2
+        restarted.remove_unfinished()
+    assert edit(tmp_path / MEMBERS, "DELETE FROM lists") == 1

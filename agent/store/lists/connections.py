@@ -7,26 +7,19 @@ import sqlite3
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeAlias
+from typing import IO, TypeAlias
 from urllib.parse import quote
+
+from agent.store.list_changes import is_at, open_unchanging
 
 IDLE_MAX = 16
 
-_Version: TypeAlias = tuple[int, int, int] | None
+_Version: TypeAlias = tuple[int, int, int, bytes]
 
 
-def _version_of(path: str) -> _Version:
-    try:
-        status = os.stat(path)  # noqa: PTH116 -- on the path of every lookup
-    except OSError:
-        return None
-    return status.st_ino, status.st_mtime_ns, status.st_size
-
-
-def connect_to_list(path: str) -> sqlite3.Connection:
-    """Open the finished list at an absolute path."""
-    uri = f"file:{quote(path)}?immutable=1&mode=ro"
-    return sqlite3.connect(uri, uri=True, check_same_thread=False)
+def _version_of(file: IO[bytes]) -> _Version:
+    status, change_counter = os.fstat(file.fileno()), os.pread(file.fileno(), 4, 24)
+    return status.st_ino, status.st_mtime_ns, status.st_size, change_counter
 
 
 class OpenLists:
@@ -39,21 +32,30 @@ class OpenLists:
 
     @contextmanager
     def connection(self, path: str) -> Iterator[sqlite3.Connection]:
-        """A connection to the file that is at an absolute path now. Raises sqlite3.Error."""
-        version = _version_of(path)
+        """A connection to the list at an absolute path. Raises OSError or sqlite3.Error."""
+        while True:
+            with open_unchanging(path, buffering=0) as file, self._lent(path, file) as db:
+                if is_at(file, path):  # or the connection may be to a file that is not locked
+                    yield db
+                    return
+
+    @contextmanager
+    def _lent(self, path: str, file: IO[bytes]) -> Iterator[sqlite3.Connection]:
+        version = _version_of(file)
         with self._lock:
             opened, db = self._idle.pop(path, (None, None))
         if db is not None and opened != version:
             db.close()
         if db is None or opened != version:
-            db = connect_to_list(path)
+            uri = f"file:{quote(path)}?immutable=1&mode=ro"
+            db = sqlite3.connect(uri, uri=True, check_same_thread=False)
         try:
             yield db
         except BaseException:
             db.close()
             raise
         with self._lock:
-            if self._is_closed or path in self._idle or _version_of(path) != version:
+            if self._is_closed or path in self._idle or not is_at(file, path):
                 db.close()
                 return
             self._idle[path] = version, db

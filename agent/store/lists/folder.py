@@ -2,10 +2,11 @@
 
     WINDOW.HASH.ROWS.list   WINDOW is a hash of the window's space, after `items-` on an item board
     *.part                  a list that is being written
+    *.list-journal          agent/store/list_changes.py
     members.db              members.py
 
 Only shard 0 has lists. Their folder is outside that of the shard, so a split leaves it alone. Files
-appear and are replaced by renaming, so readers need no lock.
+appear and are replaced by renaming. An erasure changes a large list in place.
 """
 
 from __future__ import annotations
@@ -26,8 +27,16 @@ from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import FinalRow, ListHeader, split_chunk
 from agent.crdt.space import holds_items
 from agent.errors import StoreError, words_of
-from agent.store.lists.connections import OpenLists, connect_to_list
-from agent.store.lists.list_file import IsErased, ListReader, Paced, StoredList, write_list
+from agent.store.list_changes import overwrite, roll_back
+from agent.store.lists.connections import OpenLists
+from agent.store.lists.list_file import (
+    IsErased,
+    ListReader,
+    Paced,
+    StoredList,
+    chunk_count,
+    write_list,
+)
 from agent.store.lists.members import ListedMembers
 from agent.store.lock import copy_owner, make_folder, sync_file, sync_folder
 from agent.store.writeback import SLICE_BYTES, write_out
@@ -36,6 +45,7 @@ FOLDER = "finals"
 UNFINISHED = "*.part"
 MEMBERS = "members.db"
 ROW_BYTES = 64  # a generous estimate, with the index
+IN_PLACE_CHUNKS_MAX = 64  # they are held in memory, and readers wait for their commit
 _ITEMS = "items-"
 FILE_NAME = re.compile(r"((?:items-)?[0-9a-f]{16})\.([0-9a-f]{64})\.(\d+)\.list")
 _FIRST_SHARD = re.compile(r"shard-0-of-\d+")
@@ -66,6 +76,7 @@ def _publish(part: Path, path: Path) -> None:
             write_out(file.fileno())  # one large sync would delay the journal's
         sync_file(file.fileno())
     copy_owner(part, path.parent)
+    roll_back(path)
     part.replace(path)
     sync_folder(path.parent)
 
@@ -91,11 +102,21 @@ def write_part(
 
 @contextmanager
 def read_list(path: Path) -> Iterator[ListReader]:
-    """As `ListFolder.open`, in any process. Raises sqlite3.Error if the disk fails."""
+    """As `ListFolder.open`, in any process. Raises OSError or sqlite3.Error if the disk fails."""
     if not path.exists():
         raise ValueError("cannot read the final standings: their file is missing")
-    with closing(connect_to_list(str(path.absolute()))) as db:
+    (connections := OpenLists()).release(permanently=True)
+    with connections.connection(str(path.absolute())) as db:
         yield ListReader(db, members=_members_in(path.name))
+
+
+def is_intact(path: Path) -> bool:
+    """Whether all chunks of a list can be read. Its index can be rebuilt from them."""
+    with suppress(ValueError, sqlite3.Error), read_list(path) as reader:
+        for number in range(chunk_count(_members_in(path.name))):
+            split_chunk(reader.chunk(number))
+        return True
+    return False
 
 
 class RestoredLists:
@@ -163,6 +184,7 @@ class ListFolder:
         """Delete what an earlier process was writing. Call before this one writes a list."""
         for path in self.folder.glob(UNFINISHED):
             path.unlink(missing_ok=True)
+        self._members.forget(self._members.covered - self.names())
 
     def of(self, space: bytes) -> dict[bytes, int]:
         """By hash, the number of rows in each of a window's lists."""
@@ -214,7 +236,7 @@ class ListFolder:
         try:
             with self._connections.connection(self._prefix + name) as db:
                 yield ListReader(db, is_erased, members)
-        except sqlite3.Error as error:
+        except (OSError, sqlite3.Error) as error:
             if not (self.folder / name).exists():
                 raise ValueError(f"cannot read the final standings: {error}") from error
             raise StoreError(f"{self.folder / name}: {error}") from error
@@ -306,17 +328,20 @@ class ListFolder:
 
     def keep_only(self, space: bytes, hashes: Collection[bytes]) -> None:
         """Delete a window's other lists."""
-        with self._lock_of(_tag(space)):
+        with self._lock_of(tag := _tag(space)):
             for hash_, members in self.of(space).items():
                 if hash_ not in hashes:
                     try:
-                        self.path(StoredList(space, hash_, members)).unlink(missing_ok=True)
+                        roll_back(path := self.path(StoredList(space, hash_, members)))
+                        path.unlink(missing_ok=True)
                     except OSError as error:
                         raise StoreError(f"{self.folder}: {words_of(error)}") from error
+                    self._members.forget([path.name])
             self._connections.release()
-            self._windows[_tag(space)] = {
-                hash_: members for hash_, members in self.of(space).items() if hash_ in hashes
-            }
+            if kept := {hash_: rows for hash_, rows in self.of(space).items() if hash_ in hashes}:
+                self._windows[tag] = kept
+            else:
+                self._windows.pop(tag, None)
 
     def cover_all(self, pace: Paced) -> None:
         """Add the names of the lists that the set of members lacks, such as restored ones."""
@@ -357,9 +382,18 @@ class ListFolder:
         names: Collection[bytes] | None,
         pace: Paced,
     ) -> None:
+        """Change a list in place, or else copy it, which needs neither a lock nor intact pages."""
+        path, changes = self.folder / name, None
         with self._open(name, members) as reader:
-            if chunks := reader.erased_chunks(erased.closed, names, pace):
-                with self._unfinished((self.folder / name).stat().st_size) as part:
-                    with closing(sqlite3.connect(part, isolation_level=None)) as db:
-                        reader.copy_without(db, erased.closed, chunks, pace)
-                    _publish(part, self.folder / name)
+            chunks = reader.erased_chunks(erased.closed, names, pace)
+            # With its journal, a change in place writes each chunk twice.
+            is_cheaper = 0 < len(chunks) <= min(IN_PLACE_CHUNKS_MAX, chunk_count(members) // 3)
+            if is_cheaper and not path.match(UNFINISHED):
+                with suppress(ValueError):
+                    changes = reader.changes_without(erased.closed, chunks, pace)
+        if not chunks or (changes and overwrite(path, *changes)):
+            return
+        with self._open(name, members) as reader, self._unfinished(path.stat().st_size) as part:
+            with closing(sqlite3.connect(part, isolation_level=None)) as db:
+                reader.copy_without(db, erased.closed, chunks, pace)
+            _publish(part, path)

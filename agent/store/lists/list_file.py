@@ -3,7 +3,7 @@
     chunks    its rows (agent/boards/finals/rows.py), in the form in which peers exchange them
     entries   its index (index.py), and under the key `s` its `Summary`
 
-A finished database never changes: an erasure writes a new one.
+Only an erasure changes a finished database (agent/store/list_changes.py).
 """
 
 from __future__ import annotations
@@ -249,6 +249,21 @@ class ListReader:
             pace()
         return erased
 
+    def _erased_rows(self, number: int, is_erased: IsErased) -> list[tuple[bytes, int]]:
+        rows = enumerate(unpack_chunk(self.chunk(number)), number * self.summary.chunk_rows)
+        return [(row.member, at) for at, row in rows if row.member and is_erased(row.member)]
+
+    def changes_without(
+        self, is_erased: IsErased, chunks: Collection[int], pace: Paced
+    ) -> tuple[dict[int, bytes], dict[bytes, bytes]]:
+        """Some chunks without their erased names, and the index entries that change with them."""
+        bodies, removed = {}, []
+        for number in chunks:
+            bodies[number] = without_names(body := self.chunk(number), is_erased) or body
+            removed += self._erased_rows(number, is_erased)
+            pace()
+        return bodies, self.index.without(removed)
+
     def copy_without(
         self, target: sqlite3.Connection, is_erased: IsErased, chunks: Collection[int], pace: Paced
     ) -> None:
@@ -264,10 +279,7 @@ class ListReader:
                 kept = without_names(body, is_erased) if number in chunks else None
                 target.execute("INSERT INTO chunks VALUES (?, ?)", (number, kept or body))
                 if kept is not None:
-                    rows = enumerate(unpack_chunk(body), number * self.summary.chunk_rows)
-                    removed += [
-                        (row.member, at) for at, row in rows if row.member and is_erased(row.member)
-                    ]
+                    removed += self._erased_rows(number, is_erased)
             if number in chunks or number % ENTRIES_PER_STEP == 0:
                 pace()
         try:

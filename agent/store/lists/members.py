@@ -76,6 +76,14 @@ class ListedMembers:
                 db.commit()
                 covered.add(file)
 
+    def forget(self, files: Iterable[str]) -> None:
+        """Stop covering some lists. Their hashes stay, because other lists may share them."""
+        if covered := self.covered.intersection(files):
+            with suppress(sqlite3.Error), self._connection() as db:
+                self.covered.difference_update(covered)
+                db.executemany("DELETE FROM lists WHERE file = ?", [(file,) for file in covered])
+                db.commit()
+
     def among(self, names: Collection[bytes]) -> list[bytes]:
         """The given names that may be in a covered list."""
         if not self.covered:

@@ -84,37 +84,22 @@ def machine(tmp_path):
     machine.bench.close()
 
 
-def test_a_list_is_uploaded_once_and_again_after_an_erasure(machine):
+def test_a_list_is_uploaded_once_per_region(machine):
     machine.back_up(3)
     inode = machine.lists()[b"ann"].stat().st_ino
     machine.back_up(2)
     machine.write_list(b"ann")  # as after a restore
     machine.back_up(2, agent="eu-2")
     assert machine.lists()[b"ann"].stat().st_ino == inode
-    machine.write_list(b"---")
+    assert [machine.downloaded_list(each) for each in machine.backups()] == [b"ann", b"ann"]
+
+
+def test_an_interrupted_upload_of_a_list_expires(machine):
     machine.back_up(1)
-    contents = [machine.downloaded_list(each) for each in machine.backups()]
-    assert contents == [b"ann", b"ann", b"---"]
-    assert machine.lists().keys() == {b"ann", b"---"}
-
-
-def test_an_erased_name_leaves_with_the_last_backup_that_has_it(machine):
-    def age(path):
-        os.utime(path, (time.time() - 3 * 86_400,) * 2)
-
-    machine.back_up(25 * 60)
-    age(machine.lists()[b"ann"])
-    machine.back_up(23 * 60)
-    assert machine.lists().keys() == {b"ann"}
-    machine.write_list(b"---")
     (interrupted := machine.store / "ring/eu/finals/list#1").write_bytes(b"an")
-    age(interrupted)
+    os.utime(interrupted, (time.time() - 3 * 86_400,) * 2)
     machine.back_up()
-    assert (len(machine.backups()), machine.lists().keys()) == (2, {b"ann", b"---"})
-    for path in machine.store.glob(f"{machine.backups()[0].parts[0].folder}/*"):
-        path.unlink()
-    machine.back_up()
-    assert machine.lists().keys() == {b"---"}
+    assert machine.lists().keys() == {b"ann"}
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")

@@ -7,6 +7,7 @@ import asyncio
 import shlex
 import time
 from collections import Counter, defaultdict
+from functools import partial
 
 import aiohttp
 
@@ -51,6 +52,11 @@ def stored_list(url, backup):
     bucket, part = Bucket(url), backup.parts[0]
     (key,) = map(part.list_key, read_manifest(bucket, part).lists)
     return key, ERASED.encode() in b"".join(bucket.read(key))
+
+
+def is_listed(agent):
+    (file,) = agent.data_dir.glob("finals/*.list")
+    return ERASED.encode() in file.read_bytes()
 
 
 async def erase(regions):
@@ -120,9 +126,9 @@ async def play_the_day(regions, url):
 
     await erase(regions)
     last = await next_backups(regions, url)
-    (old_key, was_named), (key, is_named) = (stored_list(url, each["a"]) for each in (after, last))
-    assert (was_named, is_named) == (True, False)
-    assert Bucket(url).objects(key.rpartition("/")[0]).keys() == {old_key, key}
+    key, is_named = stored_list(url, last["a"])
+    assert is_named  # until its weekly upload, so the restore must repeat a finished purge
+    assert Bucket(url).objects(key.rpartition("/")[0]).keys() == {key}
     final = await final_standings(regions, "a")
     assert (final[0], final[1][:2]) == (digest, rows[:2])
 
@@ -136,6 +142,7 @@ async def play_the_day(regions, url):
     await regions.holds({"gold": {"all": dict(totals)}})
     for name in REGIONS:
         assert await final_standings(regions, name) == final
+        await eventually(partial(is_listed, ring[name]), 60, equals=False)
 
 
 async def test_totals_and_final_standings_survive_a_bad_day(tmp_path):
