@@ -16,6 +16,7 @@ from agent.errors import StoreError
 from agent.store.backup_format import no_progress, unpack, verify
 from agent.store.lists.folder import lists_folder
 from cluster.chaos import disks
+from cluster.chaos.deletions import DELETED, EXPIRED
 from cluster.chaos.layout import Layout, region_of
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
@@ -73,6 +74,10 @@ def _difference(agent: LocalAgent, layout: Layout, store: Path, scratch: Path) -
         shutil.rmtree(scratch, ignore_errors=True)
     after, keys = disks.cells_of(agent), before.keys() | restored.keys()
     wrong = [key for key in keys if before.get(key) == after.get(key) != restored.get(key)]
+    # A chain keeps deleted lists until the next full backup. The restored marks delete them again.
+    for key in [key for key in wrong if not key[1] and key in restored]:
+        if disks.boards_losing_lists({key: restored[key]}, [after]) & {EXPIRED, DELETED}:
+            wrong.remove(key)
     if not wrong:
         return ""
     key = min(wrong)

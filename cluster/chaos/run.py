@@ -15,7 +15,7 @@ from typing import Any
 import aiohttp
 from redis.exceptions import RedisError
 
-from cluster.chaos import disks
+from cluster.chaos import deletions, disks
 from cluster.chaos.backups import judge_backups, new_store, settings_for
 from cluster.chaos.boards import BOARDS, COUNTERS
 from cluster.chaos.clients import Client, read_on
@@ -227,6 +227,7 @@ async def _run(
             for name in layout.one_agent_per_region
             if options.clients > READER_CLIENT
         }
+        await deletions.define(ring[layout.agents[0]].url)
         injector = Injector(ring, layout, servers, report.ledger, folder / "copies")
         watched.now = injector.now
         watched.began_s, watched.phase = time.monotonic(), "injecting faults"
@@ -252,6 +253,7 @@ async def _run(
             report.problems += await report.renames.judge(report.ledger, sources)
             report.problems += await report.moves.judge(report.ledger, sources)
             report.problems += await report.season.judge(report.ledger, sources)
+            report.problems += await deletions.judge(report.ledger, [e.first_url for e in sources])
             report.problems += await _judge_readers(ring, readers, report)
             if store is not None:
                 watched.phase = "restoring backups"
@@ -338,6 +340,7 @@ async def _strike(
         group.create_task(report.renames.run(report.ledger, urls(0), options.seed, until))
         group.create_task(report.moves.run(report.ledger, urls(1), options.seed, until))
         group.create_task(report.season.run(report.ledger, urls(0), options.seed, until))
+        group.create_task(deletions.run(urls(0).values(), until))
         group.create_task(contests.play(options.seconds, until))
         try:
             await injector.run(report.plan, say)
