@@ -74,7 +74,7 @@ class Game:
     async def play_year(self):
         for week in range(WEEKS):
             await self.play_week()
-            if week >= WEEKS - 4:  # the backups that are counted must not race with deletions
+            if week >= WEEKS - 6:  # the backups that are counted must not race with deletions
                 await self.regions.wait()
             await self.back_up()
         self.regions.assert_healthy()
