@@ -400,8 +400,8 @@ _BOARDS = (
         codes=("unknown_board", "board_conflict", *CLOSED_CODES),
     ),
     Route(
-        "POST",
-        "/v1/boards/{board}/delete",
+        "DELETE",
+        "/v1/boards/{board}/generations",
         deletion.delete_board,
         query=(*DELETION, PREVIEW),
         codes=(

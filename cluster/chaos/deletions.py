@@ -49,7 +49,7 @@ async def _visit(session: aiohttp.ClientSession, url: str, board: str) -> object
         return page and page.get("code")
     if board == DELETED and page.get("entries"):
         await request(session, "DELETE", path)
-        await request(session, "POST", f"{path}/delete?force=true")
+        await request(session, "DELETE", f"{path}/generations?force=true")
     return [row["member"] for row in page.get("entries", ())]
 
 

@@ -29,18 +29,18 @@ def delete(api: Api, name: str, force: bool, dry_run: bool, yes: bool, **which: 
     With --generation or --before, delete what resets left behind; the board can stay in use.
     In a terminal, the command asks first.
     """
-    path = f"/v1/boards/{segment(name)}/delete"
+    path = f"/v1/boards/{segment(name)}/generations"
     query = {key: str(value) for key, value in which.items() if value is not None}
     query |= {"force": "true"} if force else {}
     if dry_run or (not yes and is_interactive(api.as_json)):
-        planned = api.send("POST", path, None, query | {"preview": "true"})
+        planned = api.send("DELETE", path, None, query | {"preview": "true"})
         if dry_run or not planned["changed"]:
             api.show(planned, lambda: f"{_text(planned)}\nNothing was changed.")
             return
         confirm(f"{_text(planned)}\nThis cannot be undone.")
         if "generation" not in query:  # exclude any that has begun since the preview
             query["before"] = str(planned["last_generation"] + 1)
-    answer = api.send("POST", path, None, query)
+    answer = api.send("DELETE", path, None, query)
     api.show(answer, lambda: _text(answer))
 
 

@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 
 import click
 
-from agent.durations import DURATION, UNIT_MS, parse_duration
 from agent.region.diagnosis import duration_of
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
 from cluster.helm_values import helm_values
@@ -43,6 +42,8 @@ class Number(click.ParamType[int]):
 
 def _days(text: str) -> int:
     """A duration in whole days, rounded up."""
+    from agent.durations import DURATION, UNIT_MS, parse_duration  # slow to import
+
     if not DURATION.fullmatch(text):
         raise click.BadParameter(f"{text!r} is not a duration such as 90d")
     return -(-parse_duration(text, "--keep-finals") // UNIT_MS["d"])

@@ -71,7 +71,10 @@ def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp
 
         limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
         eu.api.send("DELETE", "/v1/boards/cup")
-        for request in (("PUT", "/v1/boards/new", limited), ("POST", "/v1/boards/cup/delete")):
+        for request in (
+            ("PUT", "/v1/boards/new", limited),
+            ("DELETE", "/v1/boards/cup/generations"),
+        ):
             with pytest.raises(CommandError, match="feature_unsupported"):
                 eu.api.send(*request)
 
@@ -97,7 +100,10 @@ def test_agent_of_0_6_certifies_and_releases_the_revision_of_a_timer(tmp_path):
 
         limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
         eu.api.send("DELETE", "/v1/boards/cup")
-        for request in (("PUT", "/v1/boards/new", limited), ("POST", "/v1/boards/cup/delete")):
+        for request in (
+            ("PUT", "/v1/boards/new", limited),
+            ("DELETE", "/v1/boards/cup/generations"),
+        ):
             with pytest.raises(CommandError, match="feature_unsupported"):
                 eu.api.send(*request)
         for agent in ring:
@@ -143,7 +149,10 @@ def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
 
         limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
         eu.api.send("DELETE", "/v1/boards/cup")
-        for request in (("PUT", "/v1/boards/new", limited), ("POST", "/v1/boards/cup/delete")):
+        for request in (
+            ("PUT", "/v1/boards/new", limited),
+            ("DELETE", "/v1/boards/cup/generations"),
+        ):
             with pytest.raises(CommandError, match="feature_unsupported"):
                 eu.api.send(*request)
 

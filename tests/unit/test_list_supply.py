@@ -11,6 +11,7 @@ from agent.store.lists.list_file import StoredList
 from tests.waiting import eventually
 
 LISTS = SimpleNamespace(cover_all=lambda _rest: None)
+QUEUE = SimpleNamespace(state=SimpleNamespace(deletes_lists=lambda _space: False))
 
 
 @pytest.mark.parametrize("fails_at_first", [False, True])
@@ -23,7 +24,7 @@ async def test_lost_lists_do_not_block_an_available_one(fails_at_first):
             await asyncio.sleep(0.002)
             return held == available and attempts[held] > fails_at_first
 
-    supply = Peers(None, LISTS, SimpleNamespace(has_heard_all=lambda: True), 0.001, None, None)
+    supply = Peers(QUEUE, LISTS, SimpleNamespace(has_heard_all=lambda: True), 0.001, None, None)
     for number in range(30):
         supply.request(StoredList(b"lost", bytes([number]), 1), Need.URGENT)
     supply.request(available, Need.CURRENT)
@@ -44,7 +45,7 @@ async def test_a_list_is_obtainable_until_every_peer_has_denied_it(all_respond):
         StoredList(b"window", b"hash", 1),
         SimpleNamespace(has_heard_all=lambda: all_respond),
     )
-    supply = Peers(None, LISTS, calls, 0.001, None, None)
+    supply = Peers(QUEUE, LISTS, calls, 0.001, None, None)
     supply.request(held, Need.EARLIER)
     assert supply.count_obtainable() == 1
     running = asyncio.create_task(supply.loops[0].run())

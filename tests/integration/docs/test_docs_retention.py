@@ -107,6 +107,8 @@ def test_a_retired_board_is_deleted(ring):
     run(ring, define)
     ring.client("eu").write(*(Entry("cup.friday", name, score=1) for name in "abcd"))
     run(ring, retire)
+    with pytest.raises(Malformed):  # it belongs in the query, and must not be ignored
+        ring.client("eu").request("DELETE", "/v1/boards/cup.friday/generations", {"preview": True})
     assert "would delete generation 0, with the scores of 1 window" in run(ring, preview)
     assert run(ring, delete, Cli.answers)["changed"]
     wait_for(lambda: run(ring, preview, Cli.answers)["windows"], 0)
