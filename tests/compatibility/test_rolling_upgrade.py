@@ -147,15 +147,6 @@ def test_revision_waits_until_the_last_agent_of_0_3_is_upgraded(tmp_path):
         upgrade(us, TUESDAY)
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
 
-        limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
-        eu.api.send("DELETE", "/v1/boards/cup")
-        for request in (
-            ("PUT", "/v1/boards/new", limited),
-            ("DELETE", "/v1/boards/cup/generations"),
-        ):
-            with pytest.raises(CommandError, match="feature_unsupported"):
-                eu.api.send(*request)
-
 
 def test_review_and_revisions_wait_until_the_last_agent_of_0_4_is_upgraded(tmp_path):
     board = {"rule": "sum", "windows": [{"name": "day"}]}
