@@ -431,7 +431,6 @@ _BOARDS = (
             "unknown_board",
             "unknown_generation",
             "unknown_window",
-            "final_deleted",
             "unknown_agent",
             "too_stale",
         ),

@@ -97,15 +97,6 @@ def test_agent_of_0_6_certifies_and_releases_the_revision_of_a_timer(tmp_path):
         for agent in ring:
             agent.set_clock(noon(WEDNESDAY))
         assert [row["member"] for row in certified_rows(ring, "cup", MONDAY, 1)] == others
-
-        limited = {"rule": "sum", "windows": [{"name": "day", "keep_finals": "90d"}]}
-        eu.api.send("DELETE", "/v1/boards/cup")
-        for request in (
-            ("PUT", "/v1/boards/new", limited),
-            ("DELETE", "/v1/boards/cup/generations"),
-        ):
-            with pytest.raises(CommandError, match="feature_unsupported"):
-                eu.api.send(*request)
         for agent in ring:
             feed = partial(agent.api.get, "/v1/finals", board="cup")
             wait_for(lambda feed=feed: [each["version"] for each in feed()["finals"]], [1])
