@@ -26,6 +26,11 @@ TOP, LIVE = "/v1/boards/cup/entries", "/v1/boards/cup/live"
 READS = (("POST", "/v1/ranks"), ("GET", TOP))
 LIKE = "/v1/boards/cup/actors/song/ann"
 WRITES = (("POST", TOP), ("PUT", LIKE), ("DELETE", LIKE))
+OTHER_WRITES = (
+    ("PUT", "/v1/counters/visits"),
+    ("DELETE", f"{TOP}/ann"),
+    *((method, "/v1/any/other/route") for method in ("POST", "PUT", "PATCH", "DELETE")),
+)
 SERVERS = "agent", "reader", "receiver"
 REPLICATED_S = GossipSection().replicated_s
 
@@ -60,10 +65,11 @@ class Region:
             response.force_close()
         return response
 
-    async def served_by(self, method, path):
+    async def served_by(self, method, path, headers=None):
         """The server's name, or the status of an error."""
         body = "{}" if method == "POST" else ""
-        async with self.session.request(method, self.url + path, data=body or None) as response:
+        request = self.session.request(method, self.url + path, data=body or None, headers=headers)
+        async with request as response:
             if response.status != 200:
                 return response.status
             text = (await response.content.readline()).decode().strip()
@@ -152,9 +158,29 @@ async def test_write_that_fails_at_the_agent_affects_no_other(program, has_recei
 
 
 @pytest.mark.parametrize("program", ALL_BUILDS)
+async def test_only_reads_are_repeated_when_a_kept_connection_drops(program, tmp_path):
+    async with region_behind(program, tmp_path) as region:
+        region.faults["agent"] = "crashing"
+
+        async def times_sent(method, path, headers=None):
+            region.writes.clear()
+            for each in ("GET", method):  # these leave a connection open
+                assert await region.served_by(each, "/v1/ring", headers) == "agent"
+            assert await region.served_by(method, f"{path}?write=1", headers) == 502
+            return len(region.writes)
+
+        # Go repeats a request with such a header, though some routes ignore it.
+        for headers in ({}, {"Idempotency-Key": "k"}, {"X-Idempotency-Key": "k"}):
+            counts = {each: await times_sent(*each, headers) for each in WRITES + OTHER_WRITES}
+            assert counts == dict.fromkeys(counts, 1), headers
+        assert await times_sent("GET", "/v1/ring") > 1
+
+
+@pytest.mark.parametrize("program", ALL_BUILDS)
 async def test_write_may_wait_for_replication(program, tmp_path):
     async with region_behind(program, tmp_path, has_receiver=True) as region:
-        assert await region.served_by("POST", f"{TOP}?write=1&ack=replicated") == "receiver"
+        path = f"{TOP}?write=1&ack=replicated"
+        assert await region.served_by("POST", path, {"Idempotency-Key": "k"}) == "receiver"
 
 
 @pytest.mark.parametrize("program", ALL_BUILDS)
