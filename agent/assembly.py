@@ -53,6 +53,7 @@ from agent.ranks.sorted_sets import OwnShard
 from agent.region.known_regions import share_regions
 from agent.region.merged_ranks import region_ranks
 from agent.region.profiles import ProfileLookup
+from agent.region.reader_reports import ReaderReports
 from agent.region.shard_client import Shards
 from agent.region.standings import Standings
 from agent.repair.audit import Auditor
@@ -134,6 +135,7 @@ def assemble(
     *,
     manual_clock: ManualClock | None = None,
     local_shards: Sequence[int] = (),
+    readers: ReaderReports | None = None,
     tracing: Tracing | None = None,
 ) -> Assembly:
     """Build an agent's components, which close with `stack`.
@@ -273,6 +275,7 @@ def assemble(
             config, queue, async_store, ring_clock.now_ms, peers.joined, len(shards.local)
         ),
         archiver=archiver,
+        readers=readers,
         profiles=ProfileLookup(rank_store.reads, async_store, shards, ranks.sets.owners),
         clock=manual_clock,
         shards=shards,

@@ -34,6 +34,8 @@ ORIGIN = re.compile(
     r"(?P<scheme>https?)://([a-z0-9-]+(\.[a-z0-9-]+)*|\[[0-9a-f:]+\])(:(?P<port>[1-9]\d{0,4}))?"
 )
 SHARDS = (1, 2, 4, 8, 16, 32, 64)
+READERS_MAX = 256
+READERS_PORT_OFFSET = 100  # from agent.listen, beyond the ports of all shards
 RUN = re.compile(r"(\d{1,2}(-\d{1,2})?(,\d{1,2}(-\d{1,2})?)*)?", re.ASCII)
 REDIS_SCHEMES = (
     *("unix", "redis", "rediss"),
@@ -60,6 +62,8 @@ class AgentSection:
     log_level: str = "info"
     run: str = ""
     listen_base: bool = False
+    readers: int = 0
+    readers_listen: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,6 +258,12 @@ class Config:
         return parse_listen("agent.listen", self.agent.listen)
 
     @property
+    def readers_listen(self) -> str:
+        """The HOST:PORT that the processes of `agent.readers` share."""
+        host = self.agent.listen.rpartition(":")[0]
+        return self.agent.readers_listen or f"{host}:{self.listen[1] + READERS_PORT_OFFSET}"
+
+    @property
     def advertise(self) -> str:
         """The URL under which peers reach this agent, without a trailing slash."""
         scheme = "https" if self.tls.cert_file else "http"
@@ -404,6 +414,7 @@ def _check(config: Config) -> None:
         raise ConfigError("redis.port", f"{config.redis.port} is outside 0..65535")
     _check_origins(config)
     _check_shards(config)
+    _check_readers(config)
     _check_tls(config)
     _check_backup(config.backup, config.archive)
     if config.agent.clock not in ("system", "manual"):
@@ -469,6 +480,22 @@ def _check_shards(config: Config) -> None:
     if shards > 1 and not config.listen[1]:
         raise ConfigError(
             "agent.listen", "port 0 cannot be used with shards, which listen on consecutive ports"
+        )
+
+
+def _check_readers(config: Config) -> None:
+    if not 0 <= (readers := config.agent.readers) <= READERS_MAX:
+        raise ConfigError("agent.readers", f"{readers} is outside 0..{READERS_MAX}")
+    if not readers:
+        return
+    if not (first := config.listen[1]):
+        raise ConfigError("agent.listen", "port 0 cannot be used with agent.readers")
+    _, port = parse_listen("agent.readers_listen", config.readers_listen)
+    if not port or first <= port < first + config.ring.shards:
+        raise ConfigError(
+            "agent.readers_listen",
+            f"expected a fixed port other than those of the agent and its shards, got {port}",
+            hint=f"omit it to use port {first + READERS_PORT_OFFSET}",
         )
 
 

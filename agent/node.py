@@ -33,6 +33,7 @@ from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
 from agent.ranks.rank_store import RankStore
 from agent.ranks.saved_copy import save
+from agent.region.reader_reports import ReaderReports
 from agent.ring_clock import RingClock
 from agent.service.admin.readiness import wait_for_leaving_shards
 from agent.service.services import Services
@@ -45,7 +46,7 @@ from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
 from agent.store.identity import Identity, identity_of, new_identity
-from agent.store.lock import DATABASE, locked
+from agent.store.lock import DATABASE, locked, wait_for_flush
 from agent.store.manual_clock import ManualClock
 from agent.store.private import UMASK, exposed, make_private
 from agent.store.sqlite import SqliteStore
@@ -101,14 +102,32 @@ def warn_of_agent_settings(config: Config) -> None:
         log.warning("advertise_missing", url=config.advertise, hint=hint)
 
 
-def run_agent(config: Config, local_shards: Sequence[int], *, is_embedded: bool = False) -> bool:
+class Machine(NamedTuple):
+    """What an agent knows of the processes that were started with it.
+
+    shards: all shards of this machine.
+    is_embedded: Redis is the embedded server, which another process may run.
+    inherits_lock: the agent already holds its data folder's lock, together with the supervisor.
+    """
+
+    shards: Sequence[int]
+    is_embedded: bool
+    inherits_lock: bool = False
+    readers: ReaderReports | None = None
+
+
+def run_agent(config: Config, machine: Machine) -> bool:
     """Run one agent until SIGTERM or SIGINT, or raise why it can't run.
 
-    `local_shards` are all shards of this machine. `is_embedded` says that Redis is the embedded
-    server, which another process may run. Returns whether the agent has left the ring.
+    Returns whether the agent has left the ring.
     """
     tune_interpreter()
-    return event_loop.run(_run_until_stopped(config, local_shards, is_embedded))
+    return event_loop.run(_run_until_stopped(config, machine))
+
+
+def log_flush_wait() -> None:
+    """Explain why a start is delayed."""
+    log.info("waiting_for_flush_process")
 
 
 def tune_interpreter() -> None:
@@ -131,15 +150,13 @@ def cancel_on_signals() -> None:
         asyncio.get_running_loop().add_signal_handler(number, stop)
 
 
-async def _run_until_stopped(
-    config: Config, local_shards: Sequence[int], is_embedded: bool
-) -> bool:
+async def _run_until_stopped(config: Config, machine: Machine) -> bool:
     cancel_on_signals()
     failure: StoreError | None = None
     left = asyncio.Event()
     try:
         with suppress(asyncio.CancelledError):  # a signal is how an agent is meant to end
-            await _run(config, local_shards, left, is_embedded)
+            await _run(config, machine, left)
     except* StoreError as group:
         failure = first_error(group)
     if failure is not None:  # not above: what is raised there is put into a group again
@@ -180,13 +197,16 @@ async def start_server(
     return server, runner
 
 
-async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Opened:
+async def _open(stack: AsyncExitStack, config: Config, machine: Machine) -> _Opened:
     """Lock the data folder, listen, and settle which identity this agent has."""
     tracing = start_tracing(config.name)
     if tracing is not None:
         stack.push_async_callback(asyncio.to_thread, tracing.close)
-    folder = config.agent.data_dir
-    stack.enter_context(locked(folder, on_wait=partial(log.info, "waiting_for_flush_process")))
+    folder, first_shard = config.agent.data_dir, machine.shards[0]
+    if machine.inherits_lock:
+        wait_for_flush(folder, log_flush_wait)
+    else:
+        stack.enter_context(locked(folder, on_wait=log_flush_wait))
     make_private(folder)
     ring_secrets = Secrets(config.ring.secret_file, time.monotonic)
     rank_store = await RankStore.open(config)
@@ -221,12 +241,10 @@ async def _open(stack: AsyncExitStack, config: Config, first_shard: int) -> _Ope
     )
 
 
-async def _run(
-    config: Config, local_shards: Sequence[int], left: asyncio.Event, is_embedded: bool
-) -> None:
+async def _run(config: Config, machine: Machine, left: asyncio.Event) -> None:
     """Assemble the agent, run its loops until cancelled, and close everything in reverse order."""
     async with AsyncExitStack() as stack:
-        opened = await _open(stack, config, local_shards[0])
+        opened = await _open(stack, config, machine)
         config = opened.config
         committer = Committer(opened.store, new_identity, config.agent.facts_max)
         agent = assemble(
@@ -234,11 +252,12 @@ async def _run(
             config,
             Resources(opened.store, committer, opened.rank_store, opened.secrets, opened.clock),
             manual_clock=_manual_clock(config, committer),
-            local_shards=local_shards,
+            local_shards=machine.shards,
+            readers=machine.readers,
             tracing=opened.tracing,
         )
         services, frontend = agent.services, Frontend(agent.services)
-        if is_embedded:
+        if machine.is_embedded:
             project = agent.loops["projector"]
             agent.loops["projector"] = partial(_keep_ranks, opened.saved, project, services, left)
         await begin_joining(services.peers)
@@ -254,6 +273,8 @@ async def _run(
             tasks.create_task(frontend.live.run())
             tasks.create_task(_watch_disk(opened.disk, services.queue))
             tasks.create_task(_end_when_left(services, left))
+            if machine.readers is not None:
+                tasks.create_task(machine.readers.expect_after(services.peers.joined))
 
 
 async def _keep_ranks(
@@ -382,6 +403,7 @@ def _configure_logging(level: str) -> None:
         errors = TextIOWrapper(output, "utf-8", write_through=True)
     structlog.configure(
         processors=[
+            structlog.contextvars.merge_contextvars,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,

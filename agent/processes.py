@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import select
 import signal
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
+from enum import IntEnum
 from threading import Thread
 from types import FrameType
 
@@ -22,23 +23,38 @@ ENDS = (signal.SIGTERM, signal.SIGINT)
 OTHERS_ENDED = signal.SIGUSR2  # unlike ENDS, never sent to a whole process group
 PAUSE_MIN_S, PAUSE_MAX_S = 0.1, 5.0  # before a process that died begins again
 SETTLED_S = 30.0  # a process that lived so long begins again at once
+FRONT_STOP_S = 7.0  # a little longer than a server waits for its open requests
 CANNOT_START = 2
 STOPPED = 3  # by a signal to it alone: another one begins
 
 
+class Role(IntEnum):
+    """What a process is for. The roles stop in this order, each after the previous has exited."""
+
+    FRONT = 0
+    """It forwards requests to the main processes. It is killed if it exceeds FRONT_STOP_S."""
+    MAIN = 1
+    """The others stop when none of these is left."""
+    BACK = 2
+    """It serves the others, and is stopped with OTHERS_ENDED."""
+
+
 @dataclass(slots=True)
 class Child:
-    """A process to keep running: what it is, and when it began last.
+    """A process to keep running, and when it last started.
 
     run: returns True if the process is no longer needed.
-    serves_others: it receives OTHERS_ENDED when only such processes are left.
+    is_sole: it is the only main process. It keeps the parent's lock, and if it exits with
+        CANNOT_START, so does the parent.
     """
 
     name: str
     run: Callable[[], object]
-    serves_others: bool = False
+    role: Role = Role.MAIN
+    is_sole: bool = False
     began_s: float = 0.0
     pause_s: float = 0.0
+    sent: signal.Signals | None = None
 
 
 class Processes:
@@ -52,7 +68,7 @@ class Processes:
     def __init__(self, lock: int | None = None) -> None:
         self._lock = lock
         self._running: dict[int, Child] = {}
-        self._stopping = False
+        self._stop_began_s: float | None = None
         self._alive, self._held = os.pipe()
         # Python runs a handler only once the current system call returns, so a signal just before
         # os.wait would be ignored. Every signal writes to this pipe instead, and `watch` reads it.
@@ -64,16 +80,22 @@ class Processes:
             signal.signal(number, self._stop)
 
     def _stop(self, _number: int = 0, _frame: FrameType | None = None) -> None:
-        self._stopping = True
-        others = [pid for pid, child in self._running.items() if not child.serves_others]
-        for pid in others or self._running:
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGTERM if others else OTHERS_ENDED)
+        self._stop_began_s = self._stop_began_s or time.monotonic()
+
+    def _signal_next_role(self, front_left_s: float) -> None:
+        role = min(child.role for child in self._running.values())
+        number = OTHERS_ENDED if role is Role.BACK else signal.SIGTERM
+        if role is Role.FRONT and front_left_s <= 0:
+            number = signal.SIGKILL
+        for pid, child in self._running.items():
+            if child.role is role and child.sent != number:
+                child.sent = number
+                os.kill(pid, number)
 
     def start(self, child: Child) -> None:
         """Start a process, which begins its work after its pause; none once this one is stopped."""
         signal.pthread_sigmask(signal.SIG_BLOCK, ENDS)
-        if self._stopping:
+        if self._stop_began_s:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDS)
             return
         pid = os.fork()
@@ -91,7 +113,7 @@ class Processes:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDS)
         for descriptor in (self._held, self._signals, self._wakeup):
             os.close(descriptor)
-        if self._lock is not None:
+        if self._lock is not None and not child.is_sole:
             os.close(self._lock)
         Thread(target=_end_with_parent, args=(self._alive,), daemon=True).start()
         time.sleep(child.pause_s)
@@ -106,19 +128,20 @@ class Processes:
         return 0 if has_left else STOPPED
 
     def watch(self) -> int:
-        """Start whatever dies again, until all have ended by themselves or this one is stopped."""
+        """Restart processes that die, until all have finished or stopped; returns the exit code."""
+        result = 0
         while self._running:
             pid, status = os.waitpid(-1, os.WNOHANG)
             if not pid:
-                os.read(self._signals, 1)
+                self._wait_for_signal()
                 continue
             child, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
-            if child is None:  # PID 1 of a container also inherits orphans
+            if child is None or self._stop_began_s:  # PID 1 of a container also inherits orphans
                 continue
-            if self._stopping or not code:
-                if not self._stopping:
-                    logger.info("process_ended", process=child.name)
-                if all(left.serves_others for left in self._running.values()):
+            if not code or (child.is_sole and code == CANNOT_START):
+                result = code
+                logger.info("process_ended", process=child.name)
+                if all(left.role is not Role.MAIN for left in self._running.values()):
                     self._stop()
                 continue
             lived_s = time.monotonic() - child.began_s
@@ -126,7 +149,15 @@ class Processes:
             child.pause_s = 0.0 if lived_s > SETTLED_S else longer_s
             logger.error("process_died", process=child.name, exit_code=code)
             self.start(child)
-        return 0
+        return result
+
+    def _wait_for_signal(self) -> None:
+        left_s = 0.0
+        if self._stop_began_s:
+            left_s = self._stop_began_s + FRONT_STOP_S - time.monotonic()
+            self._signal_next_role(left_s)
+        if select.select([self._signals], [], [], left_s if left_s > 0 else None)[0]:
+            os.read(self._signals, 1)
 
 
 def _end_with_parent(alive: int) -> None:

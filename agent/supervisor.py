@@ -1,7 +1,8 @@
-"""Runs the agents of this machine: one process for each shard, started again when it dies.
+"""Runs this machine's processes, and restarts those that die: one per shard and one per reader.
 
 An embedded Valkey serves all of them, and has a process of its own as well. This process holds no
-data and has no port. When it ends, however it does, the others end with it.
+data and has no port. When it ends, however it does, the others end with it. A single agent without
+readers needs no supervisor, and runs in this process.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from pathlib import Path
 
 from agent.config import EMBEDDED, Config, load
 from agent.gossip.ring_secret import read_secrets
-from agent.node import prepare, run_agent, warn_of_agent_settings
-from agent.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes
+from agent.node import Machine, log_flush_wait, prepare, run_agent, warn_of_agent_settings
+from agent.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes, Role
 from agent.ranks.embedded import EmbeddedValkey, as_agent
 from agent.ranks.saved_copy import save
 from agent.ranks.saved_files import delete_copies
+from agent.reader.main import ReaderGroup
 from agent.shards import config_of
 from agent.store.lock import locked
 from agent.store.migration_room import check_room
@@ -43,38 +45,41 @@ def run(path: Path) -> int:
     is_embedded = config.redis.url == EMBEDDED
     owner = config_of(config, config.served[0]) if len(config.served) == 1 else config
     delete_copies(config.agent.data_dir, except_in=owner.agent.data_dir if is_embedded else None)
-    if len(config.served) == 1:
-        run_agent(owner, config.served, is_embedded=is_embedded)
+    if len(config.served) == 1 and not config.agent.readers:
+        run_agent(owner, Machine(config.served, is_embedded))
         return 0
     read_secrets(config.ring.secret_file)  # exit now instead of restarting every shard forever
-    with locked(config.agent.data_dir) as lock:
+    with locked(owner.agent.data_dir, on_wait=log_flush_wait) as lock:
         # The shards migrate concurrently, and each one checks only its own share.
         databases = (database_of(config, shard) for shard in config.served)
         check_room({database: pending_migrations(database) for database in databases})
-        return _run_shards(config, lock)
+        return _run_shards(config, owner, lock)
 
 
-def _run_shards(config: Config, lock: int) -> int:
-    children: list[Child] = []
+def _run_shards(config: Config, owner: Config, lock: int) -> int:
+    """Supervise the processes. The lock and the embedded server are in the folder of `owner`."""
+    readers = ReaderGroup.of_agent(config) if config.agent.readers else None
     processes = Processes(lock)
     if is_embedded := config.redis.url == EMBEDDED:
         reads, writes = os.pipe()
-        server = Child(RANKS, partial(_serve_ranks, config, writes), serves_others=True)
+        server = Child(RANKS, partial(_serve_ranks, owner, writes), Role.BACK)
         processes.start(server)
         os.close(writes)
         with os.fdopen(reads) as told:
             url = told.read()
         if not url:
             return CANNOT_START
-        port = int(url.rpartition(":")[2].partition("/")[0])
-        config = replace(config, redis=replace(config.redis, port=port))
-        server.run = partial(_serve_ranks, config, None)
-        config = replace(config, redis=replace(config.redis, url=url))
+        redis = replace(config.redis, port=int(url.rpartition(":")[2].partition("/")[0]))
+        server.run = partial(_serve_ranks, replace(owner, redis=redis), None)
+        config = replace(config, redis=replace(redis, url=url))
+    if readers is not None:
+        readers.start(config, processes)
+    is_sole = len(config.served) == 1
+    machine = Machine(config.served, is_embedded, is_sole, readers.reports if readers else None)
     for shard in config.served:
-        agent = partial(run_agent, config_of(config, shard), config.served, is_embedded=is_embedded)
-        children.append(Child(f"shard {shard}", agent))
-    for child in children:
-        processes.start(child)
+        agent = partial(run_agent, config_of(config, shard), machine)
+        name = f"shard {shard}" if config.ring.shards > 1 else "agent"
+        processes.start(Child(name, agent, is_sole=is_sole))
     return processes.watch()
 
 

@@ -389,17 +389,20 @@ class TableCollector(Collector, Generic[Of_contra]):
             yield family
 
 
-def merge_expositions(texts: Mapping[int, str | None], label: str) -> str:
+def merge_expositions(texts: Mapping[int, str | None], label: str, own: str = "") -> str:
     """Merge the Prometheus text of processes, adding a label. None marks one that is down.
 
-    The format requires all samples of a metric to follow a single HELP and TYPE header.
+    The samples of `own` get no label. The format requires all samples of a metric to follow a
+    single HELP and TYPE header.
     """
     families: dict[str, dict[str, None]] = {}
     lines: dict[str, None] = {}
-    for number, text in texts.items():
+    for number, text in ((None, own), *texts.items()):
         for line in (text or "").split("\n")[:-1]:
             if line.startswith("#"):
                 lines = families.setdefault(line.split()[2], {})
+                lines[line] = None
+            elif number is None:
                 lines[line] = None
             elif "{" in line:
                 lines[line.replace("{", f'{{{label}="{number}",', 1)] = None

@@ -69,7 +69,8 @@ async def metrics(call: Call) -> Response:
     """Get metrics in the Prometheus text format.
 
     With `shard`, every sample has a `shard` label, and `tallyring_shard_up` is 0 for a shard that
-    does not respond.
+    does not respond. The machine's first shard includes the processes of `agent.readers`, with a
+    `process` label.
     """
     if shards := _selected_shards(call):
         texts = await ask_local_shards(call.services, shards, SHARD_METRICS, None)
@@ -88,4 +89,7 @@ def _selected_shards(call: Call) -> Sequence[int]:
 
 @SHARD_METRICS
 async def _exposition(services: Services, _request: None) -> str:
-    return generate_latest(services.registry).decode()
+    text = generate_latest(services.registry).decode()
+    if services.readers is None or services.shards.own != services.shards.local[0]:
+        return text
+    return merge_expositions(services.readers.metrics.texts(), "process", text)

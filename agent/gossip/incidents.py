@@ -60,6 +60,7 @@ AlarmName: TypeAlias = Literal[
     "backup",
     "archive",
     "archive_gap",
+    "readers",
 ]
 """Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 

@@ -23,11 +23,11 @@ from agent.node import (
     start_tracing,
     tune_interpreter,
 )
-from agent.processes import Child, Processes
+from agent.processes import Child, Processes, Role
 from agent.ranks.url_options import check_url
 from agent.reader.services import reader_services
-from agent.reader.shared_metrics import SharedMetrics
 from agent.reader.site import ReaderSite
+from agent.region.reader_reports import ReaderReports
 from agent.service.tokens import TokenStore
 from agent.tls import tls_of
 
@@ -41,78 +41,98 @@ def run(path: Path, listen: str, processes: int) -> int:
         ConfigError: it cannot run with this configuration or address.
     """
     config = load(path)
-    _check(config)
-    listeners, shared = _listeners(listen, processes), SharedMetrics(processes)
-    prepare(config, path)
-    works = [partial(_work, config, each, shared, at) for at, each in enumerate(listeners)]
-    if processes == 1:
-        works[0]()
-        return 0
-    children = Processes()
-    for number, work in enumerate(works):
-        children.start(Child(f"reader {number}", work))
-    return children.watch()
-
-
-def _check(config: Config) -> None:
-    """Fail now, instead of restarting every process forever."""
     if config.redis.url == EMBEDDED:
         raise ConfigError(
             "redis.url",
-            "a reader needs an external Redis, because the embedded one ends with its agent",
-            hint="run Redis or Valkey, and set redis.url to it for the agents and the readers",
+            "a reader needs an external Redis, unless the agent runs it",
+            hint="set agent.readers and restart the agent, or set redis.url to a running server",
         )
-    check_url(config.redis.url)
-    tls_of(config.tls)
-    read_secrets(config.ring.secret_file)
-    TokenStore(config.auth.tokens_file)
+    group = ReaderGroup(config, "--listen", listen, processes, Role.MAIN)
+    prepare(config, path)
+    if processes == 1:
+        group.work(config, 0)
+        return 0
+    children = Processes()
+    group.start(config, children)
+    return children.watch()
 
 
-def _listeners(listen: str, count: int) -> list[socket.socket]:
-    """Sockets among which the kernel spreads one port's connections."""
-    address = parse_listen("--listen", listen)
-    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-    create = partial(socket.create_server, family=family, backlog=LISTEN_BACKLOG)
-    try:
-        first = create(address)  # fails if another reader has the port
-        if count == 1:
-            return [first]
-        with first:
-            address = address[0], first.getsockname()[1]
-        return [create(address, reuse_port=True) for _ in range(count)]
-    except OSError as error:
-        raise ConfigError("--listen", f"{listen}: {error.strerror}") from error
+class ReaderGroup:
+    """Reader processes among which the kernel spreads one port's connections.
 
+    Each opens its own socket, so that no connection waits for a process that has exited.
 
-def _work(config: Config, listener: socket.socket, shared: SharedMetrics, process: int) -> None:
-    tune_interpreter()
-    with suppress(asyncio.CancelledError):  # a signal is how a reader is meant to end
-        event_loop.run(_serve(config, listener, shared, process))
-    log.info("reader_stopped", process=process)
+    Args:
+        setting: the name of `listen` in errors.
 
+    Raises:
+        ConfigError: they could not run, and would be restarted forever.
+    """
 
-async def _serve(
-    config: Config, listener: socket.socket, shared: SharedMetrics, process: int
-) -> None:
-    cancel_on_signals()
-    async with AsyncExitStack() as stack:
-        tracing = start_tracing(f"{config.agent.region}-reader")
-        if tracing is not None:
-            stack.push_async_callback(asyncio.to_thread, tracing.close)
-        services, port = reader_services(stack, config), listener.getsockname()[1]
-        frontend = Frontend(services)
-        site = ReaderSite(services, frontend, shared, process)
-        server, _ = await start_server(stack, config, [listener], tracing)
-        server.serve(frontend, site.site)
-        log.info("reader_started", region=config.agent.region, port=port, process=process)
-        async with asyncio.TaskGroup() as tasks:
-            for loop in (
-                services.follower.loop.run,
-                services.poller.loop.run,
-                services.overload.run,
-                services.shards.silent.run,
-                services.ranks.run,
-                frontend.live.run,
-                site.report,
-            ):
-                tasks.create_task(loop())
+    def __init__(self, config: Config, setting: str, listen: str, count: int, role: Role) -> None:
+        if config.redis.url != EMBEDDED:
+            check_url(config.redis.url)
+        tls_of(config.tls)
+        read_secrets(config.ring.secret_file)
+        TokenStore(config.auth.tokens_file)
+        self._setting, self._listen, self._role = setting, listen, role
+        self._host, port = parse_listen(setting, listen)
+        with self._listener(port, is_shared=False) as listener:
+            self.reports = ReaderReports(listener.getsockname()[1], count)
+
+    @classmethod
+    def of_agent(cls, config: Config) -> ReaderGroup:
+        """The processes of `agent.readers`."""
+        listen, count = config.readers_listen, config.agent.readers
+        return cls(config, "agent.readers_listen", listen, count, Role.FRONT)
+
+    def start(self, config: Config, processes: Processes) -> None:
+        """Fork the processes; ConfigError if other readers have taken the port meanwhile."""
+        self._listener(self.reports.port, is_shared=False).close()
+        for number in range(self.reports.processes):
+            work = partial(self.work, config, number)
+            processes.start(Child(f"reader {number}", work, self._role))
+
+    def work(self, config: Config, process: int) -> None:
+        """Run one of the processes until SIGTERM or SIGINT."""
+        listener = self._listener(self.reports.port, is_shared=self.reports.processes > 1)
+        structlog.contextvars.bind_contextvars(reader=process)
+        tune_interpreter()
+        with suppress(asyncio.CancelledError):  # a signal is how a reader is meant to end
+            event_loop.run(self._serve(config, listener, process))
+        log.info("reader_stopped", process=process)
+
+    def _listener(self, port: int, *, is_shared: bool) -> socket.socket:
+        family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
+        try:
+            return socket.create_server(
+                (self._host, port), family=family, backlog=LISTEN_BACKLOG, reuse_port=is_shared
+            )
+        except OSError as error:
+            raise ConfigError(self._setting, f"{self._listen}: {error.strerror}") from error
+
+    async def _serve(self, config: Config, listener: socket.socket, process: int) -> None:
+        cancel_on_signals()
+        async with AsyncExitStack() as stack:
+            tracing = start_tracing(f"{config.agent.region}-reader")
+            if tracing is not None:
+                stack.push_async_callback(asyncio.to_thread, tracing.close)
+            services, port = reader_services(stack, config), self.reports.port
+            frontend = Frontend(services)
+            # With ring.machines, a forwarded request may reach another machine's agent.
+            is_local = self._role is Role.FRONT and not config.ring.machines
+            site = ReaderSite(services, frontend, self.reports, process, forwards_metrics=is_local)
+            server, _ = await start_server(stack, config, [listener], tracing)
+            server.serve(frontend, site.site)
+            log.info("reader_started", region=config.agent.region, port=port, process=process)
+            async with asyncio.TaskGroup() as tasks:
+                for loop in (
+                    services.follower.loop.run,
+                    services.poller.loop.run,
+                    services.overload.run,
+                    services.shards.silent.run,
+                    services.ranks.run,
+                    frontend.live.run,
+                    site.report,
+                ):
+                    tasks.create_task(loop())

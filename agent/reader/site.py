@@ -14,7 +14,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from agent.api import probes
 from agent.api.call import RankCall, runs_on_readers
 from agent.api.frontend import Frontend
-from agent.api.http.response import Response
+from agent.api.http.response import AnyResponse, Response
 from agent.api.http.route import Route
 from agent.api.metrics import (
     SERVER_METRICS,
@@ -29,7 +29,8 @@ from agent.api.server import Site
 from agent.errors import Unavailable
 from agent.reader.forwarding import forward
 from agent.reader.services import ReaderServices
-from agent.reader.shared_metrics import SharedMetrics
+from agent.region.overload import Reads
+from agent.region.reader_reports import ReaderReports
 from agent.service.admin.readiness import region_rank_reasons
 from agent.shards import ShardId
 
@@ -76,12 +77,23 @@ READER_METRICS: tuple[Metric[ReaderSources], ...] = (
 
 
 class ReaderSite:
-    """The routes, probes and metrics of one process. The caller runs `report`."""
+    """The routes, probes and metrics of one process. The caller runs `report`.
+
+    Args:
+        forwards_metrics: the agent's metrics include this reader's, so a scrape gets those.
+    """
 
     def __init__(
-        self, services: ReaderServices, frontend: Frontend, shared: SharedMetrics, process: int
+        self,
+        services: ReaderServices,
+        frontend: Frontend,
+        reports: ReaderReports,
+        process: int,
+        *,
+        forwards_metrics: bool,
     ) -> None:
-        self._services, self._shared, self._process = services, shared, process
+        self._services, self._reports, self._process = services, reports, process
+        self._forwards_metrics = forwards_metrics
         table: tuple[Metric[ReaderSources], ...] = *SERVER_METRICS, *READER_METRICS
         metrics = TableCollector(table, lambda: ReaderSources(frontend), services.counts)
         self.site = Site([*self._routes()], self._check, metrics)
@@ -125,16 +137,29 @@ class ReaderSite:
             reasons += await region_rank_reasons(services, served)
         return probes.readiness_response(call, reasons)
 
-    async def _metrics(self, _call: RankCall) -> Response:
+    async def _metrics(self, call: RankCall) -> AnyResponse:
         self._publish()
-        text = merge_expositions(self._shared.texts(), "process")
+        if self._forwards_metrics:
+            return await forward(call)
+        text = merge_expositions(self._reports.metrics.texts(), "process")
         return Response(text.encode(), CONTENT_TYPE_LATEST)
 
     def _publish(self) -> None:
-        self._shared.publish(self._process, generate_latest(self._services.registry))
+        self._reports.metrics.publish(self._process, generate_latest(self._services.registry))
+        self._reports.problems.publish(self._process, self._problem().encode(errors="replace"))
+
+    def _problem(self) -> str:
+        services = self._services
+        if (error := services.follower.loop.error) or services.follower.heard_ms is None:
+            return f"{error or NOT_LOADED}; check ring.machines and the TLS files"
+        if services.ranks.sets.health.error:
+            return f"cannot read ranks: {services.ranks.sets.health.error}"
+        if services.overload.gives_way(Reads.FRIENDS):
+            return "overloaded and shedding rank reads; raise agent.readers, or add machines"
+        return ""
 
     async def report(self) -> NoReturn:
-        """Until cancelled, share this process's metrics, and log when its tokens come to differ."""
+        """Until cancelled, share this process's state, and log when its tokens come to differ."""
         differed: bool | None = None
         while True:
             self._publish()

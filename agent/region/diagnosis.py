@@ -186,6 +186,8 @@ def pending_of(ring: dict[str, Any]) -> list[str]:
     if not ring["identity"]["complete"] and not waits:
         unread = ", ".join(ring["identity"]["unread"])
         waits.append("this agent is catching up with its peers" + (unread and f": {unread}"))
+    if (readers := ring.get("readers")) and readers["healthy"] < readers["processes"]:
+        waits.append("waiting for the readers")
     return waits
 
 

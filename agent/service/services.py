@@ -31,6 +31,7 @@ from agent.region.gathering import Gathering, wait_s_of
 from agent.region.merging import WriteMerger
 from agent.region.profiles import ProfileLookup
 from agent.region.rank_region import RankRegion
+from agent.region.reader_reports import ReaderReports
 from agent.region.region import Region
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
@@ -80,6 +81,7 @@ class Services(RankServices, Region):
     """The region, plus the components that only an agent's actions and their callers use.
 
     leaving: removes this agent from the ring.
+    readers: the reports of the processes of `agent.readers`.
     """
 
     exchange_server: ExchangeServer
@@ -99,6 +101,7 @@ class Services(RankServices, Region):
     redis_scrubber: RedisScrubber
     backups: BackupSchedule
     archiver: Archiver
+    readers: ReaderReports | None = None
     disk: DiskRoom = field(default_factory=DiskRoom)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     _states: dict[type, Any] = field(default_factory=dict)

@@ -50,7 +50,7 @@ def locked(
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise StoreError(f"{folder}: {held}") from None
-        _wait_for_flush(folder, on_wait)
+        wait_for_flush(folder, on_wait)
         yield handle
     finally:
         os.close(handle)
@@ -73,7 +73,7 @@ def flush_lock(folder: Path, mode: int = fcntl.LOCK_SH) -> Iterator[int]:
         os.close(handle)
 
 
-def _wait_for_flush(folder: Path, on_wait: Callable[[], object]) -> None:
+def wait_for_flush(folder: Path, on_wait: Callable[[], object]) -> None:
     """Before 3.51.3, SQLite can corrupt a file that two processes write and checkpoint at once."""
     if not _is_flushing(folder):
         return

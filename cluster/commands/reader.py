@@ -23,7 +23,8 @@ def reader(config_file: Path, listen: str, processes: int) -> None:
     """Serve rank reads from Redis until SIGTERM or Ctrl-C, and forward other requests.
 
     A reader takes the configuration of an agent in its region, which must use an external Redis.
-    It stores nothing, so any number can run behind a load balancer.
+    It stores nothing, so any number can run behind a load balancer. On the agent's own machine,
+    set agent.readers instead.
     """
     from agent.config import load
 

@@ -172,7 +172,7 @@ def _reviews(api: Api, ring: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) -> None:
-    """Print the verdict, problems and warnings, which regions back up, and their backups' age."""
+    """Print the verdict, problems and warnings, the readers, and the state of backups."""
     answer = next(iter(answers.values()))
     if problems:
         for number, problem in enumerate(problems):
@@ -195,6 +195,9 @@ def _show_health(problems: list[Problem], answers: dict[str, dict[str, Any]]) ->
     for line in upload_lines(answer):
         say(line)
     for its in answers.values():
+        if readers := its.get("readers"):
+            counts = "{healthy:d} of {processes:d} healthy, on port {port:d}".format_map(readers)
+            say(f"Readers of {safe(its['agent'])}: {counts}")
         if backup := its.get("backup"):
             age = "none known"
             if backup["age_ms"] is not None:

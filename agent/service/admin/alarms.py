@@ -121,6 +121,11 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
             f"{who} is overloaded (queueing delay {overload.late_s * 1_000:.0f} ms) and is"
             " shedding rank reads; entries are still accepted. Add shards or machines"
         )
+    readers = services.readers
+    if readers is not None and readers.are_expected and (problems := readers.failing()):
+        sentences["readers"] = (
+            f"{len(problems)} of {readers.processes} readers of {who}: {problems[0]}"
+        )
     sentences.update(services.projector.alarms().items())
     sentences |= _of_erasures(services, who) | _of_backups(services, who)
     sentences |= _of_archive(services, who)

@@ -238,6 +238,14 @@ class BackupAnswer(msgspec.Struct):
     pending_ms: int | None = None
 
 
+class ReadersAnswer(msgspec.Struct):
+    """The readers that this agent runs: their port, their number, and how many are healthy."""
+
+    port: int
+    processes: int
+    healthy: int
+
+
 class RingProblem(msgspec.Struct, frozen=True):
     """A condition that needs an operator, and the suggested fix. For alarms, `what` has both."""
 
@@ -263,6 +271,7 @@ class RingAnswer(msgspec.Struct):
         the disk fills steadily.
     backup: null unless backups are scheduled.
     warnings: future problems, such as a TLS certificate of this agent that expires within 30 days.
+    readers: null unless `agent.readers` is set.
     """
 
     ring: str
@@ -285,6 +294,7 @@ class RingAnswer(msgspec.Struct):
     disk_full_in_s: int | None = None
     backup: BackupAnswer | None = None
     warnings: list[RingProblem] = []
+    readers: ReadersAnswer | None = None
 
     def diagnosed(self) -> RingAnswer:
         """Return a copy with `problems` and `pending` derived from the other fields."""
@@ -472,6 +482,7 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
         leaving=_leaving(services),
         disk_full_in_s=services.disk.full_in_s,
         backup=_backup(services, now_ms),
+        readers=_readers(services),
         joining=[
             JoinerAnswer(each.name, each.rows_left, round(each.rows_per_s, 1))
             for each in services.peers.joiners()
@@ -479,6 +490,14 @@ async def show_ring(context: Context, _: ShowRing) -> RingAnswer:
         members=members,
         matrix=list(_matrix(services, contacts, now_ms)),
     ).diagnosed()
+
+
+def _readers(services: Services) -> ReadersAnswer | None:
+    if (readers := services.readers) is None:
+        return None
+    return ReadersAnswer(
+        readers.port, readers.processes, readers.processes - len(readers.failing())
+    )
 
 
 def _backup(services: Services, now_ms: int) -> BackupAnswer | None:
