@@ -8,15 +8,27 @@ from typing import Any
 
 import click
 
-from cluster.commands.terminal import dry_run_option, json_option, safe, say
+from cluster.commands.terminal import (
+    dry_run_option,
+    file_errors,
+    json_option,
+    reject_options_except,
+    safe,
+    say,
+)
 
 PATH = click.Path(path_type=Path, dir_okay=False)
 
 
-@click.command(
-    epilog="\b\nExample: tallyring ring add ap --like eu.toml --advertise https://ap:7401"
-)
+@click.command(epilog="\b\nExample: tallyring ring add ap=ap.example.com --dir ring")
 @click.argument("name")
+@click.option(
+    "--dir",
+    "folder",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="For NAME=HOST: the folder that 'ring init' wrote. Default: ring.",
+)
+@click.option("--readers", type=int, help="For NAME=HOST: reader processes. Default: inherited.")
 @click.option("--like", type=PATH, help="Inherit the shared settings of this configuration file.")
 @click.option("--seed", help="Advertised URL of any running agent.")
 @click.option("--secret-file", type=PATH, help="Path to the ring secret file.")
@@ -46,29 +58,48 @@ PATH = click.Path(path_type=Path, dir_okay=False)
 @dry_run_option
 @json_option
 def add(
-    config: Path | None, like: Path | None, dry_run: bool, as_json: bool, **options: Any
+    folder: Path | None,
+    readers: int | None,
+    config: Path | None,
+    like: Path | None,
+    dry_run: bool,
+    as_json: bool,
+    **options: Any,
 ) -> None:
     """Check that a new agent can join the ring, and write its configuration file.
 
-    Run it on the new machine. --like carries over the ring, TLS, tokens, shards, details, backups
-    and the archive, and other options override it. Without it, --seed, --secret-file and --ring
-    are required.
+    With NAME=HOST, it adds a machine's folder to those of 'ring init', and its URL to their seeds.
+    Settings come from the first of them, or from --like. --redis and --readers override them.
 
-    The ring changes only when the agent is started with 'tallyring agent --config FILE'.
+    For any other ring, pass only NAME, on the new machine. --like carries over that file's shared
+    settings, without environment variables: the ring, TLS, tokens, shards, details, backups and the
+    archive. It also supplies a wildcard listen address, a data folder outside its own folder, and
+    the folder of NAME.pem and NAME.key. Its agent, seeds and machines become the seeds. Other
+    options override it, and --redis is required unless it uses the embedded server.
+
+    Without --like, --seed, --secret-file and --ring are required, and backups and the archive are
+    not configured.
+
+    The ring changes only when the agent is started.
     """
-    for flag, key in (
-        ("--seed", "seed"),
-        ("--secret-file", "secret_file"),
-        ("--ring", "ring_name"),
-    ):
-        if like is None and options[key] is None:
-            raise click.UsageError(f"Missing option '{flag}', which is required without --like.")
-    source = click.get_current_context().get_parameter_source("ca_file")
-    if like and source == click.core.ParameterSource.ENVIRONMENT:
-        options["ca_file"] = None  # the operator's own copy must not replace the agents' file
-    from cluster.commands.ring_joining import prepare
+    if folder or readers is not None or "=" in options["name"]:
+        from cluster.commands.ring_folder import add_region
 
-    answer = prepare(config, like, dry_run=dry_run, **options)
+        allowed = "name", "folder", "like", "redis", "readers", "dry_run", "as_json"
+        reject_options_except(allowed, "NAME=HOST, --dir or --readers")
+        with file_errors():
+            answer = add_region(
+                folder or Path("ring"),
+                options["name"],
+                like=like,
+                redis=options["redis"],
+                readers=readers,
+                dry_run=dry_run,
+            )
+        next_steps = answer["start"]
+    else:
+        answer = _add_file(config, like, dry_run, options)
+        next_steps = f"Start the agent with:\n{answer['start']}"
     if as_json:
         click.echo(json.dumps(answer))
         return
@@ -79,4 +110,24 @@ def add(
     if dry_run:
         click.echo("Nothing was changed.")
     else:
-        click.echo(f"Wrote {answer['config']}. Start the agent with:\n{answer['start']}")
+        click.echo(f"Wrote {answer['config']}. {next_steps}")
+
+
+def _add_file(
+    config: Path | None, like: Path | None, dry_run: bool, options: dict[str, Any]
+) -> dict[str, Any]:
+    for flag, key in (
+        ("--seed", "seed"),
+        ("--secret-file", "secret_file"),
+        ("--ring", "ring_name"),
+    ):
+        if like is None and options[key] is None:
+            raise click.UsageError(
+                f"Missing option '{flag}', which is required without --like or NAME=HOST."
+            )
+    source = click.get_current_context().get_parameter_source("ca_file")
+    if like and source == click.core.ParameterSource.ENVIRONMENT:
+        options["ca_file"] = None  # the operator's own copy must not replace the agents' file
+    from cluster.commands.ring_joining import prepare
+
+    return prepare(config, like, dry_run=dry_run, **options)

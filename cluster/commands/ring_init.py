@@ -1,23 +1,74 @@
-"""`tallyring ring init` lets the first agent of a new ring serve before its seeds exist."""
+"""`tallyring ring init` prepares a new ring's machines, or declares its first agent."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
-from cluster.commands.terminal import CommandError, config_option, file_errors, say
+from cluster.commands.terminal import CommandError, file_errors, reject_options_except, say
 
 
-@click.command(epilog="Example: tallyring ring init --config eu.toml")
-@config_option
-def init(config_file: Path) -> None:
-    """Declare that this agent is the first of a new ring.
+@click.command(
+    epilog="\b\nExample: tallyring ring init eu=eu.example.com --backup s3://bucket/prefix"
+)
+@click.argument("regions", nargs=-1, metavar="[NAME=HOST]...")
+@click.option(
+    "--backup", help="s3://BUCKET/PREFIX, or a folder on the machines. Required with NAME=HOST."
+)
+@click.option(
+    "--aws-env", is_flag=True, help="Give the machines this shell's AWS keys, region and endpoint."
+)
+@click.option(
+    "--dir",
+    "folder",
+    type=click.Path(path_type=Path, file_okay=False),
+    default="ring",
+    show_default=True,
+    help="Output directory.",
+)
+@click.option("--ring", "ring_name", default="production", show_default=True, help="Ring name.")
+@click.option("--readers", default=0, show_default=True, help="Reader processes per machine.")
+@click.option("--shards", default=1, show_default=True, help="Number of shards in the ring.")
+@click.option(
+    "--config",
+    "config_file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Instead, declare the agent of this configuration file the first of its ring.",
+)
+def init(regions: tuple[str, ...], folder: Path, config_file: Path | None, **options: Any) -> None:
+    """Prepare a new ring, with a folder to install on each machine.
 
-    An empty agent normally waits for a seed, which may hold the ring's data. After this command it
-    serves clients if no seed responds. Run it once, on the first agent's machine, before or after
+    Each region gets TLS, tokens, continuous backups and a systemd unit. HOST may have a port, and
+    further names for its certificate: us=us.example.com:7401,10.0.0.8. Nothing is overwritten.
+
+    An empty agent normally waits for a seed, which may hold the ring's data. After --config it
+    serves clients if no seed responds. Run that once, on the first agent's machine, before or after
     starting that agent. It has no effect on an agent that has already joined a ring.
     """
+    if config_file:
+        reject_options_except(("config_file",), "--config")
+        _declare_first(config_file)
+        return
+    if not regions:
+        raise click.UsageError("Pass NAME=HOST for each region, or '--config'.")
+    if not options["backup"]:
+        raise click.UsageError("Missing option '--backup': s3://BUCKET/PREFIX or a folder.")
+    from cluster.commands.ring_folder import create_ring
+
+    with file_errors():
+        next_steps = create_ring(folder, regions, **options)
+    say(f"Wrote {folder}. Keep it, and keep it private: it has the CA's key and the tokens.")
+    if options["backup"].startswith("s3:") and not options["aws_env"]:
+        say(
+            f"Without --aws-env, the machines need an instance role, or AWS_* lines in"
+            f" {folder}/backup.env."
+        )
+    click.echo(next_steps)
+
+
+def _declare_first(config_file: Path) -> None:
     from agent.config import load
     from agent.shards import config_of
     from agent.startup.new_ring import declare_new_ring

@@ -62,23 +62,30 @@ def prepare(
         raise CommandError(
             tls_problem, f"{certificate_hint(made)}; --renew replaces an existing one"
         )
-    roster = _ask(config_of(made, 0), seed)
-    says = [*_refuse(made, roster), *_joining(roster, made.ring.shards)]
+    roster, report = check_joining(made, seed)
     warnings = [*_token_warnings(made, seed), *_setting_warnings(made, seed, roster)]
     warnings += [tls_problem] if tls_problem else []
     if not dry_run:
         _write(file, document)
     start = f"tallyring agent --config {file}"
-    return {
-        "name": name,
+    return report | {
         "config": str(file),
         "dry_run": dry_run,
-        "members": [_shown(seat) for seat in roster.seats],
-        "cells": roster.cells,
         "files": [str(path) for path in needed_files(made)],
-        "says": says + _requirements(made),
+        "says": report["says"] + _requirements(made),
         "warnings": warnings,
         "start": start,
+    }
+
+
+def check_joining(config: Config, seed: str) -> tuple[Roster, dict[str, Any]]:
+    """The seed's roster and its part of the `--json` document. CommandError if it cannot join."""
+    roster = _ask(config_of(config, 0), seed)
+    return roster, {
+        "name": config.name,
+        "members": [_shown(seat) for seat in roster.seats],
+        "cells": roster.cells,
+        "says": [*_refuse(config, roster), *_joining(roster, config.ring.shards)],
     }
 
 
@@ -254,8 +261,8 @@ def _joining(roster: Roster, shards: int) -> list[str]:
     return [*says, f"the new agent will fetch {plural(roster.cells, 'cell')}{each} {how}"]
 
 
-def _write(file: Path, document: Document) -> None:
-    """Write a configuration file; an existing file is never replaced."""
+def toml_text(document: Document) -> str:
+    """The content of a configuration file."""
     lines = []
     for section, fields in document.items():
         lines.append(f"[{section}]")
@@ -265,6 +272,12 @@ def _write(file: Path, document: Document) -> None:
         lines.append("")
     text = "\n".join(lines)
     assert tomllib.loads(text) == document, "strings and lists of them are TOML as they are JSON"
+    return text
+
+
+def _write(file: Path, document: Document) -> None:
+    """Write a configuration file; an existing file is never replaced."""
+    text = toml_text(document)
     try:
         handle = os.open(file, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
         with os.fdopen(handle, "w", encoding="utf-8") as out:

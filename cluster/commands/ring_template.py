@@ -14,7 +14,16 @@ Document: TypeAlias = dict[str, dict[str, Any]]
 
 # These describe one machine or its Redis. Every other setting is inherited.
 NOT_INHERITED = {
-    "agent": ("name", "region", "listen", "data_dir", "run", "listen_base", "clock_shift_ms"),
+    "agent": (
+        "name",
+        "region",
+        "listen",
+        "data_dir",
+        "run",
+        "listen_base",
+        "readers_listen",
+        "clock_shift_ms",
+    ),
     "ring": ("advertise", "seeds", "machines"),
     "redis": ("url", "port", "read"),
     "gossip": ("source_address",),

@@ -74,6 +74,17 @@ class CheckError(CommandError):
         return cls(error.message, error.hint, error.document)
 
 
+def reject_options_except(allowed: tuple[str, ...], form: str) -> None:
+    """Raise UsageError for a typed parameter that this form of the command would ignore."""
+    context = click.get_current_context()
+    for parameter in context.command.params:
+        source = context.get_parameter_source(parameter.name or "")
+        if source == click.core.ParameterSource.COMMANDLINE and parameter.name not in allowed:
+            raise click.UsageError(
+                f"{parameter.get_error_hint(context)} cannot be used with {form}."
+            )
+
+
 @contextmanager
 def file_errors() -> Iterator[None]:
     """Turn errors of configuration files and databases into a CommandError."""

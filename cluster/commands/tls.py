@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from cluster.certificate_authority import KeyPair
 
 CA = "ca"
+DAYS = 365
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
@@ -36,7 +37,7 @@ def tls() -> None:
 @click.option(
     "--days",
     type=click.IntRange(1, 3_650),
-    default=365,
+    default=DAYS,
     show_default=True,
     help="Validity of the agent certificates.",
 )
@@ -48,6 +49,31 @@ def init(agents: tuple[str, ...], folder: Path, days: int, renew: bool) -> None:
     NAME, or the previous hosts when renewing. Loopback addresses are always included. Run the
     command again to add agents.
     """
+    hosts_by_name, pairs = issue_certificates(agents, folder, days, renew=renew)
+    for name, pair in pairs.items():
+        replace_file(folder / f"{name}.key", pair.key_pem, 0o600)
+        replace_file(folder / f"{name}.pem", pair.certificate_pem, 0o644)
+        subject = ", ".join(hosts_by_name.get(name, ["the CA"]))
+        expiry = pair.certificate.not_valid_after_utc.date()
+        say(safe(f"Wrote {folder / name}.pem and .key for {subject}; expires {expiry}"))
+    first = next(iter(hosts_by_name))
+    if (folder / first / "install.sh").exists():
+        say("\nCopy each agent's folder to its machine, and run its install.sh again.")
+    else:
+        say("\nKeep ca.key private. Give each agent ca.pem and its own two files, for example:\n")
+        click.echo("[tls]")
+        for setting, file in (("cert", f"{first}.pem"), ("key", f"{first}.key"), ("ca", "ca.pem")):
+            path = json.dumps(str(folder.absolute() / file), ensure_ascii=False)
+            click.echo(f"{setting}_file = {path}")
+    if renew:
+        say("\nAgents and readers load replaced files without a restart. A proxy does not:")
+        say("after copying the files, run `nginx -s reload` or `caddy reload --force`.")
+
+
+def issue_certificates(
+    agents: tuple[str, ...], folder: Path, days: int = DAYS, *, renew: bool
+) -> tuple[dict[str, list[str]], dict[str, KeyPair]]:
+    """The hosts and new key pairs by name, with a CA if `folder` has none. Writes nothing."""
     from cluster.certificate_authority import create_authority, issue
 
     now = datetime.now(UTC)
@@ -61,21 +87,7 @@ def init(agents: tuple[str, ...], folder: Path, days: int, renew: bool) -> None:
                 pairs[name] = issue(authority, name, hosts, now, days)
             except ValueError as error:
                 raise CommandError(f"{name}: {error}", "omit the scheme and port") from None
-    for name, pair in pairs.items():
-        _write(folder / f"{name}.key", pair.key_pem, 0o600)
-        _write(folder / f"{name}.pem", pair.certificate_pem, 0o644)
-        subject = ", ".join(hosts_by_name.get(name, ["the CA"]))
-        expiry = pair.certificate.not_valid_after_utc.date()
-        say(safe(f"Wrote {folder / name}.pem and .key for {subject}; expires {expiry}"))
-    first = next(iter(hosts_by_name))
-    say("\nKeep ca.key private. Give each agent ca.pem and its own two files, for example:\n")
-    click.echo("[tls]")
-    for setting, file in (("cert", f"{first}.pem"), ("key", f"{first}.key"), ("ca", "ca.pem")):
-        path = json.dumps(str(folder.absolute() / file), ensure_ascii=False)
-        click.echo(f"{setting}_file = {path}")
-    if renew:
-        say("\nAgents and readers load replaced files without a restart. A proxy does not:")
-        say("after copying the files, run `nginx -s reload` or `caddy reload --force`.")
+    return hosts_by_name, pairs
 
 
 def _hosts_by_name(agents: tuple[str, ...], folder: Path, *, renew: bool) -> dict[str, list[str]]:
@@ -143,7 +155,7 @@ def _read_authority(folder: Path, now: datetime) -> KeyPair | None:
     raise CommandError(f"{bundle} has expired or does not match {key_file}", hint)
 
 
-def _write(path: Path, content: bytes, mode: int) -> None:
+def replace_file(path: Path, content: bytes, mode: int) -> None:
     """Replace a file atomically, because a running agent may be reading it."""
     from agent.store.lock import copy_owner
 

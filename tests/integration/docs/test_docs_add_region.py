@@ -1,4 +1,4 @@
-"""docs/operations/add-a-region.md runs on loopback, with a folder in place of the bucket."""
+"""docs/operations/add-a-region.md extends a ring that has no ring folder, on loopback."""
 
 import asyncio
 import os
@@ -14,12 +14,14 @@ import pytest
 from agent.config import load
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
+from tests.integration.docs.test_docs_proxies import CONFIG, CREDENTIALS
 from tests.integration.docs.test_docs_recipes import Terminal
 from tests.unit.documents import ROOT, fences, page
 from tests.waiting import eventually
 
-CREDENTIALS, CONFIG, *_ = (each.body for each in fences(page("docs/operations/production.md")))
-ISSUE, ADD, START, CHECK = (each.body for each in fences(page("docs/operations/add-a-region.md")))
+_, CHECK, ADD = (each.body for each in fences(page("docs/operations/add-a-region.md")))
+ISSUE = "tallyring tls init ap=ap.example.com --dir ~/ring"
+START = "tallyring agent --config /etc/tallyring/agent.toml"
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 
 
@@ -90,7 +92,7 @@ class Machines:
 
 
 async def configure_ap(machines, config):
-    """Steps 1 and 2. Only the files that the dry run lists are copied."""
+    """Only the files that the dry run lists are copied."""
     await machines.run(ISSUE)
     (ap := machines.folder / "ap").mkdir()
     (ap / "eu.toml").write_text(machines.local(config))
@@ -111,8 +113,7 @@ async def configure_ap(machines, config):
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_a_new_region_replaces_the_first_and_keeps_its_backups(shards, tmp_path, monkeypatch):
     monkeypatch.delenv("TALLYRING_RING_SHARDS", raising=False)
-    config = CONFIG.replace(', "https://us.example.com:7401"', "")
-    config = config.replace("[ring]", f"[ring]\nshards = {shards}")
+    config = CONFIG.replace("[ring]", f"[ring]\nshards = {shards}")
     config += 'upload_every = "1s"\n[archive]\nenabled = true\n'
     async with AsyncExitStack() as stack:
         machines = Machines(tmp_path, stack, shards)

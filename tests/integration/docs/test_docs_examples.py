@@ -143,7 +143,7 @@ async def test_msgpack_metrics_and_tables_are_as_documented(ring: LocalRing) -> 
         if name in ("phase", "alarm", "outcome"):
             assert f"`{value}`" in metrics or f'alarm="{value}"' in metrics, value
 
-    operations = sections(page("docs/operations/runbook.md"), 2)["Inspect the database"]
+    operations = sections(page("docs/internals/storage.md"), 2)["Inspect the database"]
     file = ring["eu"].data_dir / "tallyring.db"
     for command in fences(operations)[0].body.splitlines():
         program, *arguments = command.split()

@@ -1,126 +1,182 @@
-"""docs/operations/production.md runs on loopback, with a folder in place of the bucket.
-
-The commands that need root are not run. The test starts the commands of the units that they enable.
-The guide to a leaderboard screen then runs with the page's tokens, and the recipes for renewing
-certificates and moving to another Redis run on the same regions.
-"""
+"""production.md and add-a-region.md run from an installed wheel, and the ring survives faults."""
 
 import asyncio
-import json
+import os
 import re
-import shlex
 import shutil
+import signal
 import ssl
-from contextlib import AsyncExitStack, suppress
+import sys
+import sysconfig
+from collections import Counter
+from contextlib import asynccontextmanager, suppress
 from functools import partial
+from itertools import count
 
-import aiohttp
+import psutil
 import pytest
-from tallyring import Client, Refused
+from tallyring import AsyncClient, Client, Refused, TallyringError
 
-from agent.ranks.embedded import as_agent
-from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
-from tests.integration.docs.test_docs_recipes import Terminal, scripts
+from agent.config import READERS_PORT_OFFSET
+from tests.integration.docs.test_docs_install import PIP, copy_sources
+from tests.integration.docs.test_docs_recipes import scripts
 from tests.integration.docs.test_docs_screen import DEFINE, SCREEN, WRITE
-from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.proxy_rig import DEBIAN_LIMITS, NGINX_BUILDS, reverse_proxy
-from tests.unit.documents import ROOT, fences, page
-from tests.waiting import eventually
+from tests.integration.fixtures.packages_rig import shell
+from tests.integration.fixtures.production_rig import BACKUPS, Workstation, installation
+from tests.integration.fixtures.s3 import KEY_ID, SECRET, s3_server
+from tests.unit.documents import fences, page
+from tests.waiting import eventually, has_exited
 
-REGIONS = ("eu", "us")
-ANN = "/v1/boards/points/entries/ann"
-
-
-async def stop(process):
-    if process.returncode is None:
-        process.terminate()
-    assert await process.wait() == 0
+GUIDE, ADDING = (fences(page(f"docs/operations/{it}.md")) for it in ("production", "add-a-region"))
+PREPARE, INSTALL, CHECK, NEW_TOKEN, REVOKE = (fence.body for fence in GUIDE)
+ADD, CHECK_ADDED, _ = (fence.body for fence in ADDING)
+(RENEW,) = scripts("docs/operations/tls.md", "Renew certificates")
+CREDENTIALS = PREPARE.splitlines(keepends=True)[0]
 
 
-def service_commands(script):
-    """The name and command of each unit that a script installs and enables."""
-    for name in re.search(r"systemctl enable --now (.*)", script)[1].split():
-        unit = f"deploy/{name}.service"
-        assert unit in script
-        assert re.search(r"useradd .* (\w+)", script)[1] in re.findall("User=(.*)", page(unit))
-        yield name, re.search("ExecStart=/opt/tallyring/bin/(.*)", page(unit))[1]
+def test_two_regions_take_nine_commands():
+    commands = PREPARE + INSTALL + CHECK
+    assert len(commands.splitlines()) == 9
+    assert not set(commands) & set(";&|<>")
+    assert installation("eu") + installation("us") == INSTALL
 
 
-async def served_certificate(port):
-    return await asyncio.to_thread(ssl.get_server_certificate, ("127.0.0.1", port))
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory):
+    """A virtual environment with the wheel. Only the dependencies come from the tests' own."""
+    sources, venv = copy_sources(tmp_path_factory.mktemp("src")), tmp_path_factory.mktemp("venv")
+    script = f"""pip wheel --no-deps --wheel-dir dist .
+        {sys.executable} -m venv --without-pip {venv}
+        pip --python {venv} install --no-deps dist/*.whl"""
+    asyncio.run(shell(script, sources, **PIP))
+    shutil.rmtree(sources)
+    (packages,) = venv.glob("lib/*/site-packages")
+    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
+    origins = "bin/python -c 'import agent, cluster; print(agent, cluster)'"
+    assert asyncio.run(shell(origins, venv)).count(str(packages)) == 2
+    return venv
 
 
-def counts_as_agent(metrics):
-    """Whether the dashboard's first panel selects a scrape, apart from its `instance`."""
-    expression = json.loads(page("deploy/grafana.json"))["panels"][0]["targets"][0]["expr"]
-    name, selector = re.search(r"(\w+){(.*)}", expression).groups()
-    required = re.findall(r'(\w+)="(.*?)"', selector)
-    samples = re.findall(rf"(?m)^{name}{{(.*)}}", metrics)
-    assert samples
-    labels = (dict(re.findall(r'(\w+)="(.*?)"', sample)) for sample in samples)
-    return any(all(each.get(key, "") == value for key, value in required) for each in labels)
+@pytest.fixture
+def bucket(tmp_path):
+    with s3_server(tmp_path / "s3", "_journal", ring="production") as url:
+        yield url
 
 
-class Layout:
-    """The two regions, with loopback ports and folders in place of the manual's names and paths."""
-
-    def __init__(self, folder, proxy, services):
-        self.folder, self.ring, self.terminal = folder, folder / "ring", Terminal(ROOT, "")
-        self.ports = {(name, shown): free_port() for name in REGIONS for shown in ("7401", "7501")}
-        for region in REGIONS:  # without a proxy, clients use the reader
-            self.ports[region, None] = free_port() if proxy else self.ports[region, "7501"]
-        self.commands, self._processes = dict(service_commands(services)), {}
-        self.session = None
-
-    def local(self, text, region="eu"):
-        ports, bucket = self.ports, str(self.folder / "bucket")
-        text = re.sub(
-            r"//(\w+)\.example\.com(?::(\d+))?", lambda m: f"//127.0.0.1:{ports[m.groups()]}", text
-        )
-        text = re.sub(r"0\.0\.0\.0:(\d+)", lambda m: f"127.0.0.1:{ports[region, m[1]]}", text)
-        text = re.sub("/(etc|var/lib)/tallyring", str(self.folder / region), text)
-        text = text.replace("~/ring", str(self.ring)).replace("s3://bucket/prefix", bucket)
-        assert set(re.findall(r"://(?:[^/@\s]*@)?([^:/]+)", text)) <= {"127.0.0.1"}
-        return text
-
-    async def start(self, unit, region="eu"):
-        command = self.local(self.commands[unit], region)
-        self._processes[region, unit] = await self.terminal.start(f"exec {command}")
-
-    async def stop(self, unit, region="eu"):
-        await stop(self._processes[region, unit])
-
-    async def get(self, port, path):
-        async with self.session.get(f"https://127.0.0.1:{port}{path}") as response:
-            return await response.text()
-
-    async def field(self, port, path, *names):
-        with suppress(aiohttp.ClientConnectionError, KeyError):
-            value = json.loads(await self.get(port, path))
-            for name in names:
-                value = value[name]
-            return value
+@pytest.fixture
+async def operator(environment, tmp_path):
+    operator = Workstation(tmp_path, environment)
+    yield operator
+    for machine in operator.machines.values():
+        await machine.power_off()
 
 
-async def create_credentials(layout, script):
-    """Run the script, and return the tokens that it prints, by name."""
-    output = layout.folder / "tokens.txt"
-    await layout.terminal.run(f"exec 2> {output}\n{layout.local(script)}")
-    names = re.findall(r"(?m)^tallyring token (\w+)", script)
-    tokens = re.findall(r"(?im)^.*token.*: (\S+)$", output.read_text())
-    return dict(zip(names, tokens, strict=True))
+class Game:
+    """Game servers, and the totals of the writes that the ring has acknowledged."""
+
+    def __init__(self, ring, output):
+        self.ring, self.urls, self.totals = ring, client_urls(output), Counter()
+        self.token = self.token_of("game")
+
+    def token_of(self, name):
+        return (self.ring / f"{name}.token").read_text().strip()
+
+    def connect(self, urls, token=None, kind=AsyncClient):
+        return kind(urls, token=token or self.token, ca_file=self.ring / "ca.pem", timeout_s=100)
+
+    async def define(self):
+        for url in self.urls:
+            async with self.connect(url, self.token_of("deploy")) as client:
+                await client.define("gems", rule="sum")
+
+    async def add(self, client, member, amount):
+        await client.add("gems", member, amount)
+        self.totals[member] += amount
+
+    @asynccontextmanager
+    async def playing(self):
+        """Two clients per region write throughout, and none may fail. Then checks the totals."""
+        is_over = False
+
+        async def play(urls):
+            async with self.connect(urls) as client:
+                for number in count(1):
+                    await self.add(client, f"player-{number % 20}", number)
+                    if is_over:
+                        break
+                    await asyncio.sleep(0.05)
+            return number
+
+        orders = [self.urls[i:] + self.urls[:i] for i in range(len(self.urls))]
+        async with asyncio.TaskGroup() as group:
+            players = [group.create_task(play(urls)) for urls in orders * 2]
+            yield
+            is_over = True
+        assert min(player.result() for player in players) > 1
+        for url in self.urls:
+            await eventually(partial(self.scores, url), equals=self.totals, poll_s=0.2)
+
+    async def scores(self, url, token=None):
+        """The scores by member, or the error's code."""
+        async with self.connect(url, token) as client:
+            try:
+                return {row.member: row.score for row in await client.top("gems", limit=100)}
+            except TallyringError as error:
+                return getattr(error, "code", repr(error))
+
+    async def until_serves(self, url):
+        """Wait until this region alone accepts a write and ranks it."""
+        async with self.connect(url) as client:
+            await self.add(client, "probe", 1)
+
+            async def score():
+                with suppress(TallyringError):
+                    return (await client.rank("gems", "probe")).score
+
+            await eventually(score, equals=self.totals["probe"], poll_s=0.2)
 
 
-async def build_screen(layout, tokens):
+def client_urls(output):
+    return re.findall(r"https://127\.0\.0\.1:\d+", re.search("Game servers.*", output)[0])
+
+
+def with_role(machine, role):
+    ports = {"agent": machine.port, "reader": machine.port + READERS_PORT_OFFSET}
+
+    def matches(process):
+        with suppress(psutil.Error):
+            if role == "uploader":
+                return "piece_upload" in " ".join(process.cmdline())
+            if role == "valkey":
+                return process.name().endswith("-server")
+            sockets = process.net_connections()
+            return any(it.status == "LISTEN" and it.laddr.port == ports[role] for it in sockets)
+
+    processes = machine.processes()
+    return processes[:1] if role == "supervisor" else [*filter(matches, processes)]
+
+
+async def lose_process(game, machine, url, role, *, is_main):
+    await eventually(lambda: with_role(machine, role), poll_s=0.2)
+    main, before = machine.process, with_role(machine, role)
+    victim = before[-1]
+    assert (victim.pid == main.pid) == is_main
+    lost = machine.processes() if is_main else [victim]
+    victim.kill()
+    await eventually(lambda: all(map(has_exited, lost)))
+    await eventually(lambda: set(with_role(machine, role)) - set(before), poll_s=0.2)
+    await game.until_serves(url)
+    assert main.returncode == (-signal.SIGKILL if is_main else None)
+
+
+async def build_screen(game):
     """Run the screen guide as a game server, which leaves only `create` to the deployment."""
-    url, lines = f"https://127.0.0.1:{layout.ports['eu', None]}", []
-    connect = partial(Client, url, ca_file=layout.ring / "ca.pem", timeout_s=60, after_s=30)
-    define = re.sub(r"(?m)^game = Client.*", "", DEFINE)
+    lines, define = [], re.sub(r"(?m)^game = Client.*", "", DEFINE)
     names = {"print": lambda *words: lines.append(words)}
 
     async def run(token_name, script):
-        with connect(token=tokens[token_name]) as names["game"]:
+        token, kind = game.token_of(token_name), partial(Client, after_s=30)
+        with game.connect(game.urls[0], token, kind) as names["game"]:
             await asyncio.to_thread(exec, script, names)
 
     for token_name, script in (("game", define), ("deploy", WRITE)):
@@ -132,118 +188,86 @@ async def build_screen(layout, tokens):
     assert lines[1] == ("  1. Ann Lee: 30 (winner)",)
 
 
-async def renew_certificates(layout, nginx):
-    renew, install, show = scripts("docs/operations/tls.md", "Renew certificates")
-    (copy, reload), port = install.splitlines(), layout.ports["eu", None]
-    old = await served_certificate(port)
-    assert reload in await Cli().says(*shlex.split(layout.local(renew))[1:])
-    new = (layout.ring / "eu.pem").read_text()
-    await Terminal(layout.ring, "").run(layout.local(copy))
-    for shown in ("7401", "7501"):
-        served = partial(served_certificate, layout.ports["eu", shown])
-        await eventually(served, equals=new, poll_s=0.2)
-    assert await served_certificate(port) == old != new
-    await layout.terminal.run(reload.replace("nginx", shlex.join(map(str, nginx.args))))
-    await eventually(partial(served_certificate, port), equals=new, poll_s=0.2)
-    assert "eu.example.com:443" in show
-    await layout.terminal.run(show.replace("eu.example.com:443", f"127.0.0.1:{port}"))
+async def replace_token(operator, game, install):
+    old, game.token = game.token, (await operator.run(NEW_TOKEN)).split()[-1]
+    await operator.run(install)
+    for url in game.urls:
+        await eventually(partial(game.scores, url), equals=game.totals, poll_s=0.2)
+        assert await game.scores(url, old) == game.totals
+    async with game.playing():
+        assert "restart" not in await operator.run(REVOKE + install)
+        for url in game.urls:
+            await eventually(partial(game.scores, url, old), equals="unauthorized", poll_s=0.2)
 
 
-async def move_to_another_redis(layout, redis):
-    (recipe,) = scripts("docs/operations/redis.md", "Move to another Redis")
-    edit, ready, *steps = layout.local(
-        re.sub(r'rediss://[^"]+', as_agent(redis.url), recipe)
-    ).splitlines()
-    agent, reader = layout.ports["eu", "7401"], layout.ports["eu", "7501"]
-    score = partial(layout.field, reader, ANN, "score")
+async def renew_certificates(operator):
+    ports = {machine.port: name for name, machine in operator.machines.items()}
+    ports[operator.machines["ap"].port + READERS_PORT_OFFSET] = "ap"
 
-    async def stale_shards():
-        metrics = await layout.get(reader, "/metrics")
-        return {*map(float, re.findall(r"(?m)^tallyring_reader_stale_shards\S* (.*)", metrics))}
+    def served():
+        return [ssl.get_server_certificate(("127.0.0.1", port)) for port in ports]
 
-    await layout.terminal.run(edit)
-    for step in steps:
-        unit = step.removeprefix("systemctl restart ")
-        if unit == "tallyring-reader":
-            url = f"https://127.0.0.1:{agent}/v1/boards/points/entries"
-            async with layout.session.post(url, json={"member": "ann", "add": 5}) as response:
-                assert response.status == 200
-            await eventually(stale_shards, equals={1}, poll_s=0.2)
-            assert await score() == 30
-        if unit in layout.commands:
-            await layout.stop(unit)
-            await layout.start(unit)
-        else:
-            await layout.terminal.run(f"{ready}\n{step}")
-    await eventually(score, equals=35, poll_s=0.2)
-    await eventually(stale_shards, equals={0}, poll_s=0.2)
-    assert await redis.ask("ZCARD", "lb:{s0}:points:all") == 1
+    old = await asyncio.to_thread(served)
+    await operator.run(RENEW.replace("eu us", "eu us ap") + INSTALL + installation("ap"))
+    new = [(operator.ring / f"{name}.pem").read_text() for name in ports.values()]
+    assert not set(old) & set(new)
+    await eventually(partial(asyncio.to_thread, served), equals=new, poll_s=0.2)
 
 
-async def start_proxy(stack, layout, program, routing, region):
-    folder = layout.folder / region
-    (folder / "nginx.conf").write_text(DEBIAN_LIMITS)
-    install, reload = re.sub(r"/etc/nginx(/conf\.d)?", str(folder), routing).strip().rsplit("\n", 1)
-    assert reload == "nginx -s reload"
-    install = install.replace("tallyring/eu", f"tallyring/{region}")
-    await layout.terminal.run(layout.local(install, region))
-    site, limits = (folder / "tallyring.conf").read_text(), (folder / "nginx.conf").read_text()
-    streams, connections, files = (
-        int(re.search(rf"(?m)^\s*{name} (\d+);", limits + site)[1])
-        for name in (r"limit_conn \w+", "worker_connections", "worker_rlimit_nofile")
-    )
-    assert 4 * streams <= connections < files
-    shown = {"port": None, "agent_port": "7401", "reader_port": "7501"}
-    ports = {name: layout.ports[region, port] for name, port in shown.items()}
-    proxy = reverse_proxy(program, None, site=site, limits=limits, reloads=True, **ports)
-    return stack.enter_context(proxy)
+@pytest.mark.timeout(600)
+async def test_the_guides_ring_keeps_exact_totals_through_faults(bucket, operator):
+    eu, us, ap = operator.machines.values()
+    operator.replacements = {
+        "s3://bucket/prefix": bucket,
+        "=KEY_ID": f"={KEY_ID}",
+        "=SECRET": f"={SECRET} AWS_ENDPOINT_URL={os.environ['AWS_ENDPOINT_URL']}",
+        "ring add": "ring add --readers 2",
+    }
+    game = Game(operator.ring, await operator.run(PREPARE + INSTALL))
+    eu.boot()
+    us.boot()
+    await operator.until_succeeds(CREDENTIALS + CHECK, "Healthy: 2")
+    await build_screen(game)
+    await game.define()
+    await replace_token(operator, game, INSTALL)
+
+    async with game.playing():
+        game.urls += client_urls(await operator.run(ADD + INSTALL))
+        assert game.urls[2] == f"https://127.0.0.1:{ap.port + READERS_PORT_OFFSET}"
+        ap.boot()
+        await operator.until_succeeds(CREDENTIALS + CHECK_ADDED, "Healthy: 3", "ap, eu, us")
+        assert await game.scores(game.urls[2], game.token_of("game")) == "unauthorized"
+        await renew_certificates(operator)
+
+    for machine, url, roles in (
+        (eu, game.urls[0], ("uploader", "valkey", "agent")),
+        (ap, game.urls[2], ("uploader", "valkey", "reader", "agent", "supervisor")),
+    ):
+        async with game.playing():
+            for role in roles:
+                await lose_process(game, machine, url, role, is_main=role == roles[-1])
+
+    async with game.playing():  # every machine reboots, two of them without a clean stop
+        await us.shut_down()
+        assert [await eu.power_off(), await ap.power_off()] == [-signal.SIGKILL] * 2
+        for machine in (eu, us, ap):
+            machine.boot()
+        for url in game.urls:
+            await game.until_serves(url)
+    await operator.until_succeeds(CREDENTIALS + CHECK + CHECK_ADDED, "Healthy: 3")
 
 
-@pytest.mark.parametrize("proxy", [*NGINX_BUILDS, None])
-async def test_go_to_production(proxy, tmp_path):
-    blocks = (fence.body for fence in fences(page("docs/operations/production.md")))
-    credentials, config, services, routing, check, scrape = blocks
-    layout, proxies = Layout(tmp_path, proxy, services), {}
-    ring, ports, field = layout.ring, layout.ports, layout.field
-    (tmp_path / "bucket").mkdir()
-
-    tokens = await create_credentials(layout, credentials)
-    async with AsyncExitStack() as stack:
-        for region in REGIONS:
-            redis = await start_server(stack, tmp_path / f"redis-{region}", "--save", "")
-            (folder := tmp_path / region).mkdir()
-            for name in ("ring.secret", "tokens.toml", "ca.pem", f"{region}.pem", f"{region}.key"):
-                shutil.copy(ring / name, folder)
-            own = re.sub(r'(= "(?:https://)?)eu\b', rf"\g<1>{region}", config)
-            own = re.sub(r'rediss://[^"]+', as_agent(redis.url), own)
-            (folder / "agent.toml").write_text(layout.local(own, region))
-            for unit in layout.commands:
-                await layout.start(unit, region)
-                stack.push_async_callback(layout.stop, unit, region)
-            if proxy:
-                proxies[region] = await start_proxy(stack, layout, proxy, routing, region)
-
-        token = (ring / "operator.token").read_text().strip()
-        session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=ring / "ca.pem")),
-            headers={"Authorization": f"Bearer {token}"},
-        )
-        layout.session = await stack.enter_async_context(session)
-
-        for port in ports.values():
-            await eventually(partial(field, port, "/readyz?for=ranks", "ready"), poll_s=0.2)
-        for region in REGIONS:
-            status = partial(field, ports[region, "7401"], "/v1/ring")
-            await eventually(partial(status, "backup", "taken_at"), poll_s=0.2)
-            await eventually(partial(status, "problems"), equals=[], poll_s=0.2)
-        await layout.terminal.run(layout.local(check + scrape))
-        await eventually(partial(field, ports["us", None], ANN, "score"), equals=30, poll_s=0.2)
-        assert counts_as_agent(await layout.get(ports["eu", "7401"], "/metrics"))
-        assert not counts_as_agent(await layout.get(ports["eu", "7501"], "/metrics"))
-        await build_screen(layout, tokens)
-
-        if proxy:
-            await renew_certificates(layout, proxies["eu"])
-        else:
-            redis = await start_server(stack, tmp_path / "redis-new", "--save", "")
-            await move_to_another_redis(layout, redis)
+@pytest.mark.timeout(300)
+async def test_one_region_with_shards_and_readers_restores_itself_from_a_folder(operator):
+    eu = operator.machines["eu"]
+    prepare = f"tallyring ring init eu=eu.example.com --backup {BACKUPS} --shards 2 --readers 1\n"
+    game = Game(operator.ring, await operator.run(prepare + installation("eu")))
+    operator.replacements = {"s3://bucket/prefix": eu.unit("ReadWritePaths"), "//us.": "//eu."}
+    eu.boot()
+    await operator.until_succeeds(CHECK, "Healthy")
+    await game.define()
+    await replace_token(operator, game, installation("eu"))
+    await eu.shut_down()
+    shutil.rmtree(eu.root / "var/lib/tallyring/data")
+    eu.boot()
+    await eventually(partial(game.scores, game.urls[0]), equals=game.totals, poll_s=0.2)

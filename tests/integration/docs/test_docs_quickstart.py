@@ -75,8 +75,8 @@ def test_quick_start_and_tls(tmp_path):
             reader.repeat(read_top, top)  # as the page says
             reader.run(token)
 
-    runbook = sections(page("docs/operations/runbook.md"), 2)
-    query = reader.blocks(runbook["Inspect the database"])[1]
+    storage = sections(page("docs/internals/storage.md"), 2)
+    query = reader.blocks(storage["Inspect the database"])[1]
     assert re.search(r"\bpoints +all +ann +\+ +3 ", reader.run(query))
 
     tls = sections(page("docs/operations/tls.md"), 2)["Enable TLS"]
