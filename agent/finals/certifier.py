@@ -642,8 +642,11 @@ class Certifier:
                 await self._host.keep_out(action.window, action.final)
                 window.bans_checked, is_done = action.basis, True
             else:
+                if window.inherited is None:
+                    window.inherited = frozenset(self._host.lists_of(action.window.space))
                 window.copied = {}  # and delete the copies of former digests
-                await self._host.keep_only(action.window.space, action.final.hashes)
+                kept = action.final.hashes | window.inherited
+                await self._host.keep_only(action.window.space, kept)
                 if (copied := await self._host.make_list(action)) is not None:
                     window.copied = {action.digest: copied}
                 is_done = copied is not None

@@ -96,6 +96,8 @@ class PendingWindow:
 
     sum: None until the window is settled.
     copied: digest -> the copy that was made of it.
+    inherited: the hashes of the lists that preceded this process's first copy. They stay until the
+        window is certified here, because a rolled-back database may lack their certificate.
     bans: the bans that this agent's published digest covers.
     bans_checked: the `basis` of the last KeepOut that was carried out.
     state: its certification state at the last step, as the API names it.
@@ -110,6 +112,7 @@ class PendingWindow:
 
     sum: DigestSum | None = None
     copied: dict[bytes, Copied] = field(default_factory=dict)
+    inherited: frozenset[bytes] | None = None
     bans: Bans | None = None
     bans_checked: tuple[bytes, int] | None = None
     state: str = "closed"

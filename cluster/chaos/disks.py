@@ -45,13 +45,23 @@ Put = Callable[[LocalAgent, Path], None]
 
 def cells_of(agent: LocalAgent) -> Cells:
     """Every cell on an agent's disk, of all shards; empty without a database."""
-    return copied_cells(agent, agent.data_dir)
+    return cells_in(agent.databases, lists_folder(agent.databases[0]))
 
 
 def copied_cells(agent: LocalAgent, copy: Path) -> Cells:
-    """Every cell in a copy that `copy_disk` made."""
+    """Every cell in a copy that `copy_disk` made.
+
+    A copy shares the agent's lists. Only those that its marks name count: a disk image would lack
+    the others, and an agent may delete them.
+    """
     databases = [folder / DATABASE for folder in _shard_folders(agent, copy)]
-    return cells_in(databases, lists_folder(agent.databases[0]))  # a copy shares the lists
+    cells = cells_in(databases, lists_folder(agent.databases[0]))
+    marks = b"".join(
+        value[2]
+        for (_, space, _, slot), value in cells.items()
+        if space == MARKS_SPACE and slot[0] in (Kind.FROZEN, *CERTIFICATES)
+    )
+    return {key: value for key, value in cells.items() if key[1] or key[3][1:] in marks}
 
 
 def cells_in(databases: Iterable[Path], lists: Path) -> Cells:

@@ -1,10 +1,19 @@
 """The chaos judge of leagues accepts a correct season and names each kind of mistake."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from agent.boards.finals.protocol import Certificate, versioned_key
+from agent.boards.finals.protocol import (
+    Certificate,
+    FrozenCopy,
+    frozen_body,
+    said_key,
+    versioned_key,
+)
 from agent.crdt.slot import Kind
 from agent.crdt.space import Space, encode_space
+from cluster.chaos import disks
 from cluster.chaos.disks import FINAL_ROWS, boards_losing_lists
 from cluster.chaos.leagues import BOARD, Season, Served
 from cluster.expected_leagues import Seated
@@ -45,3 +54,20 @@ def test_only_the_last_copy_of_a_certified_list_counts_as_lost():
     assert boards_losing_lists(copy, [certificate, {}]) == {BOARD}
     assert boards_losing_lists(copy | certificate, [{}, copy]) == set()
     assert boards_losing_lists(copy, [{}]) == set()
+
+
+@pytest.mark.parametrize("kind", [Kind.CERTIFICATE, Kind.SHARDED_CERTIFICATE])
+def test_a_copied_disk_has_only_the_lists_that_its_marks_name(kind, tmp_path, monkeypatch):
+    space = encode_space(Space(BOARD, 0, bytes(8), "season:round:1"))
+    hashes = certified, frozen, later = b"c" * 32, b"f" * 32, b"l" * 32
+    marks = {
+        versioned_key(kind, space, 0, "eu"): Certificate(0, certified, 2, ("eu",)).packed(),
+        said_key(Kind.FROZEN, space, "eu"): frozen_body(bytes(32), FrozenCopy(frozen)),
+    }
+    cells = {(0, *key): (1, 0, body) for key, body in marks.items()}
+    cells |= {(0, b"", b"", FINAL_ROWS + each): (0, 0, b"") for each in hashes}
+    monkeypatch.setattr(disks, "cells_in", lambda *_: cells)
+    agent = SimpleNamespace(data_dir=tmp_path, databases=[tmp_path / "tallyring.db"])
+    assert disks.cells_of(agent) == cells
+    kept = disks.copied_cells(agent, tmp_path / "copy")
+    assert cells.keys() - kept.keys() == {(0, b"", b"", FINAL_ROWS + later)}
