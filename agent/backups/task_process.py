@@ -22,7 +22,13 @@ from typing import Any, TypeVar
 import msgspec
 
 from agent.backups.bucket import Bucket
-from agent.child_process import import_environment
+from agent.child_process import (
+    CODE_CHANGED,
+    child_command,
+    exit_reason,
+    has_older_parent,
+    import_environment,
+)
 from agent.errors import ConfigError, StoreError
 from agent.store.lock import make_folder
 
@@ -42,7 +48,7 @@ class TaskProcess:
         """Run a task. Raises StoreError or OSError."""
         if self._process is None or self._process.returncode is not None:
             await self.aclose()
-            command, environment = (sys.executable, "-m", self._module), import_environment()
+            command, environment = child_command(self._module), import_environment()
             self._process = await asyncio.create_subprocess_exec(
                 *command, stdin=PIPE, stdout=PIPE, env=os.environ | environment
             )
@@ -50,7 +56,8 @@ class TaskProcess:
         assert process.stdin is not None
         assert process.stdout is not None
         try:
-            process.stdin.write(msgspec.json.encode(task) + b"\n")
+            if not process.stdin.is_closing():  # uvloop would raise RuntimeError
+                process.stdin.write(msgspec.json.encode(task) + b"\n")
             async for line in process.stdout:
                 report = msgspec.json.decode(line, type=report_type | str | None)
                 if is_done := report is None:
@@ -59,7 +66,7 @@ class TaskProcess:
                     raise StoreError(report)
                 on_report(report)
             code = await process.wait()
-            raise StoreError(f"the process {self._module} exited with code {code}")
+            raise StoreError(await asyncio.to_thread(exit_reason, self._module, code))
         finally:
             if not is_done:
                 await self.aclose()
@@ -90,6 +97,10 @@ def serve_task(
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     lines = SimpleQueue[bytes]()
     Thread(target=_read_until_agent_exits, args=(lines,), daemon=True).start()
+    if has_older_parent():
+        lines.get()  # its write must not find the pipe closed
+        _report(CODE_CHANGED)
+        return 1
     while True:
         try:
             run(msgspec.json.decode(lines.get(), type=task_type), _report)

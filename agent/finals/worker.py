@@ -21,7 +21,13 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import IO, Any, NamedTuple, TypeAlias, TypeVar
 
-from agent.child_process import import_environment
+from agent.child_process import (
+    CODE_CHANGED,
+    child_command,
+    exit_reason,
+    has_older_parent,
+    import_environment,
+)
 from agent.errors import StoreError
 from agent.finals.worker_priority import WorkerPriority
 from agent.job import Job
@@ -63,7 +69,7 @@ def run_work(
         return function(work)
     try:
         process = subprocess.Popen(  # noqa: S603 -- this module
-            [sys.executable, "-m", __name__],
+            child_command(__name__),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=os.environ | import_environment(),
@@ -76,7 +82,7 @@ def run_work(
             return result
         finally:
             process.kill()
-    raise StoreError(f"the process {__name__} exited with code {process.wait()}")
+    raise StoreError(exit_reason(__name__, process.wait()))
 
 
 def _converse(process: subprocess.Popen[bytes], message: object, work: Work) -> Any:
@@ -131,4 +137,6 @@ def _serve() -> None:
 
 
 if __name__ == "__main__":
+    if has_older_parent():
+        sys.exit(f"cannot run agent.finals.worker: {CODE_CHANGED}")
     _serve()

@@ -4,9 +4,7 @@ The tables always hold a consistent earlier state: the cells, vector, cursors an
 commit. Only the newest value of each cell is written. An interrupted flush changes nothing, and a
 repeated one skips the commits already stored, so crash recovery is also a flush.
 
-An agent runs this module as a child process, and sends it one line per flush:
-
-    python -m agent.store.flush FILE IDS
+An agent runs this module as a child process, and sends it one line per flush.
 """
 
 from __future__ import annotations
@@ -24,6 +22,7 @@ from pathlib import Path
 from msgspec.structs import astuple
 
 from agent.boards.bans import board_in
+from agent.child_process import CODE_CHANGED, has_older_parent
 from agent.crdt.space import board_prefix
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Boot
@@ -252,4 +251,6 @@ def main(database: Path, ids: str) -> int:
 
 
 if __name__ == "__main__":
+    if has_older_parent():
+        sys.exit(f"cannot run agent.store.flush: {CODE_CHANGED}")
     sys.exit(main(Path(sys.argv[1]), sys.argv[2]))

@@ -5,9 +5,7 @@ within a page. VACUUM writes the used pages to a temporary file, then to the wri
 checkpoint writes them to the database. Each is one transaction, so an interruption loses nothing.
 
 For a large database, an agent runs this module as a low-priority child process. It writes out and
-frees those three copies in slices, because the journal's sync would wait behind a whole one:
-
-    python -m agent.store.rewrite FILE IDS rewrite|truncate
+frees those three copies in slices, because the journal's sync would wait behind a whole one.
 """
 
 from __future__ import annotations
@@ -23,6 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, NoReturn, TypeAlias
 
+from agent.child_process import CODE_CHANGED, exit_reason, has_older_parent
 from agent.store.backup_format import Progress, no_progress
 from agent.store.gradual_files import STEP_BYTES, pace_own_writes, paced_step, shrink_gradually
 from agent.store.lock import file_ids
@@ -80,7 +79,7 @@ def result_of(process: subprocess.Popen[bytes], size_bytes: int) -> bool:
     if "is_empty" in response:
         return bool(response["is_empty"])
     error = sqlite3.OperationalError(
-        response.get("error", f"the rewrite process exited with code {process.returncode}")
+        response.get("error") or exit_reason(__name__, process.returncode)
     )
     error.sqlite_errorcode = response.get("code", 0)
     raise error
@@ -202,4 +201,6 @@ def main(database: Path, ids: str, task: str) -> NoReturn:
 
 
 if __name__ == "__main__":
+    if has_older_parent():
+        _exit(error=CODE_CHANGED)
     main(Path(sys.argv[1]), sys.argv[2], sys.argv[3])

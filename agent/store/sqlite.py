@@ -12,7 +12,6 @@ import json
 import os
 import sqlite3
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -28,7 +27,7 @@ from typing import NamedTuple, NoReturn, TypeVar
 import structlog
 
 from agent.boards.rules.base import ReadSet
-from agent.child_process import import_environment
+from agent.child_process import child_command, exit_reason, import_environment
 from agent.crdt.cell import Key, Row
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE
 from agent.errors import StoreError
@@ -466,11 +465,16 @@ class SqliteStore:
             if idle_s:
                 with idle_priority(self._flusher.pid):
                     poller.poll(idle_s * 1_000)
-            if poller.poll(FLUSH_S * 1_000):
-                if (response := responses.readline()) == SYNC_FAILED:
-                    self._exit_unsynced()
+            if not poller.poll(FLUSH_S * 1_000):
+                self._flusher.kill()
+                return False
+            if (response := responses.readline()) == SYNC_FAILED:
+                self._exit_unsynced()
+            if response:
                 return response == DURABLE and self._flushed_to() >= number
-            self._flusher.kill()
+        self._flusher.kill()  # so that the wait is brief
+        reason = exit_reason("agent.store.flush", self._flusher.wait())
+        log.warning("no_flushing_process", error=reason)
         return False
 
     def _start_child(self, module: str, *arguments: str) -> subprocess.Popen[bytes] | None:
@@ -478,7 +482,7 @@ class SqliteStore:
         try:
             with flush_lock(self.path.parent) as lock:
                 child = subprocess.Popen(  # noqa: S603 -- this program's module
-                    [sys.executable, "-m", module, str(self.path), self._ids, *arguments],
+                    child_command(module, str(self.path), self._ids, *arguments),
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     process_group=0,  # in another session, Linux would ignore its priority

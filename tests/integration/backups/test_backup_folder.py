@@ -19,6 +19,7 @@ from agent.backups.catalog import Lineage, Part, complete_backups, read_manifest
 from agent.backups.download import download_part
 from agent.backups.erasure_list import ErasureTask
 from agent.backups.upload import Task, Upload
+from agent.child_process import child_command
 from agent.errors import StoreError
 from agent.store.backup import SCHEDULED_FOLDER
 from agent.store.backup_format import unpack, verify
@@ -241,7 +242,7 @@ def test_a_manifest_lists_the_writes_made_after_its_task(machine):
 
 def test_erasures_are_uploaded_at_the_agents_priority(machine):
     task = ErasureTask(str(machine.store), "ring", "eu", "eu", str(machine.data / DATABASE))
-    command = [sys.executable, "-m", "agent.backups.upload"]
+    command = child_command("agent.backups.upload")
     with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
         process.stdin.write(msgspec.json.encode(task) + b"\n")
         process.stdin.flush()
@@ -252,7 +253,7 @@ def test_erasures_are_uploaded_at_the_agents_priority(machine):
 def test_an_uploader_exits_silently_if_its_agent_dies_before_a_report(machine):
     task = ErasureTask(str(machine.store), "ring", "eu", "eu", str(machine.data / DATABASE))
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    with subprocess.Popen([sys.executable, "-m", "agent.backups.upload"], **pipes) as process:
+    with subprocess.Popen(child_command("agent.backups.upload"), **pipes) as process:
         process.stdout.close()
         process.stdin.write(msgspec.json.encode(task) + b"\n")
         process.stdin.flush()

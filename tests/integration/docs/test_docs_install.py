@@ -97,9 +97,19 @@ async def get(session, url):
             return await response.text() if response.ok else None
 
 
-async def test_git_url_installs_the_server(tmp_path):
+async def test_git_url_installs_and_upgrades_the_server(tmp_path):
     (script,) = scripts(PAGE, "From a Git URL")
     await install(await commit_all(copy_sources(tmp_path / "src"), script), tmp_path)
+
+    shutil.rmtree(tmp_path / "src/.git")
+    (tmp_path / "src/agent/added.py").touch()  # a commit with the same version number
+    (script,) = scripts("docs/operations/upgrade.md", "Upgrade a machine")
+    stand_ins = """
+export TMPDIR="$PWD" PIP_NO_DEPS=1  # the dependencies are unchanged, and slow to install
+systemctl() { echo "$@" $(ls venv/lib/*/site-packages/agent | grep -c added.py) >> calls; }
+"""
+    await install(stand_ins + await commit_all(tmp_path / "src", script), tmp_path)
+    assert (tmp_path / "calls").read_text() == "stop tallyring 0\nstart tallyring 1\n"
 
 
 async def test_wheel_serves_the_sample_game_console_and_openapi(tallyring, tmp_path):

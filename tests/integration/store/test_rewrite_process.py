@@ -13,6 +13,7 @@ from threading import Event
 
 import pytest
 
+from agent import child_process
 from agent.store import rewrite, sqlite
 from agent.store.gradual_files import STEP_BYTES
 from agent.store.schema import open_flusher, open_reader
@@ -72,6 +73,20 @@ def test_rewrite_removes_deleted_bytes_and_empties_the_log(store):
     assert os.fstat(store._wal).st_size == 0
     assert store._db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
     assert store._db.execute("SELECT count(*) FROM cells").fetchone() == (1,)
+
+
+@pytest.mark.parametrize("parent", ["released", "current"])
+def test_process_of_another_version_rewrites_nothing(store, monkeypatch, parent):
+    with monkeypatch.context() as patch:
+        if parent == "released":
+            patch.setattr(sqlite, "child_command", lambda *words: [sys.executable, "-m", *words])
+        else:
+            patch.setattr(child_process, "_BUILD", "other")
+            patch.setattr(child_process, "_AT_START", {})
+        with pytest.raises(sqlite3.OperationalError, match=child_process.CODE_CHANGED):
+            store.vacuum()
+    assert has_name(store)
+    assert store.vacuum()
 
 
 def test_log_is_emptied_after_a_reader_has_ended(store):
