@@ -267,6 +267,8 @@ async def test_one_region_with_shards_and_readers_restores_itself_from_a_folder(
     await operator.until_succeeds(CHECK, "Healthy")
     await game.define()
     await replace_token(operator, game, installation("eu"))
+    async with game.playing():
+        await lose_process(game, eu, game.urls[0], "uploader", is_main=False)
     await eu.shut_down()
     shutil.rmtree(eu.root / "var/lib/tallyring/data")
     eu.boot()
