@@ -1,4 +1,4 @@
-# Used by compose.yaml. For other deployments, list your agents and readers, and set a token with the `read` scope.
+# Used by compose.yaml. For other deployments, list your agents and any separate readers, and set a token with the `read` scope.
 global: {scrape_interval: 15s}
 rule_files: [alerts.yml]
 scrape_configs:

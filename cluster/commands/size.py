@@ -12,6 +12,7 @@ import click
 from agent.region.diagnosis import duration_of
 from cluster.commands.terminal import CommandError, Table, json_option, plural, say, show_table
 from cluster.helm_values import helm_values
+from cluster.planned_settings import planned_settings
 from cluster.sizing import SHARDS_RESOURCE, Size, Workload, size_of, size_with_estimates
 from cluster.unit_costs import measured_costs
 
@@ -129,17 +130,19 @@ def size(
     if helm:
         click.echo(helm_values(game, costs))
         return
+    settings = planned_settings(game, costs)
     if as_json:
         what, times = found.full_first
         waits = {"at_peak": found.wait_ms(1.0), "at_twice": found.wait_ms(2.0)}
         document = asdict(found) | {"full_first": what, "full_at": times, "wait_ms": waits}
         document["with_estimates"] = estimated and asdict(estimated)
-        click.echo(json.dumps(document))
+        click.echo(json.dumps(document | {"settings": settings}))
         return
     made = Table("", "")
     for row in rows_of(found):
         made.add_row(*row)
     show_table(made)
+    _show_settings(settings, found)
     if estimated:
         say(
             f'Recommended: with api.ranks = "estimated", {plural(estimated.machines, "machine")},'
@@ -147,20 +150,19 @@ def size(
             " suffice. Add --estimates for that plan."
         )
     if game.estimates and found.shards > 1:
-        say('Set api.ranks = "estimated". Ranks within a group remain exact, and cost more.')
+        say("Ranks within a group remain exact, and cost more.")
     if found.rings > 1:
         say(f"Divide the players among {found.rings} rings. No ranking can span two of them.")
     if found.receiver_processes:
         say("Send writes to the receivers; see docs/operations/shards.md.")
     if found.redis_read_replicas:
-        say('Set redis.read = "replica". Each replica needs the memory of its primary.')
+        say("Each Redis replica needs the memory of its primary.")
     if found.shards > 1:
         say("All final standings are stored on the machines that run shard 0.")
     if game.keep_finals_days is None:
         say("Final standings accumulate unless windows set keep_finals; see --keep-finals.")
     if found.reader_processes and not game.details:
-        say("Rank reads must send details=false, so that readers do not call the shards.")
-        say("Alternatively, set redis.details, and plan its memory with --details.")
+        say("Add --details for the memory of redis.details. Without it, read with details=false.")
     say(
         f"At the peak the busiest shard has {found.shard_load:.0%} of the highest load at which the"
         " benchmark game held its latency limits."
@@ -172,6 +174,16 @@ def size(
         "While a region is unreachable, writes continue and need"
         f" {gigabytes(found.outage_disk_bytes_per_day)} more disk per day."
     )
+
+
+def _show_settings(settings: dict[str, int | str], plan: Size) -> None:
+    say("Settings:" if settings else "Settings: the defaults, with the embedded server.")
+    for name, value in settings.items():
+        say(f"  {name} = {json.dumps(value)}")
+    if plan.reader_machines:
+        say("Run 'tallyring reader' on the readers' machines.")
+    elif plan.reader_processes and not plan.receiver_processes:
+        say("agent.readers allows for forwarding the writes, so clients need only that port.")
 
 
 def rows_of(found: Size) -> list[tuple[str, str]]:

@@ -77,11 +77,11 @@ async def test_reader_with_tls_tokens_and_replicas(tmp_path):
 async def test_commands_of_the_manual(tmp_path):
     """The reader of one page serves the public board of the other."""
     port = free_port()
-    start, details = (fence.body for fence in fences(page("docs/operations/readers.md")))
+    supervised, start = (fence.body for fence in fences(page("docs/operations/readers.md")))
     (publish,) = scripts("docs/operations/security.md", "Public boards")
     async with AsyncExitStack() as stack:
         redis = await rank_servers.start_server(stack, tmp_path / "redis", "--save", "")
-        settings = {"ring": {"shards": 1}} | tomllib.loads(details)
+        settings = {"ring": {"shards": 1}, "redis": tomllib.loads(supervised)["redis"]}
         ring = LocalRing(["eu"], settings=settings, redis_urls={"eu": redis.url})
         await stack.enter_async_context(ring)
         session = await stack.enter_async_context(aiohttp.ClientSession())

@@ -4,6 +4,7 @@ import asyncio
 import json
 import socket
 import time
+import tomllib
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -16,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from cluster.local_ring.agent import AgentProcess, free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
+from tests.unit.documents import fences, page
 from tests.waiting import eventually, has_exited
 
 ENTRIES = "/v1/boards/cup/entries"
@@ -43,8 +45,8 @@ class Service:
         self.totals[entry["member"]] += entry["add"]
 
     async def scores(self):
-        page = await self.call("GET", ENTRIES) or {"entries": []}
-        return {row["member"]: row["score"] for row in page["entries"]}
+        top = await self.call("GET", ENTRIES) or {"entries": []}
+        return {row["member"]: row["score"] for row in top["entries"]}
 
     async def status(self):
         async with self.session.get(f"{self.agent.url}/v1/ring") as response:
@@ -89,7 +91,9 @@ async def stopped_service(shards=1):
     ):
         await ring.add("eu", start=False)
         service = Service(ring, session)
-        ring.change("eu", "agent", "readers", 2)
+        manual, _ = fences(page("docs/operations/readers.md"))
+        for section, settings in tomllib.loads(manual.body).items():
+            service.agent.settings[section] |= settings
         ring.change("eu", "agent", "readers_listen", f"127.0.0.1:{service.port}")
         yield service
 
