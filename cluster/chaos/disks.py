@@ -17,6 +17,7 @@ from urllib.parse import quote
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, board_name, decode_space
+from agent.replica.checkpoints import Checkpoint
 from agent.store.flush import replay
 from agent.store.journal import segments
 from agent.store.lists.folder import list_files, lists_folder
@@ -136,6 +137,17 @@ def knows(agent: LocalAgent, boards: Collection[str]) -> bool:
             (BOARDS_SPACE,),
         )
         return set(boards) <= {member.decode() for (member,) in rows}
+
+
+def has_joined(agent: LocalAgent) -> bool:
+    """Whether every shard on an agent's disk has received all of the ring's data once."""
+    for database in agent.databases:
+        with _reading(database) as file:
+            if file is None or not file.execute("SELECT 1 FROM cells").fetchone():
+                return False
+            if dict(file.execute("SELECT log, lsn FROM cursors")).get(Checkpoint.JOINING):
+                return False
+    return True
 
 
 def _shard_folders(agent: LocalAgent, root: Path | None = None) -> list[Path]:

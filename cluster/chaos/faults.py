@@ -26,7 +26,7 @@ EVIDENCE_S = 8.0  # a cut or a full disk lasts until it refused something, at mo
 POLL_S = 0.02
 LOOK_S = 0.2
 SLOW_START_S = 10.0
-DEFINED = BOARDS.keys() - {COUNTERS}
+DEFINED = {*BOARDS, leagues.BOARD} - {COUNTERS}
 
 
 def available() -> list[Fault]:
@@ -221,7 +221,7 @@ class Injector:
     async def _wipe(self, step: Step) -> bool:
         agent = self._ring[step.agent]
         async with self._one_disk:
-            if not await self._others_know(agent):
+            if not await self._others_know(agent, joined=True):
                 return False
             await self._end(step)
             if may_lose := await self._note_loss(agent, {}):
@@ -234,13 +234,20 @@ class Injector:
         names = self._layout.replicas_of(agent.name)
         return [self._ring[name] for name in names if name != agent.name]
 
-    async def _others_know(self, agent: LocalAgent) -> bool:
-        """Wait until another disk has the boards; without them no client could write."""
+    async def _others_know(self, agent: LocalAgent, *, joined: bool = False) -> bool:
+        """Wait until another disk has the boards; without them no client could write.
+
+        Args:
+            joined: that disk must also have finished joining. Two incomplete agents would form a
+                new ring, which lacks old data and refuses to continue the backups.
+        """
         others = self._other_replicas(agent)
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + EVIDENCE_S
         while loop.time() < deadline_s:
             for other in others:
+                if joined and not await asyncio.to_thread(disks.has_joined, other):
+                    continue
                 if await asyncio.to_thread(disks.knows, other, DEFINED):
                     return True
             await asyncio.sleep(LOOK_S)
