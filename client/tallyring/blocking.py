@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from copy import copy
-from functools import wraps
+from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
@@ -32,6 +32,31 @@ Wrapped = TypeVar("Wrapped", bound=_AsyncResource)
 Wrapped_co = TypeVar("Wrapped_co", bound=_AsyncResource, covariant=True)
 
 
+class _Deferred(Coroutine[Any, Any, T]):
+    """A coroutine that is created when it first runs, so Ctrl-C cannot leave it unawaited."""
+
+    def __init__(self, function: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        self._function = function
+        self._coroutine: Coroutine[Any, Any, T] | None = None
+
+    def _created(self) -> Coroutine[Any, Any, T]:
+        if self._coroutine is None:
+            self._coroutine = self._function()
+        return self._coroutine
+
+    def send(self, value: Any) -> Any:
+        return self._created().send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._created().throw(*error)
+
+    def close(self) -> None:
+        self._created().close()
+
+    def __await__(self) -> Generator[Any, Any, T]:
+        return self._created().__await__()
+
+
 def waits(
     method: Callable[Concatenate[Wrapped, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Blocking[Wrapped], P], T]:
@@ -40,7 +65,7 @@ def waits(
     @wraps(method)
     def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> T:
         process.notice_fork()
-        return self._wait(method(self._client, *args, **kwargs))
+        return self._wait(partial(method, self._client, *args, **kwargs))
 
     return call
 
@@ -70,11 +95,11 @@ def iterates(
             await items.aclose()
 
         try:
-            while item := self._wait(take()):
+            while item := self._wait(take):
                 yield from item
         finally:
             if self._background.is_running:
-                self._wait(end())
+                self._wait(end)
 
     return call
 
@@ -98,11 +123,11 @@ class Blocking(Generic[Wrapped_co]):
         process.notice_fork()
         if self._owner is None and self._background.is_running:
             with suppress(CancelledError):  # another thread has closed it
-                self._wait(self._client.close())
+                self._wait(self._client.close)
             self._background.join()
 
     def __enter__(self) -> Self:
-        self._wait(self._client.__aenter__())
+        self._wait(self._client.__aenter__)
         return self
 
     def __exit__(
@@ -113,8 +138,8 @@ class Blocking(Generic[Wrapped_co]):
     ) -> None:
         self.close()
 
-    def _wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        result = self._background.wait(coroutine)
+    def _wait(self, function: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        result = self._background.wait(_Deferred(function))
         process.finish_if_exiting()
         return result
 
