@@ -5,7 +5,9 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 
+import psutil
 import pytest
 
 from tests.compatibility.agent_process import ROOT, Agent, export_release, wait_for
@@ -29,6 +31,14 @@ def install_current(tree):
         file.write("# another commit with the same version number\n")
     (tree / "agent").rename(tree / "old")
     (tree / "new").rename(tree / "agent")
+
+
+def kill_flusher(agent):
+    """One that started before the installation still has its parent's code, and keeps working."""
+    for child in psutil.Process(agent.process.pid).children():
+        with suppress(psutil.NoSuchProcess):
+            if "agent.store.flush" in child.cmdline():
+                child.kill()
 
 
 @pytest.mark.parametrize("release", ["1380ced5", "c8f97a8e", "current"])
@@ -59,6 +69,7 @@ def test_agent_serves_until_its_restart_and_loses_nothing(release, tmp_path):
         agent.set_clock(noon(MONDAY))
         install_current(tree)
         wait_for(lambda: has_logged("backups", RESTART))
+        kill_flusher(agent)
         before = backups()
         agent.api.send("PUT", "/v1/boards/cup", {"rule": "sum", "windows": [{"name": "day"}]})
         agent.write("cup", {"member": "ann", "add": 3, "at": noon(MONDAY)})
