@@ -50,7 +50,7 @@ def rotate(
         now = _read(secret_file)
         after, says = _steps(api, now, step, new_from, to)
         if not dry_run and after != now:
-            _write(secret_file, after)
+            _write(secret_file.resolve(), after)
     except OSError as error:
         raise CommandError(f"--secret-file: {secret_file}: {error.strerror}") from None
     return {

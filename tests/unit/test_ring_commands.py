@@ -47,6 +47,14 @@ def rotate(file: Path, *arguments: str) -> Result:
     return CliRunner().invoke(ring, ["rotate-secret", "--secret-file", str(file), *arguments])
 
 
+def test_rotation_through_a_link_changes_the_shared_file(tmp_path):
+    (shared := tmp_path / "ring.secret").write_bytes(OLD + b"\n")
+    (link := tmp_path / "link").symlink_to(shared)
+    assert rotate(link, "--step", "add").exit_code == 0
+    assert link.is_symlink()
+    assert shared.read_bytes() != OLD + b"\n"
+
+
 def test_a_secret_is_added_and_switched_to(tmp_path: Path) -> None:
     file, new = tmp_path / "ring.secret", tmp_path / "new"
     file.write_bytes(OLD + b"\n")
