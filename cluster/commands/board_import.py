@@ -35,6 +35,7 @@ from cluster.commands.terminal import dry_run_option
     "--replace", is_flag=True, help="Set each member's score, overriding entries and corrections."
 )
 @click.option("--sum-rows", is_flag=True, help="On a sum board, add up the rows of each member.")
+@click.option("--pages", is_flag=True, help="Files are pages of a list: a member's last row wins.")
 @click.option("--round", "rounding", is_flag=True, help="Round scores to the board's decimals.")
 @click.option("--durations", is_flag=True, help="Read clock times such as 1:23.456 as seconds.")
 @click.option("--member-column", help="Column of member IDs. Default: member.")

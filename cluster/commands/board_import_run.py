@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import shlex
 import sqlite3
-from collections.abc import Generator, Sequence
+import sys
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, tzinfo
@@ -65,6 +66,7 @@ class _FileOptions:
     header: str | None
     keys: str | None
     sum_rows: bool
+    pages: bool
 
 
 def run_import(  # noqa: PLR0913 -- one per option
@@ -107,6 +109,14 @@ def run_import(  # noqa: PLR0913 -- one per option
         raise click.UsageError("--sum-rows requires a board with the rule sum, and no --results")
     target = None if options.results else window or "all"
     content_keys = options.results and not options.id_column
+    shown: set[str] = set()
+
+    def warn(warnings: Iterable[str]) -> None:
+        for warning in warnings:
+            if warning not in shown:
+                shown.add(warning)
+                click.echo("\r\x1b[2K" * sys.stderr.isatty(), nl=False, err=True)  # erase the bar
+                say(f"warning: {safe(warning)}", err=True)
 
     def readers() -> Generator[Source, None, None]:
         for location, key in locations:
@@ -124,7 +134,8 @@ def run_import(  # noqa: PLR0913 -- one per option
             closing(Spool(content_keys=content_keys)) as spool,
             progress_bar() as progress,
         ):
-            job = Import(api, board, target, definition, progress, replace, options.sum_rows)
+            flags = replace, options.sum_rows, options.pages
+            job = Import(api, board, target, definition, progress, warn, *flags)
             summary = job.run(sources, spool, dry_run=dry_run)
     except InputError as error:
         raise CommandError(safe(str(error))) from None
@@ -139,8 +150,7 @@ def run_import(  # noqa: PLR0913 -- one per option
             f" such as {job.replaced_example}. If a source of those values is missing here and"
             f" should also count, import all in one command: {_combined_command(summary.window)}"
         )
-    for warning in summary.warnings:
-        say(f"warning: {safe(warning)}", err=True)
+    warn(summary.warnings)
     api.show(asdict(summary), lambda: _report(summary))
 
 
@@ -239,6 +249,8 @@ def _check_usage(in_redis: list[bool], window: str | None, options: _FileOptions
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
     if options.results and window:
         raise click.UsageError("--window cannot be combined with --results: dates select windows")
+    if options.pages and (options.results or options.sum_rows or any(in_redis)):
+        raise click.UsageError("--pages cannot be combined with --results, --sum-rows or Redis")
     if options.id_column and not options.results:
         raise click.UsageError("--id-column requires --results")
     if options.time_of_day and not options.results:

@@ -15,7 +15,7 @@ from cluster.commands.terminal import Table, plural, safe, say
 _IMPORT_OPTIONS = {  # those of `board import` that apply to counters
     *("source", "replace", "sum_rows", "rounding", "member_column", "score_column", "total_row"),
     *("decimal_mark", "date_order", "spaces", "quotes", "apostrophes", "uneven_rows", "json_key"),
-    *("header", "keys", "dry_run", "url", "token", "tls", "as_json"),
+    *("header", "keys", "pages", "dry_run", "url", "token", "tls", "as_json"),
     *("redis_key", "redis_pattern", "skip_invalid", "strip_prefix", "prefix"),
 }
 

@@ -18,7 +18,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from agent import event_loop
 from cluster.commands.demo_report import TIMEOUT_HINT, day, document, summary
-from cluster.commands.terminal import CommandError, lag_text, plural
+from cluster.commands.terminal import CommandError, lag_text, plural, safe, say
 from cluster.demo import replay
 from cluster.demo import run as story
 from cluster.demo.departures import EVERY, Departures
@@ -75,9 +75,12 @@ def _workload(
     if whole_year or rows is not None:
         raise CommandError("--all and --rows cannot be used with --input")
     try:
-        return OwnInput(input_file, boards, **conventions)
+        workload = OwnInput(input_file, boards, **conventions)
     except InputError as error:
         raise CommandError(str(error), "see 'tallyring demo --help' for the file formats") from None
+    for warning in workload.warnings:
+        say(f"warning: {safe(warning)}", err=True)
+    return workload
 
 
 def _plan(workload: Workload) -> str:

@@ -22,7 +22,7 @@ LAG_WARNING_MS = 10_000
 @click.argument("board")
 @click.argument("actors", nargs=-1)
 @dry_run_option
-@click.option("--file", help="CSV or JSON file of actors, or - for standard input.")
+@click.option("--file", help="File of actors (CSV, JSON or one per line), or - for standard input.")
 @click.option("--actor-column", default="actor", show_default=True, help="Column of the actors.")
 @click.option(
     "--spaces", type=click.Choice(["trim", "keep"]), help="How to treat spaces around a CSV name."
@@ -65,10 +65,12 @@ def mention_likes(api: Api, answer: dict[str, Any]) -> None:
 def _read_actors(file: str, actor_column: str, **conventions: Any) -> set[str]:
     from cluster.tables import fields, records, table
 
-    columns = {"actor": fields.Field((actor_column,), option="--actor-column")}
+    column = fields.Field(
+        (actor_column,), option="--actor-column", may_be_bare=actor_column == "actor"
+    )
     try:
         with records.rereadable(Path(file)) as (path, shown):
-            rows = table.Table(path, columns, table.Conventions(**conventions), shown)
+            rows = table.Table(path, {"actor": column}, table.Conventions(**conventions), shown)
             actors = {rows.text(record, "actor") for record in rows.records}
     except records.InputError as error:
         raise CommandError(safe(str(error))) from None

@@ -144,6 +144,7 @@ class OwnInput:
             raise InputError(f"{name}: has {len(regions)} regions; the maximum is {REGIONS_MAX}")
         self.regions: tuple[str, ...] = tuple(regions)
         self.rows_total = len(self._rows)
+        self.warnings = [*table.warnings.values()]
 
     def rows(self) -> Iterator[Row]:
         """All rows, in the file's order."""

@@ -14,7 +14,7 @@ class Field(NamedTuple):
 
     In a CSV file, the spellings in `nulls` are empty cells. In JSON, `""` is a value if
     the field `keeps_empty`. A field that `is_hint` only informs warnings: its column never causes
-    an error, and remains `unread`.
+    an error, and remains `unread`. If the only field `may_be_bare`, a plain list has its values.
     """
 
     headers: tuple[str, ...]
@@ -24,6 +24,7 @@ class Field(NamedTuple):
     keeps_empty: bool = False
     is_number: bool = False
     is_hint: bool = False
+    may_be_bare: bool = False
 
     def matches(self, header: Sequence[str]) -> list[int]:
         """The indexes of the cells that have the field's most preferred name."""

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized
 from cluster.tables.headers import NUMBER, ArrayHeader
 from cluster.tables.json_reader import JsonReader
+from cluster.tables.pages import CURSOR, ORIGIN_FIELDS, Origin, cursor_of, origin_of
 
 ROOT = "."
 _MEMBER = Field(("member",))  # the column that has the keys of a keyed object
@@ -62,7 +63,8 @@ class JsonRows:
 
     Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
     `keys` and `header` are as in `Layout`. `warnings` has one message of each kind.
-    `regions` has the keys of `as_of` if the file is a saved response of Tallyring.
+    `lists` maps each list of which the file has pages to its cursor field, or to "" if one of
+    them is the last page.
     """
 
     def __init__(
@@ -73,12 +75,13 @@ class JsonRows:
         header: list[str] | None,
     ) -> None:
         self.warnings: dict[str, str] = {}
-        self.regions: set[str] = set()
+        self.lists: dict[Origin, str] = {}
         self._fields, self._keys, self._header = [*fields.values()], keys, header
         self._arrays = ArrayHeader(self._fields, header)
         self._required = [field for field in fields.values() if field.required]
         self._member = fields.get("member", _MEMBER)
         self._value = next((f.headers[0] for f in self._required if f is not self._member), "")
+        self._may_be_bare = self._fields[0].may_be_bare
         self._data = fields.get("data", Field(("data",)))
         headers = (normalized(name) for field in fields.values() for name in field.headers)
         self._dotted = [name for name in headers if "." in name and not name.startswith("groups.")]
@@ -96,12 +99,12 @@ class JsonRows:
         if self._opening != "{":
             return
         first = reader.outline()
-        if "max_lag_ms" in first and isinstance(first.get("as_of"), dict):
-            self.regions = {*first["as_of"]}
         self._is_single = not reader.peek()
         self._tables = [*self._tables_in(first, keys_are_members=True)]
         if self._chosen is None and (self._header or not self._fits(first)):
             self._infer(first)
+        if self._key == ROOT and (origin := origin_of(first)).regions:
+            self.lists[origin] = ""
 
     def _infer(self, first: dict[str, Any]) -> None:
         names = [*self._flattened(first)]
@@ -111,6 +114,13 @@ class JsonRows:
         tables = [table for table in self._tables if may_be_keyed or not table.is_keyed]
         grids = [_Table(key, False, 0, True) for key, each in _leaves(first) if _is_grid(each)]
         candidates = grids if self._header else _fitting(tables)
+        if not candidates and self._may_be_bare:
+            for key, each in _leaves(first):
+                if not isinstance(each, list) or dict in map(type, each):
+                    continue
+                self._other_reading = f"if {key!r:.60} is the list, pass {_option(key)}"
+                if key == f"{self._value}s":
+                    candidates = [_Table(key, False, 0, True)]
         if not candidates and (self._is_single or not has_field):
             candidates = _outermost([table for table in tables if table.is_alike]) or grids
         if len(candidates) > 1:
@@ -155,11 +165,14 @@ class JsonRows:
     def read(self, reader: JsonReader) -> _Rows:
         """Yield each row with its line. Selected nested fields have dotted names."""
         while reader.peek():
-            for line, row in self._rows_under(reader, ""):
+            for line, row in self._rows_under(reader, "", {}):
                 yield line, self._flattened(row)
 
-    def _rows_under(self, reader: JsonReader, path: str) -> _Rows:
-        """Search the next value for the rows. `path` is its key, with a dot after each name."""
+    def _rows_under(self, reader: JsonReader, path: str, page: dict[str, Any]) -> _Rows:
+        """Search the next value for the rows. `path` is its key, with a dot after each name.
+
+        `page` collects the origin and cursor fields of the outermost object.
+        """
         opening, line, has_rows = reader.peek(), reader.line, True
         target = "" if self._key == ROOT else f"{self._key}."
         if path == target and (opening in ("[", "{") or not path):
@@ -167,15 +180,20 @@ class JsonRows:
             yield from self._rows_of(reader, is_array=is_array)
         elif opening == "[":
             for _ in reader.elements():
-                yield from self._rows_under(reader, path)
+                yield from self._rows_under(reader, path, page)
         elif opening == "{":
-            has_rows = False
+            has_rows, page = False, page if path else {}
             for name in reader.names():
                 if target.startswith(f"{path}{name}."):
                     has_rows = True
-                    yield from self._rows_under(reader, f"{path}{name}.")
+                    yield from self._rows_under(reader, f"{path}{name}.", page)
+                elif name in ORIGIN_FIELDS:
+                    page[name] = reader.outline()
                 else:
-                    reader.skip()
+                    leaves = _leaves({name: reader.outline()}, path)
+                    page.update(leaf for leaf in leaves if CURSOR.search(leaf[0]))
+            if not path and self.lists.get(origin := origin_of(page)) != "":
+                self.lists[origin] = cursor_of(page)
         else:
             has_rows = reader.value() is None
         if not has_rows:
@@ -189,6 +207,8 @@ class JsonRows:
             for _ in reader.elements():
                 if reader.peek() == "[":
                     yield from self._array_row(reader)
+                elif self._may_be_bare and reader.peek() != "{":
+                    yield reader.line, {self._value: reader.value()}
                 else:
                     yield self._row(reader)
             return

@@ -24,6 +24,7 @@ from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
 from cluster.tables.json_reader import JsonReader
 from cluster.tables.json_rows import JsonRows, LayoutError
+from cluster.tables.pages import Origin
 from cluster.tables.quotes import joins_rows, needlessly_quoted
 from cluster.tables.splits import SplitValues, splits_text
 
@@ -37,7 +38,7 @@ _DELIMITERS = ",;\t|"
 _SPACES = " "  # one or more; the delimiter only if no other fits
 _SEPARATOR = re.compile(f"[{_DELIMITERS}]")
 _JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
-_JSON_ARRAY = re.compile(r'\[\s*([{\]]|\[\s*["\d]|$)')
+_JSON_ARRAY = re.compile(r'\[\s*([{\]"]|\[\s*["\d]|\d+\s*(,|\]\s*$)|$)')
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 _EXPORT_HEADERS = ({"rank", "member", "reached_at"}, {"member", "tier", "source", "since"})
@@ -105,7 +106,7 @@ class Records:
 
     Reading sets `delimiter` (None for JSON), `headers` (each field's name in the file),
     `selected` (the fields that it has), `unread` (the first line of every other column),
-    `is_export` (the header is that of Tallyring's exports), `regions` (see `JsonRows`),
+    `is_export` (the header is that of Tallyring's exports), `lists` (see `JsonRows`),
     `warnings` and `bytes_read`.
     """
 
@@ -118,7 +119,7 @@ class Records:
         self.selected: set[str] = set()
         self.unread: dict[str, int] = {}
         self.is_export = False
-        self.regions: set[str] = set()
+        self.lists: dict[Origin, str] = {}
         self.warnings: dict[str, str] = {}
         self.bytes_read = 0
         self._layout = layout
@@ -197,7 +198,6 @@ class Records:
         for step in rows.locate, rows.require_fields:
             with self._json_reader() as reader:
                 step(reader)
-        self.regions = rows.regions
         names: list[str] = []
         indexes: dict[str, int] = {}
         with self._json_reader() as reader:
@@ -212,10 +212,16 @@ class Records:
                         record.values[name] = ""
                 yield record
         self.warnings |= {kind: f"{self.name}: {cause}" for kind, cause in rows.warnings.items()}
+        self.lists = rows.lists
+        if cursor := max(self.lists.values(), default=""):
+            self.warnings["partial"] = (
+                f"{self.name}: has only part of a list, because {cursor!r:.60} announces another"
+                " page; append the remaining pages to the file, and repeat the command"
+            )
 
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
         """Return the header, and the rows that are neither empty nor repeat it."""
-        if (names := self._given_names()) is None:
+        if (names := self._given_names() or self._bare_names(head)) is None:
             skipped, self.delimiter = self._find_header(head)
             rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
             header = next(rows)
@@ -232,6 +238,22 @@ class Records:
             raise InputError(f"--header has no column {missing[0].headers[0]!r}")
         return names
 
+    def _bare_names(self, head: list[str]) -> list[str] | None:
+        """The column of a file that has one value per line and no header."""
+        field = next(iter(self.fields.values()))
+        if not field.may_be_bare or any(map(_SEPARATOR.search, head)):
+            return None
+        try:
+            skipped, delimiter = self._find_header(head)
+        except InputError:
+            return [field.headers[0]]
+        if delimiter == _SPACES or "".join(head[:skipped]).strip():
+            cause = (
+                f"is read as the header; if every line is a name, pass --header {field.headers[0]}"
+            )
+            self.warnings["header"] = f"{self.name}: line {skipped + 1} {cause}"
+        return None
+
     def _given_header(self, names: list[str], head: list[str]) -> _Row:
         """The header as the file would have it. Sets the delimiter that gives rows its length."""
 
@@ -241,7 +263,9 @@ class Records:
 
         self.delimiter = max("\t;,|", key=fitting_rows)  # `ann;4,5` has a decimal comma
         first = next((index for index, line in enumerate(head) if line.strip()), 0)
-        if _may_be_spaced(head) and len(self._cells(head[first:], self.delimiter)) == 1:
+        if _may_be_spaced(head) and len(self._cells(head[first:], self.delimiter)) == 1 < len(
+            names
+        ):
             self.delimiter = _SPACES
         is_spaced = all(f"{self.delimiter} " in line for line in head if line.strip())
         return 1, [(self.delimiter + " " * is_spaced).join(names)], names

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from agent.boards.definition import Definition
+from agent.entry import Score
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
@@ -19,11 +20,13 @@ from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress
 from cluster.commands.transfer.sending import IN_FLIGHT, pipelined, wait_for_ranks
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row, Spool
+from cluster.tables.pages import Origin
 from cluster.tables.records import InputError
 
 BATCH_ROWS = 1_000
 ERRORS_SHOWN_MAX = 20
 SUM_ROWS = "pass --sum-rows to add up each member's rows"
+PAGES = "if these are pages of one list, pass --pages to count only each member's last row"
 NOTHING_WRITTEN = "nothing was imported"
 PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
 NOTHING_COUNTS = (
@@ -68,6 +71,7 @@ class Summary:
 class Import:
     """An import of current scores into `window`, or of dated results if `window` is None.
 
+    `warn` receives the warnings about the sources before anything is written.
     After `run`, `replaced_example` describes the first score that it overwrote.
     """
 
@@ -76,8 +80,10 @@ class Import:
     window: str | None
     definition: Definition
     progress: Progress
+    warn: Callable[[Iterable[str]], None]
     replace: bool = False
     sum_rows: bool = False
+    pages: bool = False
 
     def __post_init__(self) -> None:
         """Start without errors."""
@@ -89,7 +95,7 @@ class Import:
         self._warnings: list[str] = []
         self._name_by_digest: dict[int, str] = {}
         self._error_count = self._outscored = self._combined = self._rows = 0
-        self.replaced_example = ""
+        self.replaced_example = self._overlap = ""
 
     def run(self, sources: Iterable[Source], spool: Spool, *, dry_run: bool) -> Summary:
         """Import the sources through an empty spool, or raise CommandError.
@@ -106,6 +112,7 @@ class Import:
                 for row in part:
                     if earlier := spool.add(row, may_repeat=False):
                         self._combined += 1
+                        self._overlap = self._overlap or self._overlap_warning(earlier, row)
                         self._combine(spool, earlier, row)
         self._raise_errors(NOTHING_WRITTEN)
         total = len(spool)
@@ -113,9 +120,9 @@ class Import:
         rows = spool.last_of_each_time if in_file_order else spool.__iter__
         if not dry_run and (self.window is None or spool.has_data):
             self._send(rows(), total, dry_run=True)
+        self.warn(warnings := [*self._source_warnings(), *spool.warnings()])
         summary = self._send(rows(), total, dry_run=dry_run)
-        summary.warnings[:0] = dict.fromkeys(self._warnings)
-        summary.warnings += spool.warnings()
+        summary.warnings[:0] = warnings
         if summary.too_late and summary.too_late + summary.erased == summary.rows:
             summary.warnings.append(NOTHING_COUNTS)
         summary.superseded += total - summary.rows  # by a later row with the same time
@@ -125,6 +132,27 @@ class Import:
         summary.skipped = sum(source.skipped for source in self._sources)
         summary.rows = self._rows + summary.skipped
         return summary
+
+    def _source_warnings(self) -> list[str]:
+        """A file's list is not partial if another file has its last page."""
+        files = [source.file for source in self._sources if source.file]
+        ended = {origin for file in files for origin, cursor in file.lists.items() if not cursor}
+        resolved = {file.warnings.get("partial") for file in files if file.lists.keys() <= ended}
+        warnings = dict.fromkeys([*self._warnings, self._overlap])
+        return [warning for warning in warnings if warning and warning not in resolved]
+
+    def _overlap_warning(self, earlier: Row, row: Row) -> str:
+        """Pages of a changing list repeat members, whose rows must not be added up."""
+        first, second = (self._sources[each.source].file for each in (earlier, row))
+        if self.definition.rule != "sum" or self.sum_rows or self.pages or not (first and second):
+            return ""
+        if earlier.score != row.score and first.lists.keys().isdisjoint(second.lists):
+            return ""
+        scores = " + ".join(str(self._format.show(each.score)) for each in (earlier, row))
+        return (
+            f"{first.name} and {second.name} share members whose scores are added up, such as"
+            f" {row.member!r:.60} ({scores}); {PAGES}, or else --sum-rows"
+        )
 
     def _fill(self, source: Source, spool: Spool) -> None:
         index, rows_before, digest = len(self._sources), self._rows, 0
@@ -163,30 +191,41 @@ class Import:
         self.window = self._send([newest], 1, dry_run=True).window
         if self.definition.rule != "sum":
             return
-        if spool.added > total and newest.line and not self.sum_rows:
+        if spool.added > total and newest.line and not (self.sum_rows or self.pages):
             self._warnings.append(f"rows with the same member and score count once; {SUM_ROWS}")
-        if (newest.at_ms is not None or source.regions) and not self.replace:
+        if (newest.at_ms is not None or _origins(source)) and not self.replace:
             self._send(spool, total, dry_run=True, may_be_export=True)
 
     def _check_export(self, batch: list[Row], response: dict[str, Any]) -> None:
-        """An export is recognized by its times, and an undated saved response by its regions."""
-        source, indexes = self._sources[-1], response.get("repeats_live", [])
+        """An export is recognized by its times, and a saved response by its origin and scores."""
+        source, repeats = self._sources[-1], response.get("repeats_live", [])
         remedy = "pass --replace to set the scores to those of the source"
-        if source.regions & response["as_of"].keys() and (totals := response.get("added_to")):
-            for total in totals:
-                row = batch[total["index"]]
-                if row.at_ms is None and self._format.show(row.score) == total["score"]:
-                    indexes.append(total["index"])
+        origins = [each for each in _origins(source) if each.regions & response["as_of"].keys()]
+        is_own = any((each.board, each.window) == (self.board, self.window) for each in origins)
+        if repeats:
+            row = batch[repeats[0]]
+            raise CommandError(
+                f"{self._place(row)}: {row.member!r:.60} already has this score and time in window"
+                f" {self.window!r}, so the source is an export of it and its scores would count"
+                " twice",
+                remedy,
+            )
+        totals = response.get("added_to", ())
+        for total in totals if origins else ():
+            row, live = batch[total["index"]], total["score"]
+            saved = self._format.show(row.score)
+            is_current = row.at_ms is None and saved == live
+            if is_current or (is_own and response["imported"] and _may_include(live, saved)):
+                raise CommandError(
+                    f"{self._place(row)}: the source appears to be saved from window"
+                    f" {self.window!r}, so its scores would count twice: {row.member!r:.60} has"
+                    f" {saved} in it, and {live} now",
+                    f"{remedy}; if it is from another ring, remove its `as_of`",
+                )
+        is_export = source.file and source.file.is_export and not source.is_renamed
+        if totals and (origins or is_export):
             cause = "if it was saved from this window, its scores count twice"
             self._warnings.append(f"{source.name} adds to live scores; {cause}: {remedy}")
-        if indexes:
-            row = batch[indexes[0]]
-            raise CommandError(
-                f"{self._place(row)}: {row.member!r:.60} already has this"
-                f" {'score' if row.at_ms is None else 'score and time'} in window {self.window!r},"
-                " so the source is an export of it and its scores would count twice",
-                remedy + "; if it is from another ring, remove its `as_of`" * (row.at_ms is None),
-            )
 
     def _resolve(self, spool: Spool, earlier: Row, row: Row) -> None:
         """Add up a member's rows, or keep the better on a `best` board; reject other conflicts."""
@@ -200,6 +239,9 @@ class Import:
             cause = f"{conflict} for the same ID {row.key!r:.60}"
         elif self.definition.results is not None:
             cause = f"{conflict}; this board keeps results, so it needs dated rows and --results"
+        elif self.pages:
+            spool.replace(row)
+            return
         elif rule == "best" and is_in_window and row.groups == earlier.groups:
             self._outscored += 1
             self._combine(spool, earlier, row)
@@ -208,7 +250,7 @@ class Import:
             if self.sum_rows:
                 self._combine(spool, earlier, row)
                 return
-            cause = f"{conflict}; keep one row per member, or {SUM_ROWS}"
+            cause = f"{conflict}; keep one row per member, or {SUM_ROWS}; {PAGES}"
         elif is_dated and rule in ("best", "latest"):
             others = " without --window" * (self.window != "all")
             cause = f"{conflict}; keep one row per member, or pass --results{others}"
@@ -218,7 +260,7 @@ class Import:
 
     def _combine(self, spool: Spool, earlier: Row, row: Row) -> None:
         try:
-            spool.replace(self._combiner.combine(earlier, row))
+            spool.replace(row if self.pages else self._combiner.combine(earlier, row))
         except InputError as error:
             other = f"{self._place(earlier)} and " * (earlier.source != row.source)
             self._reject(f"{other}{self._place(row)}: {error}")
@@ -354,6 +396,16 @@ class Import:
             lines.append(f"and {self._error_count - len(self._errors):,} more")
         document = {"detail": detail, "count": self._error_count, "errors": self._errors}
         raise CommandError("\n  ".join(lines), document=document)
+
+
+def _origins(source: Source) -> list[Origin]:
+    lists = source.file.lists if source.file and not source.is_renamed else ()
+    return [origin for origin in lists if origin.regions]
+
+
+def _may_include(live: Score, saved: Score) -> bool:
+    """A total nearer to zero than to `saved` suggests a new ring with the same region names."""
+    return isinstance(live, dict) or isinstance(saved, dict) or abs(live - saved) < abs(live)
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:

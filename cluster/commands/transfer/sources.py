@@ -18,7 +18,7 @@ from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.totals import ColumnSums, is_total_label
 from cluster.commands.transfer.unread_groups import unread_groups
 from cluster.commands.transfer.validation import Validator
-from cluster.tables.records import InputError, Record
+from cluster.tables.records import InputError, Record, Records
 from cluster.tables.table import Table
 
 RESULT_TIMES = ("timestamp", "date")  # headers that are read only with --results
@@ -28,13 +28,14 @@ class Source(Protocol):
     """Rows to import. `name` identifies the source in messages and contains no password.
 
     `warnings` says what was left out, and `skipped` counts the rows without a score, once all rows
-    are read. If the rows are a saved response of Tallyring, `regions` then names its ring's.
+    are read. `file` is None for Redis. `is_renamed` is whether a prefix changes the members.
     """
 
     name: str
     warnings: list[str]
     skipped: int
-    regions: set[str]
+    file: Records | None
+    is_renamed: bool
 
     def is_dated(self, row: Row) -> bool:
         """Whether --results would find a time for a row that was just read."""
@@ -65,7 +66,8 @@ class FileSource:
         self.name = table.records.name
         self.warnings: list[str] = []
         self.skipped = 0
-        self.regions: set[str] = set()
+        self.file: Records | None = table.records
+        self.is_renamed = any(validator.prefixes)
         self._table = table
         self._validator = validator
         self._total_row = total_row
@@ -103,8 +105,6 @@ class FileSource:
             except Refused as error:
                 field, _, cause = describe(error).partition(": ")
                 yield self._table.error(record, field.removeprefix("score."), cause)
-        if not any(self._validator.prefixes):
-            self.regions = self._table.records.regions
         self.warnings += [*self._table.warnings.values(), *self._places.warnings()]
         if self._total_row != "keep" and (total := self._sums.included_total()):
             self.warnings.append(

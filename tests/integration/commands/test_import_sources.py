@@ -204,6 +204,82 @@ async def test_own_output_does_not_count_twice(agent, cli, saved, name, read):
     assert scores(agent, "counters", name) == {"": 500}
 
 
+@pytest.mark.parametrize("change", [1, -1])
+async def test_outdated_list_does_not_count_twice(agent, cli, saved, name, change):
+    await cli.says("counter", name, "--by", 500)
+    listing = await cli.says("counters", "list", "--prefix", name, "--json")
+    await cli.says("counter", name, "--by", change)
+    for source in ([saved(listing)], [saved(f"[{listing}]"), "--json-key=counters"]):
+        assert "--replace" in await cli.fails("counters", "import", *source)
+    assert scores(agent, "counters", name) == {"": 500 + change}
+
+
+async def test_outdated_page_is_rejected_only_by_its_own_window(agent, cli, saved, name):
+    for board in (name, other := f"{name}b"):
+        await cli.says("board", "define", board, "--rule=sum")
+        await cli.says("add", board, "ann", 500)
+    page = saved(json.dumps(Api(agent.url, None, False).get(f"/v1/boards/{name}/scores")))
+    await cli.says("board", "export", name, "--output", export := page.with_suffix(".csv"))
+    for board in (name, other):
+        await cli.says("add", board, "ann", 1)
+    assert "count twice" in await cli.fails("board", "import", name, page)
+    assert "count twice" in await cli.says("board", "import", name, export, "--dry-run")
+    await cli.says("board", "import", other, page)
+    assert (scores(agent, name), scores(agent, other)) == ({"ann": 501}, {"ann": 1_001})
+
+
+async def test_history_from_a_ring_with_the_same_regions_is_added(agent, cli, saved, name):
+    await cli.says("counter", name, "--by", 1)
+    listing = await cli.answers("counters", "list", "--prefix", name)
+    listing["counters"][0]["value"] = 500
+    for _ in range(2):
+        await cli.says("counters", "import", saved(json.dumps(listing)))
+        assert scores(agent, "counters", name) == {"": 501}
+
+
+async def test_partial_list_warns_until_its_last_page_is_given(cli, saved, name):
+    first, last = (
+        saved(json.dumps({"rows": [{"member": member, "name": "A", "score": 5}], "next": cursor}))
+        for member, cursor in ((name, "c2"), (f"{name}b", None))
+    )
+    command = ("counters", "import")
+    assert "'next'" in await cli.says("profile", "import", first)
+    for sources in ([first], [first, saved(json.dumps({f"{name}c": 1}))]):
+        (warning,) = (await cli.answers(*command, *sources))["warnings"]
+        assert "'next'" in warning
+    for sources in ([first, last], [last, first]):
+        assert not (await cli.answers(*command, *sources))["warnings"]
+
+
+@pytest.mark.parametrize(("form", "later"), [("%s", 500), ('{"rows": %s}', 490)])
+async def test_member_on_two_pages_counts_once(agent, cli, saved, name, form, later):
+    texts = [
+        form % json.dumps([{"name": name + key, "value": value} for key, value in rows.items()])
+        for rows in ({"ann": 900, "bob": 500}, {"bob": later, "cy": 7})
+    ]
+    command, files = ("counters", "import"), [*map(saved, texts)]
+    assert not (await cli.answers(*command, *files, "--sum-rows"))["warnings"]
+    (warning,) = (await cli.answers(*command, *files))["warnings"]
+    assert "--pages" in warning
+    assert scores(agent, "counters", name)["bob"] == 500 + later
+    for sources in (files, [saved("".join(texts))]):
+        summary = await cli.answers(*command, *sources, "--pages")
+        assert scores(agent, "counters", name) == {"ann": 900, "bob": later, "cy": 7}
+    assert (summary["duplicates"], summary["warnings"]) == (1, [])
+    assert (await cli.call(*command, *files, "--pages", "--sum-rows")).exit_code == 2
+
+
+async def test_warnings_precede_the_write(agent, cli, saved, name, monkeypatch):
+    stored = []
+    monkeypatch.setattr(
+        "cluster.commands.board_import_run.say",
+        lambda *_, **__: stored.append(scores(agent, "counters", name)),
+    )
+    files = [saved(f"name,value\nbob,500\n{other},7\n") for other in ("ann", "cy")]
+    await cli.says("counters", "import", *files, "--prefix", name)
+    assert stored == [{}]
+
+
 async def test_long_list_does_not_count_twice(agent, cli, saved, name):
     await cli.says("counter", name, "--by", 500)
     listing = await cli.answers("counters", "list", "--prefix", name)

@@ -1,0 +1,99 @@
+"""Saved API pages warn if their list continues, and actors need no column."""
+
+import json
+
+import pytest
+
+from cluster.commands.demo_run import _workload
+from cluster.commands.remove_likes import _read_actors
+from cluster.commands.terminal import CommandError
+
+
+@pytest.fixture
+def actors(tmp_path, capsys):
+    def read(text, column="actor", **options):
+        (file := tmp_path / "in").write_text(text)
+        return _read_actors(str(file), column, **options), capsys.readouterr().err
+
+    return read
+
+
+def page(**fields):
+    return json.dumps({"items": [{"actor": "ann", "next": "a row's field"}], **fields})
+
+
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"next": "c2"}, "next"),
+        ({"nextPageToken": "c2"}, "nextPageToken"),
+        ({"has_more": True}, "has_more"),
+        ({"meta": {"next_page": 2}}, "meta.next_page"),
+        ({"_links": {"next": {"href": "/2"}}}, "_links.next.href"),
+        ({"next": None}, None),
+        ({"next_cursor": ""}, None),
+        ({"next_cursor": "c2", "has_more": False}, None),
+        ({"next_reset": "Monday"}, None),
+    ],
+)
+def test_page_warning_names_the_cursor(actors, fields, cause):
+    names, warning = actors(page(**fields))
+    assert names == {"ann"}
+    assert repr(cause) in warning if cause else not warning
+
+
+def test_only_its_own_last_page_completes_a_list(actors):
+    ours = {"as_of": {"eu": None}, "max_lag_ms": None, "member": "spam"}
+    first, last = page(**ours, next="c2"), page(**ours, next=None)
+    for text in (first + last, last + first, page(nextPageToken="c2") + page()):
+        assert not actors(text)[1]
+    for text in (first + first, f"[{first}]", first + last.replace("spam", "song")):
+        assert "'next'" in actors(text, json_key="items")[1]
+
+
+def test_demo_warns_of_a_partial_list(tmp_path, capsys):
+    row = {"region": "eu", "board": "xp", "member": "ann", "add": 1}
+    (file := tmp_path / "in").write_text(page(items=[row], next="c2"))
+    assert _workload(False, None, file, None).rows_total == 1
+    assert "'next'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("header", [None, "actor"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        '["Ann Lee", "[1] Bo", "7"]',
+        '[\n 7,\n "Ann Lee"]\n["[1] Bo"]',
+        '{"actors": [], "next": "c2"} {"actors": ["Ann Lee", "[1] Bo", "7"], "erased": ["cy"]}',
+        "Ann Lee\n[1] Bo\n7",
+        "[1] Bo\r\n\r\nAnn Lee\r\n7\r\n",
+        "actor\n7\nAnn Lee\n[1] Bo\n",
+    ],
+)
+def test_plain_lists_of_actors(actors, text, header):
+    assert actors(text, header=header) == ({"Ann Lee", "[1] Bo", "7"}, "")
+
+
+@pytest.mark.parametrize("name", ["Actor", "bad actor"])
+def test_name_that_is_read_as_the_header_gets_a_warning(actors, name):
+    text = f"bo\n{name}\nAnn Lee\n"
+    assert "--header actor" in actors(text)[1]
+    assert actors(text, header="actor") == ({"bo", name, "Ann Lee"}, "")
+
+
+@pytest.mark.parametrize(
+    ("text", "column", "cause"),
+    [
+        ("user,likes\nann,5\n", "actor", "--actor-column"),
+        ("bo\nLee, Ann\n", "actor", "--header"),
+        ('"Ann Lee"', "actor", "--quotes"),
+        ('{"rows": [{"user": "ann"}]}', "actor", "--actor-column$"),
+        ("item\nann\n", "user", "no column 'user'"),
+        ('["ann", null]', "actor", "missing value"),
+        ('["ann", 1.5]', "actor", "not text"),
+        ('{"trusted": ["ann"]}', "actor", "--json-key trusted"),
+    ],
+)
+def test_doubtful_lists_are_rejected(actors, text, column, cause):
+    with pytest.raises(CommandError, match=cause):
+        actors(text, column)
