@@ -32,6 +32,7 @@ WINDOWS = [{"name": "all"}, {"name": "day"}, {"name": "week"}]
 DEFINITION = {"rule": "best", "order": "low", "windows": WINDOWS}
 SCORES, BATCH, BANS = 30_000, 1_000, 10
 DEFINED_AT_ONCE = 16
+GUEST_BOARDS = 5
 DAY_MS, WEEK_MS = 86_400_000, 604_800_000
 MONDAY_NOON_MS = 9 * DAY_MS // 2  # the first in Unix time
 IDLE_TURN = 10  # in multiples of `Scale.seconds`
@@ -97,7 +98,19 @@ class Levels:
                     certified += lines.count(b"final_certified")
 
     async def midnight(self, now_ms: int, finals: int) -> dict[str, list[float]]:
-        """Start a day; returns the latencies in seconds, by kind, until there are `finals`."""
+        """Start a day, and probe until there are `finals`."""
+        return await self.probe(
+            asyncio.gather(self.set_clock(now_ms), self.wait_for_finals(finals))
+        )
+
+    async def merge(self, guest: str, user: str) -> float:
+        """Merge two members; returns the seconds that took."""
+        began_s = time.monotonic()
+        await call(f"{self.agents[0].url}/v1/members/{guest}/merge", "POST", {"into": user})
+        return time.monotonic() - began_s
+
+    async def probe(self, work: asyncio.Future[Any]) -> dict[str, list[float]]:
+        """Write and read until `work` is done; returns the latencies in seconds, by kind."""
         latencies_s: dict[str, list[float]] = {WRITE: [], RANK: []}
 
         async def timed(kind: str, request: Awaitable[object]) -> None:
@@ -105,13 +118,12 @@ class Levels:
             await request
             latencies_s[kind].append(time.monotonic() - began_s)
 
-        async with asyncio.timeout(workload.START_S), asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.set_clock(now_ms))
-            certifying = tasks.create_task(self.wait_for_finals(finals))
-            while not certifying.done():
+        async with asyncio.timeout(workload.START_S):
+            while not work.done():
                 await timed(WRITE, self.write(1, len(latencies_s[WRITE])))
                 await timed(RANK, call(f"{self.read_url}/v1/boards/level-0/entries/p0"))
                 await asyncio.sleep(PROBE_PAUSE_S)
+        await work
         return latencies_s
 
 
@@ -181,6 +193,30 @@ async def _measure(levels: Levels, scale: Scale) -> AsyncIterator[Figure]:
         url = f"{levels.agents[0].url}/v1/bans/spammer-{number}"
         await levels.wait_for((await call(url, "PUT", {"reason": "spam"}))["position"])
     yield Figure("CPU of a ban", "ms", (1_000 * (levels.cpu_s() - before_s) / BANS,))
+    async for figure in _merges(levels, idle_s):
+        yield figure
+
+
+async def _merges(levels: Levels, seconds: float) -> AsyncIterator[Figure]:
+    times_s, until_s = list[float](), time.monotonic() + seconds
+    while not times_s or time.monotonic() < until_s:
+        guest, first = f"guest-{len(times_s)}", len(times_s) * GUEST_BOARDS
+        names = (f"level-{(first + n) % levels.count}" for n in range(GUEST_BOARDS))
+        entries = [{"board": name, "member": guest, "score": 1} for name in names]
+        await call(f"{levels.agents[0].url}/v1/entries", "POST", {"entries": entries})
+        times_s.append(await levels.merge(guest, f"user-{first}"))
+        await asyncio.sleep(PROBE_PAUSE_S)
+    aims = {kind: Aim(ms, at_least=False) for kind, ms in P99_LIMITS_MS.items()}
+    times_s.sort()
+    yield Figure("median of a merge", "ms", (percentile_ms(times_s, 0.5),))
+    note = f"{len(times_s)} guests, each on {GUEST_BOARDS} boards"
+    yield Figure("p99 of a merge", "ms", (percentile_ms(times_s, 0.99),), aims[WRITE], note=note)
+    latencies_s = await levels.probe(work := asyncio.create_task(levels.merge("p1", "p2")))
+    yield Figure("merge of a member of every board", "s", (work.result(),))
+    for kind, each in latencies_s.items():
+        name = f"p99 of a {'rank' if kind == RANK else kind} during that merge"
+        ms = percentile_ms(sorted(each), 0.99)
+        yield Figure(name, "ms", (ms,), aims[kind], note=f"{len(each)} requests")
 
 
 async def _play_days(levels: Levels, monday_ms: int, days: int) -> list[Figure]:

@@ -24,6 +24,7 @@ COMMANDS = {
     "Members and groups": {
         "among": ("scores.among", "Rank some members relative to each other."),
         "profile": ("profiles.profile", "Set, show, import and export display names."),
+        "merge": ("merge.merge", "Move a guest's scores to another member."),
         "assign": ("scores.assign", "Set a member's groups without a score."),
         "groups": ("groups.groups", "List a grouping's groups and their sizes."),
         "tier": ("tiers.tier", "Show, set, import and export a league's tiers."),

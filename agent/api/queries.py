@@ -178,6 +178,13 @@ AT = Query(
     "Event time as RFC 3339 or Unix milliseconds. Defaults to the current time.",
     numeric=re.compile("-?[0-9]{1,16}"),
 )
+AFTER_ENTRY = Query(
+    "after",
+    "string",
+    "The `position` of the member's last entry. Waits until it has arrived, or fails with"
+    " `too_stale` after `api.after_wait_s` and changes nothing.",
+    least=1,
+)
 AFTER_CHANGE = Query(
     "after",
     "string",

@@ -17,6 +17,7 @@ from agent.api.queries import (
     ACTOR_CODES,
     AFTER,
     AFTER_CHANGE,
+    AFTER_ENTRY,
     AFTER_OR_CURSOR,
     AT,
     BAN_CODES,
@@ -110,6 +111,7 @@ from agent.service import (
     jumps,
     leagues,
     like_removal,
+    member_merges,
     member_ranks,
     outliers,
     profiles,
@@ -588,6 +590,17 @@ _CORRECTIONS = (
         query=(CORRECTED_WINDOW, PREVIEW),
         codes=(*CORRECTION_CODES, "grow_only"),
         headers=KEY_HEADERS,
+    ),
+    Route(
+        "POST",
+        "/v1/members/{member}/merge",
+        member_merges.merge_member,
+        body="merge",
+        query=(DRY_RUN, AFTER_ENTRY),
+        codes=(
+            *("already_merged", "member_banned", "member_erased", "unknown_board", "too_stale"),
+            *("feature_unsupported", *CLOSED_CODES),
+        ),
     ),
     Route(
         "POST",

@@ -79,6 +79,7 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.ADJUSTMENT: ((0, 1), _TIMES),
     Kind.OVERLAY: ((0, 1), _TIMES),
     Kind.SINCE_CORRECTION: (_HYBRID, _SCORES),  # these include the bounds of BEST
+    Kind.TRANSFER: (_HYBRID, _SCORES),
     Kind.GROUP: (_HYBRID, _COUNTS),
     Kind.SEAT: (_PAST, _COUNTS),
     Kind.DIVISION: (_COUNTS, _COUNTS),

@@ -32,6 +32,7 @@ ADJUSTMENT_SLOT = slot_of_one(Kind.ADJUSTMENT)
 OVERLAY_SLOT = slot_of_one(Kind.OVERLAY)
 ADJUSTMENT_KINDS = frozenset({Kind.ADJUSTMENT, Kind.OVERLAY, Kind.SINCE_CORRECTION})
 OFFSET_MAX = 2**62
+MERGE_KEY = b"\xff"  # the keys of clients are UTF-8
 
 # Permanent markers among a board's definition cells. They precede the first such adjustment in
 # every log, so boards without them skip the extra reads.
@@ -91,6 +92,11 @@ class Adjustment(NamedTuple):
     def is_correction(self) -> bool:
         """Whether it sets or removes a score, as opposed to importing one."""
         return self.action is not Action.IMPORTED
+
+    @property
+    def is_merge(self) -> bool:
+        """Whether it only hides a merged guest, and keeps the effect of what it has replaced."""
+        return self.key == MERGE_KEY
 
     @property
     def target(self) -> int | None:

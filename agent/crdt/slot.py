@@ -38,6 +38,7 @@ class Kind(IntEnum):
     ADJUSTMENT = ord("O")  # one: a correction or an import, which adds to the counters
     OVERLAY = ord("P")  # one: an adjustment of a best or latest register, without a total
     SINCE_CORRECTION = ord("N")  # name: a best or latest entry, by the correction that it follows
+    TRANSFER = ord("m")  # replica, of incarnation 0: a record of a merge; see transfer.py
     GROUP = ord("Q")  # name: a member's group, by grouping
     SEAT = ord("U")  # name: a member's division, by grouping
     DIVISION = ord("Y")  # replica: the division being filled; part = grouping, NUL, tier
@@ -85,6 +86,7 @@ KINDS_OF_REPLICA = frozenset(
         Kind.INCARNATION,
         Kind.DIVISION,
         Kind.SEATING,
+        Kind.TRANSFER,
     }
 )
 KINDS_OF_KEY = frozenset({Kind.RECORD, Kind.COMPENSATION})

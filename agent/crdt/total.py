@@ -266,6 +266,11 @@ def total_of(slots: Iterable[tuple[bytes, Value]]) -> Total | None:
     return with_overlap(total, discount.overlap(cancelling)) if cancelling else total
 
 
+def score_of(slots: Iterable[tuple[bytes, Value]]) -> int:
+    """The score in `total_of`, or 0."""
+    return (total_of(slots) or _NOTHING).score
+
+
 def _of_counters(slots: list[tuple[bytes, Value]]) -> Total:
     if len(slots) == 1:  # the common case, and much faster
         return contribution(slots[0][0][0], slots[0][1])

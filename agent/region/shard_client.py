@@ -478,6 +478,12 @@ class ShardCall(Generic[Request, Answer]):
             raise Unavailable("busy", message, hint="retry shortly") from None
         return _unpack(self._results, answer)  # type: ignore[no-any-return]
 
+    async def run_in(self, services: Any, shard: int, request: Request) -> Answer:
+        """Call a shard on any machine of the region, which may be the current process."""
+        if shard == services.shards.own:
+            return await self._handler(services, request)
+        return await self.ask(services.shards, shard, request)
+
     async def ask_local(self, services: Any, shard: int, request: Request) -> Answer:
         """Call a shard's process on this machine, which may be the current process."""
         if shard == services.shards.own:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from agent.crdt import discount
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, DISCOUNTS_MARKER
 from agent.crdt.cell import Value
-from agent.crdt.total import total_of
+from agent.crdt.total import score_of
 from agent.errors import Malformed, MemberErased
 from agent.replica.corrections import write_marker
 from agent.replica.features import DISCOUNTS, KEY_HISTORY
@@ -87,5 +87,4 @@ def _discounts(counters: dict[int, Value], cells: dict[bytes, Value]) -> dict[by
 
 def _amount(writes: dict[bytes, Value], cells: dict[bytes, Value]) -> int:
     """The amount that these writes would subtract from the score."""
-    before, after = total_of(cells.items()), total_of((cells | writes).items())
-    return (before.score if before else 0) - (after.score if after else 0)
+    return score_of(cells.items()) - score_of((cells | writes).items())

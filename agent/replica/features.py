@@ -33,6 +33,7 @@ LEAGUES = "leagues"  # the grouping options `tiers` and `lock`
 SEATS = "seats"  # a tier's `size`, vacant seats, and revisions that keep the certified rules
 BAND_TOTALS = "band_totals"  # in the rows of a revision
 REVIEW = "review"  # the board option `review`, and certificates that await approval
+MERGES = "merges"  # transfers between members
 BRIDGE = "bridge"  # replication between shard counts
 YESTERDAY = "yesterday"  # the window option `keep_yesterday`
 COUNTER_OPTIONS = "counters"  # a stored definition of the built-in board
@@ -68,6 +69,7 @@ FEATURES = frozenset(
         SEATS,
         BAND_TOTALS,
         REVIEW,
+        MERGES,
         BRIDGE,
         YESTERDAY,
         COUNTER_OPTIONS,

@@ -248,10 +248,7 @@ def of_player(counts: dict[str, int]) -> dict[str, int]:
 
 async def cell_counts(services: Services, member: bytes) -> dict[str, int]:
     """How many cells a member has, by the scopes of their boards, in its shard."""
-    shard = services.shards.of(member.decode())
-    if shard != services.shards.own:
-        return await SHARD_CELLS.ask(services.shards, shard, member)
-    return await count_cells(services, member)
+    return await SHARD_CELLS.run_in(services, services.shards.of(member.decode()), member)
 
 
 @SHARD_CELLS

@@ -24,6 +24,7 @@ from agent.crdt.adjustment import ADJUSTMENT_KINDS
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import decode_space
+from agent.crdt.transfer import ADJUSTED, flags_of
 from agent.entry import Score, rfc3339
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
@@ -39,6 +40,10 @@ PARTS_MAX = 200  # listed; `more` counts the rest
 CELLS_MAX = 20_000  # of the member in one window: read to be explained
 KEYS_AROUND_MS = 3_600_000  # records stand by the time of their entries, in buckets
 READS_MAX = 3  # at file and Redis, until they are of one moment
+_WHY_BY_PART = {
+    "removed": "the member's score was removed",
+    "merged out": "the member was merged into another",
+}
 
 
 class WriterPart(msgspec.Struct):
@@ -47,7 +52,8 @@ class WriterPart(msgspec.Struct):
     `agent` and `region` identify the writer and are null if unknown. `amount` is null for cells
     with no contribution of their own, such as sketch registers and retracted results. The kinds
     `set`, `removed` and `imported` are adjustments; a correction may have a `reason`, and `by`, the
-    name of the token that made it.
+    name of the token that made it. A merge shows as `merged in` or `merged out`, and the merged
+    member's earlier adjustment as `adjusted`.
     """
 
     kind: str
@@ -249,6 +255,7 @@ def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
         rows += snapshot.rows_of_member(space, name, CELLS_MAX)
     if board_window.slides:
         rows = [row for row in rows if row.slot[0] not in ADJUSTMENT_KINDS]
+        rows = [row for row in rows if not flags_of(row.slot) & ADJUSTED]
     parts = rule.parts(rows)
     keys: list[Keyed] = []
     if rule.counts_by_agent:
@@ -312,8 +319,9 @@ def _why(
         return "the window has expired"
     if read.standing is None and not read.parts:
         return "the member has no entry in this window"
-    if read.standing is None and any(part.kind == "removed" for part in read.parts):
-        return "the member's score was removed"
+    for kind, why in _WHY_BY_PART.items() if read.standing is None else ():
+        if any(part.kind == kind for part in read.parts):
+            return why
     if read.standing is None and board_window.board.scoring.unranked:
         return board_window.board.scoring.unranked
     return None if view is None else "the score has not reached Redis yet"

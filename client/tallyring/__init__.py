@@ -93,6 +93,7 @@ from tallyring.finals import (
 from tallyring.ids import Id
 from tallyring.importing import Result
 from tallyring.leagues import MemberTier, TierWritten
+from tallyring.merges import Merged, MovedScore, SkippedScore
 from tallyring.moderation import (
     ActiveBan,
     Ban,
@@ -175,6 +176,8 @@ __all__ = [
     "MemberRanks",
     "MemberScore",
     "MemberTier",
+    "Merged",
+    "MovedScore",
     "NoKeys",
     "NotCertified",
     "NotCounted",
@@ -208,6 +211,7 @@ __all__ = [
     "Score",
     "ScorePart",
     "ScoreRank",
+    "SkippedScore",
     "StoredResult",
     "Tally",
     "TallyringError",

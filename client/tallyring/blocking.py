@@ -173,6 +173,7 @@ class Client(Blocking[AsyncClient]):
     write = waits(AsyncClient.write)
     send_later = waits(AsyncClient.send_later)
 
+    merge_member = waits(AsyncClient.merge_member)
     remove_score = waits(AsyncClient.remove_score)
     set_score = waits(AsyncClient.set_score)
     retract_result = waits(AsyncClient.retract_result)

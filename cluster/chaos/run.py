@@ -28,6 +28,7 @@ from cluster.chaos.judge import SHOWN_MAX, Judgement, judge
 from cluster.chaos.layout import Layout, region_of
 from cluster.chaos.leagues import Season
 from cluster.chaos.ledger import Ledger, Outcome
+from cluster.chaos.merges import MERGED, Merges
 from cluster.chaos.operators import Operator
 from cluster.chaos.plan import Fault, Step, draw
 from cluster.chaos.profiles import Renames
@@ -123,6 +124,7 @@ class Report:
     at_ms: int = field(default_factory=lambda: (time.time_ns() // 10**6 // DAY_MS - 1) * DAY_MS)
     histories: list[History] = field(default_factory=list)
     renames: Renames = field(default_factory=Renames)
+    merges: Merges = field(default_factory=Merges)
     moves: Moves = field(default_factory=Moves)
     season: Season = field(default_factory=Season)
     fixed: FixedBoards = field(default_factory=FixedBoards)
@@ -219,7 +221,8 @@ async def _run(
     async with AsyncExitStack() as parts:
         ring, servers = await _started(layout, folder, store, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
-        await ring.define(spec for spec in (*BOARDS.values(), GROUPED) if spec.name != COUNTERS)
+        specs = (*BOARDS.values(), GROUPED, MERGED)
+        await ring.define(spec for spec in specs if spec.name != COUNTERS)
         await report.fixed.fill([each.first_url for each in ring.agents.values()], layout.shards)
         await report.season.define(next(iter(ring.agents.values())).url, options.seconds)
         readers = {
@@ -253,7 +256,9 @@ async def _run(
             report.problems += await report.renames.judge(report.ledger, sources)
             report.problems += await report.moves.judge(report.ledger, sources)
             report.problems += await report.season.judge(report.ledger, sources)
-            report.problems += await deletions.judge(report.ledger, [e.first_url for e in sources])
+            first_urls = [each.first_url for each in sources]
+            report.problems += await deletions.judge(report.ledger, first_urls)
+            report.problems += await report.merges.judge(report.ledger, first_urls)
             report.problems += await _judge_readers(ring, readers, report)
             if store is not None:
                 watched.phase = "restoring backups"
@@ -340,6 +345,7 @@ async def _strike(
         group.create_task(report.renames.run(report.ledger, urls(0), options.seed, until))
         group.create_task(report.moves.run(report.ledger, urls(1), options.seed, until))
         group.create_task(report.season.run(report.ledger, urls(0), options.seed, until))
+        group.create_task(report.merges.run([*urls(1).values()], options.seed, until))
         group.create_task(deletions.run(urls(0).values(), until))
         group.create_task(contests.play(options.seconds, until))
         try:

@@ -74,7 +74,8 @@ def _keys(answer: dict[str, Any]) -> Table:
 def _correction(part: dict[str, Any]) -> str:
     by = f" by {safe(part['by'])}" if "by" in part else ""
     reason = f": {safe(part['reason'])}" if "reason" in part else ""
-    return f"score {part['kind']} at {part['at']}{by}{reason}"
+    at = f" at {part['at']}" if part["at"] else ""
+    return f"score {part['kind']}{at}{by}{reason}"
 
 
 def _lines(answer: dict[str, Any]) -> list[str]:

@@ -39,6 +39,8 @@ _BY_STATUS = {
     409: (
         "board_conflict",
         "key_conflict",
+        "already_merged",
+        "member_banned",
         "fork",
         "leaving",
         "ring_conflict",

@@ -20,6 +20,9 @@ from agent.crdt.own_counter import (
     total_part,
 )
 from agent.crdt.total import NEVER_MS, REMOVED_FLAG, with_adjustment
+from agent.crdt.transfer import CREDIT, DEBIT
+
+MERGE_PARTS = {DEBIT: "merged out", CREDIT: "merged in"}
 
 
 def standing_set_by(adjustment: Adjustment) -> Standing | None:
@@ -39,6 +42,8 @@ def adjustment_parts(row: Row, *, additive: bool) -> list[Part]:
     at_ms = adjustment.at_ms if adjustment.reached_ms == NEVER_MS else adjustment.reached_ms
     key = adjustment.key.decode(errors="replace")
     reason, by = adjustment.reason or None, adjustment.by or None
+    if adjustment.is_merge:  # it holds the offset of the correction or import that it replaced
+        return [Part("adjusted", row.inc, amount, None, None, reason, by)] if amount else []
     return [Part(kind, row.inc, amount, at_ms, key or None, reason, by)]
 
 

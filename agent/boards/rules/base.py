@@ -28,7 +28,8 @@ from agent.crdt.own_counter import (
     OwnCounter,
 )
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
-from agent.crdt.total import REMOVED_FLAG, ResultTotal, Total, saturated, total_of
+from agent.crdt.total import REMOVED_FLAG, ResultTotal, Total, saturated, score_of, total_of
+from agent.crdt.transfer import ADJUSTED, DEBIT, flags_of
 from agent.entry import SECONDS, Entry, Score, check_in_path, given_time, load_time_ms, time_ms
 from agent.errors import (
     EntryError,
@@ -517,8 +518,15 @@ class ScoringRule:
 
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
         """One member's cells in the buckets of a sliding window, as one window's."""
-        entries = ([cell for cell in bucket if cell[0] != ADJUSTMENT_SLOT] for bucket in buckets)
-        return [cell for bucket in entries for cell in discount.resolved(bucket)]
+        pool = []
+        for bucket in buckets:
+            cells = discount.resolved([cell for cell in bucket if cell[0] != ADJUSTMENT_SLOT])
+            if len(cells) > 1 or (cells and flags_of(cells[0][0])):  # skips most members
+                cells = [cell for cell in cells if not flags_of(cell[0]) & ADJUSTED]
+                if any(flags_of(slot) & DEBIT for slot, _ in cells) and not score_of(cells):
+                    continue  # merged into another member
+            pool += cells
+        return pool
 
     # --- explaining a score ----------------------------------------------------------------
 
@@ -533,19 +541,6 @@ class ScoringRule:
     def amount(self, stored: int) -> int:
         """What an entry added, from the number that its record or its result holds."""
         return stored
-
-
-def strongest(
-    buckets: Iterable[Slots], stronger: Callable[[Value, Value], bool]
-) -> list[tuple[bytes, Value]]:
-    """Of the cells of each slot in several buckets the strongest one."""
-    pool: dict[bytes, Value] = {}
-    for bucket in buckets:
-        for slot, value in bucket:
-            known = pool.get(slot)
-            if known is None or stronger(value, known):
-                pool[slot] = value
-    return list(pool.items())
 
 
 def count_each(

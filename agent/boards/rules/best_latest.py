@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
-from agent.boards.rules.adjusted import adjustment_parts, standing_set_by
+from agent.boards.rules.adjusted import MERGE_PARTS, adjustment_parts, standing_set_by
 from agent.boards.rules.base import (
     NOT_NEGATIVE,
     CountedBoard,
@@ -22,13 +22,13 @@ from agent.boards.rules.base import (
     Standing,
     Writer,
     refuse_fields,
-    strongest,
 )
 from agent.boards.rules.kept_results import KeptResults
 from agent.crdt import body, hybrid_clock, max_register
 from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
+from agent.crdt.transfer import DEBIT, flags_of
 from agent.entry import Entry, given_time, key_bytes, name_bytes
 from agent.errors import Malformed
 from agent.limits import DATA_BYTES_MAX
@@ -130,22 +130,33 @@ class Register(ScoringRule):
         raise NotImplementedError
 
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
-        """The greatest value of the register in the buckets of a sliding window."""
-        cells = strongest(buckets, lambda one, other: one > other)
-        return [cell for cell in cells if cell[0][0] == self.register]
+        """The greatest register in the buckets of a sliding window that no merge has moved."""
+        cells = [
+            (slot, value)
+            for bucket in buckets
+            for slot, value in bucket
+            if slot[0] == self.register
+            if len(bucket) == 1 or not any(flags_of(s) == DEBIT and v >= value for s, v in bucket)
+        ]
+        return [max(cells)] if cells else []
 
     def parts(self, rows: Iterable[Row]) -> list[Part]:
         """The registers and the adjustment; entries that a correction overrode are marked."""
-        cells = [row for row in rows if row.slot[0] in self.kinds]
+        cells, merges = [], []
+        for row in rows:
+            if row.slot[0] in self.kinds:
+                cells.append(row)
+            elif kind := MERGE_PARTS.get(flags_of(row.slot)):
+                merges.append(Part(kind, row.inc, *self.standing_in(row.value)[:2]))
         values = {row.slot: row.value for row in cells}
         known = adjustment_in(values.get(OVERLAY_SLOT))
         if known is None or not known.is_correction:
-            return super().parts(cells)
+            return super().parts(cells) + merges
         standing, parts = self.standing_from(values.get), list[Part]()
         for row in {row.value: row for row in cells}.values():  # an entry may be in two registers
             counts = row.slot == OVERLAY_SLOT or self.standing_in(row.value) == standing
             parts += [p if counts else p._replace(kind="overridden") for p in self.part(row)]
-        return parts
+        return parts + merges
 
     def part(self, row: Row) -> Sequence[Part]:
         """The score in a register, and who wrote it."""

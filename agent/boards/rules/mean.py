@@ -24,6 +24,7 @@ from agent.boards.rules.sum import KeptSum, Sum, SumCounting
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
+from agent.crdt.transfer import DEBIT
 from agent.entry import Entry
 from agent.errors import OutOfRange
 from agent.limits import COUNTER_SLOT_MAX, INT64_MAX, INT64_MIN
@@ -48,7 +49,7 @@ def unpacked(total: int) -> tuple[int, int]:
 def mean_of(total: int, min_entries: int) -> int | None:
     """The mean in thousandths; None while there are fewer entries than `min_entries`."""
     sum_, entries = unpacked(total)
-    if entries < min_entries:
+    if not min_entries <= entries <= 15 * ENTRIES_MAX:  # a merged guest's count can be negative
         return None
     return sum_ * THOUSANDTHS // entries
 
@@ -132,6 +133,20 @@ class Mean(_Average, Sum):
     def count(self, counting: Counting) -> None:
         """Add up one board's entries, and how many they are."""
         MeanCounting(self, counting).run()
+
+    def merge_parts(self, side: int, stored: int) -> list[Part]:
+        """The sum and the number of the entries that have left or arrived."""
+        sign = -1 if side == DEBIT else 1
+        sum_, entries = unpacked(sign * stored)
+        return [
+            *super().merge_parts(side, sign * sum_),
+            Part("entries", None, sign * entries, None),
+        ]
+
+    def check_merge(self, total: int, amount: int, window: str) -> None:
+        """Reject (OutOfRange) too many entries. A mean of both members is always in range."""
+        if unpacked(total + amount)[1] > ENTRIES_MAX:
+            check_room(total + amount, window)
 
     def part(self, row: Row) -> Sequence[Part]:
         """What one incarnation added or took away, and in how many entries."""

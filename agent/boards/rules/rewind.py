@@ -101,7 +101,10 @@ def plan(
     if not (_includes(live, end) and _includes(end, start)):
         return "behind"
 
-    is_after_end = _order(known) != _order(adjustment_in(end.get(slot)))
+    at_end = adjustment_in(end.get(slot))
+    is_after_end = _order(known) != _order(at_end)
+    if known and known.is_merge and slot == ADJUSTMENT_SLOT:  # a repeated merge moves the change
+        is_after_end = known.offset != (at_end.offset if at_end else 0)
     if known and previous and _order(known) != _order(adjustment_in(start.get(slot))):
         if previous.to_ms <= interval.from_ms:
             start = _with_earlier_rewind(rule, start, known, live)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import groupby
 from typing import NoReturn, TypeAlias
 
-from agent.boards.rules.adjusted import adjustment_parts, restore_removed
+from agent.boards.rules.adjusted import MERGE_PARTS, adjustment_parts, restore_removed
 from agent.boards.rules.base import (
     CountedBoard,
     Counting,
@@ -46,7 +46,8 @@ from agent.crdt.own_counter import (
     total_part,
 )
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, prefix_of_key, slot_of_replica
-from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated
+from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated, score_of
+from agent.crdt.transfer import CREDIT, DEBIT, flags_of
 from agent.durations import duration_text
 from agent.entry import (
     Entry,
@@ -86,12 +87,15 @@ class KeptSum(KeptResults):
 
     def check_total(self, number: int, total: Total | None, window: str) -> None:
         """Refuse what would take the sum out of range; back into it is allowed."""
-        least, greatest = self.settings.least, self.settings.greatest
-        score = number if total is None else total.score + number
-        if self.format.columns:
-            self.format.check_increment(score - number, number, window)
-        elif (number > 0 and score > greatest) or (number < 0 and score < least):
-            refuse_range("add", number, score, self.settings, window)
+        _check_increment(self.settings, total.score if total else 0, number, window)
+
+
+def _check_increment(settings: Settings, total: int, amount: int, window: str) -> None:
+    score = total + amount
+    if settings.score_format.columns:
+        settings.score_format.check_increment(total, amount, window)
+    elif (amount > 0 and score > settings.greatest) or (amount < 0 and score < settings.least):
+        refuse_range("add", amount, score, settings, window)
 
 
 class Sum(ScoringRule):
@@ -150,7 +154,12 @@ class Sum(ScoringRule):
 
     def parts(self, rows: Iterable[Row]) -> list[Part]:
         """With columns, one net amount per incarnation: an entry's columns differ in sign."""
-        parts = super().parts(_with_resolved_discounts(rows))
+        sides = defaultdict[int, list[Row]](list)
+        for row in rows:
+            sides[flags_of(row.slot) & (DEBIT | CREDIT)].append(row)
+        parts = super().parts(_with_resolved_discounts(sides.pop(0, [])))
+        for side, transfers in sides.items():
+            parts += self.merge_parts(side, score_of((row.slot, row.value) for row in transfers))
         if not self.format.columns:
             return parts
         net: dict[int | None, Part] = {}
@@ -163,6 +172,14 @@ class Sum(ScoringRule):
             amount = (known.amount or 0) + (part.amount or 0)
             net[part.inc] = Part("added", part.inc, amount, max(known.at_ms or 0, part.at_ms or 0))
         return [*net.values(), *others]
+
+    def merge_parts(self, side: int, stored: int) -> list[Part]:
+        """The net amount of all debits or of all credits."""
+        return [Part(MERGE_PARTS[side], None, stored, None)]
+
+    def check_merge(self, total: int, amount: int, window: str) -> None:
+        """Reject (OutOfRange) an amount from another member that does not fit a total."""
+        _check_increment(self.settings, total, amount, window)
 
     def part(self, row: Row) -> Sequence[Part]:
         """What one incarnation added or took away, or what was taken out of it."""

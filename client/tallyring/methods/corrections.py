@@ -1,4 +1,4 @@
-"""Corrections, retractions and imports of scores."""
+"""Corrections, merges, retractions and imports of scores."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import partial
 
-from tallyring.answers import Corrected, Imported, Retracted, answer
+from tallyring.answers import Corrected, Imported, Retracted, Written, answer
 from tallyring.entry import Score, json_score, unix_ms
 from tallyring.ids import AnyId, Id, to_id
 from tallyring.importing import Result, import_rows
-from tallyring.methods.base import BaseClient, given
-from tallyring.transport import Query, path_of
+from tallyring.merges import Merged
+from tallyring.methods.base import BaseClient, flag, given
+from tallyring.transport import Query, path_of, sought
 
 
 class CorrectionMethods(BaseClient):
@@ -52,6 +53,26 @@ class CorrectionMethods(BaseClient):
         """Set a score in one window, or in all that contain `at`. Requires the admin scope."""
         body = {"score": json_score(score), "reason": reason, **self._correction_id(at, key)}
         return await self._correct("PUT", board, member, body, {"window": window})
+
+    async def merge_member(
+        self,
+        member: Id,
+        *,
+        into: Id,
+        boards: Iterable[str] | None = None,
+        dry_run: bool = False,
+        after: Written | str | None = None,
+    ) -> Merged:
+        """Move a member's scores in open windows to another, such as a guest's to a user.
+
+        Call it again after an exception; a repeat moves only what is new. Without `boards`, it
+        covers all that the token allows. `after` waits for the member's last write.
+        """
+        names = [boards] if isinstance(boards, str) else None if boards is None else [*boards]
+        path = path_of("members", to_id("member", member), "merge")
+        body = {"into": to_id("into", into), **given(boards=names)}
+        query = {"dry_run": flag(dry_run), "after": sought(after)[0]}
+        return answer(Merged, await self._request_with_region("POST", path, body, query))
 
     async def retract_result(self, board: str, member: Id, key: Id) -> Retracted:
         """Permanently retract a result on a `results="keep"` board. Requires the admin scope."""

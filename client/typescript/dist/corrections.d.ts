@@ -1,8 +1,8 @@
-// Made by `make typescript` from c17ffabaeff1179e
+// Made by `make typescript` from 3ad004aa43ee5de3
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
 import { type Imported, type Rows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
-import type { Schemas, Score, Scored } from "./types.js";
+import type { After, Schemas, Score, Scored } from "./types.js";
 /** The result of setting or removing a score. Pass it as `after` like any other write. */
 export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & {
     region: string;
@@ -19,6 +19,10 @@ type CheckedCorrection = {
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & {
     region: string;
 };
+/** The result of a merge. Pass it as `after` like any other write. */
+export type Merged = Schemas["MergeAnswer"] & {
+    region: string;
+};
 export declare class CorrectionMethods extends LeagueMethods {
     private readonly lastCorrection;
     /** Remove a member's score from one window, or by default from all open windows. */
@@ -27,6 +31,15 @@ export declare class CorrectionMethods extends LeagueMethods {
     setScore<S = number>(board: string, member: Id, score: Score, options: CheckedCorrection & {
         reason: string;
     }): Promise<Corrected<S>>;
+    /**
+     * Move a member's scores in open windows to another, such as a guest's to a user. Call it again
+     * after an error; a repeat moves only what is new. `after` waits for the member's last write.
+     */
+    mergeMember(member: Id, options: {
+        into: Id;
+        boards?: readonly string[];
+        dryRun?: boolean;
+    } & After): Promise<Merged>;
     /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
     retractResult<S = number>(board: string, member: Id, key: Id): Promise<Retracted<S>>;
     /**

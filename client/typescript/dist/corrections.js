@@ -1,10 +1,10 @@
-// Made by `make typescript` from c17ffabaeff1179e
-/** Corrections, retractions and imports of scores. They are retried, but never queued. */
+// Made by `make typescript` from 3ad004aa43ee5de3
+/** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { toId } from "./ids.js";
 import { importRows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
-import { path } from "./transport.js";
+import { path, sought } from "./transport.js";
 export class CorrectionMethods extends LeagueMethods {
     lastCorrection = { us: 0 };
     /** Remove a member's score from one window, or by default from all open windows. */
@@ -17,6 +17,15 @@ export class CorrectionMethods extends LeagueMethods {
         const { window, ...fields } = this.identified(options);
         const where = path("boards", board, "entries", toId("member", member));
         return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
+    }
+    /**
+     * Move a member's scores in open windows to another, such as a guest's to a user. Call it again
+     * after an error; a repeat moves only what is new. `after` waits for the member's last write.
+     */
+    async mergeMember(member, options) {
+        const body = { into: toId("into", options.into), boards: options.boards };
+        const query = { dry_run: options.dryRun, after: sought(options.after).position };
+        return this.requestWithRegion("POST", path("members", toId("member", member), "merge"), { body, query });
     }
     /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */
     async retractResult(board, member, key) {

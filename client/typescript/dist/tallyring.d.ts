@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3c30bd716f5b6713
+// Made by `make typescript` from bb77e9a4fe2d250a
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -10,7 +10,7 @@ import { BoardMethods } from "./boards.js";
 export type { Settings } from "./base.js";
 export type { Board, BoardChanges, Definition, WindowState } from "./boards.js";
 export type { FinalResult, Store } from "./consumer.js";
-export type { Corrected, Correction, Retracted } from "./corrections.js";
+export type { Corrected, Correction, Merged, Retracted } from "./corrections.js";
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counters.js";
 export type { PeriodScore, Periods } from "./counters.js";
 export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3c30bd716f5b6713
+// Made by `make typescript` from bb77e9a4fe2d250a
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

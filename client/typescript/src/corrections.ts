@@ -1,10 +1,10 @@
-/** Corrections, retractions and imports of scores. They are retried, but never queued. */
+/** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { type Id, type WithAnyIds, type WithIds, toId } from "./ids.js";
 import { type Imported, type Rows, importRows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
-import { path } from "./transport.js";
-import type { Schemas, Score, Scored } from "./types.js";
+import { path, sought } from "./transport.js";
+import type { After, Schemas, Score, Scored } from "./types.js";
 
 /** The result of setting or removing a score. Pass it as `after` like any other write. */
 export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { region: string };
@@ -13,6 +13,8 @@ export type Correction = WithAnyIds<CheckedCorrection>;
 type CheckedCorrection = { window?: string; reason?: string; at?: number | string; key?: Id };
 /** The result of retracting a result. Pass it as `after` like any other write. */
 export type Retracted<S = number> = Scored<Schemas["RetractionAnswer"], S> & { region: string };
+/** The result of a merge. Pass it as `after` like any other write. */
+export type Merged = Schemas["MergeAnswer"] & { region: string };
 
 export class CorrectionMethods extends LeagueMethods {
   private readonly lastCorrection = { us: 0 };
@@ -37,6 +39,19 @@ export class CorrectionMethods extends LeagueMethods {
     const { window, ...fields } = this.identified(options);
     const where = path("boards", board, "entries", toId("member", member));
     return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
+  }
+
+  /**
+   * Move a member's scores in open windows to another, such as a guest's to a user. Call it again
+   * after an error; a repeat moves only what is new. `after` waits for the member's last write.
+   */
+  async mergeMember(
+    member: Id,
+    options: { into: Id; boards?: readonly string[]; dryRun?: boolean } & After,
+  ): Promise<Merged> {
+    const body = { into: toId("into", options.into), boards: options.boards };
+    const query = { dry_run: options.dryRun, after: sought(options.after).position };
+    return this.requestWithRegion("POST", path("members", toId("member", member), "merge"), { body, query });
   }
 
   /** Permanently retract a result on a `results: "keep"` board. Requires the admin scope. */

@@ -10,7 +10,7 @@ import { BoardMethods } from "./boards.js";
 export type { Settings } from "./base.js";
 export type { Board, BoardChanges, Definition, WindowState } from "./boards.js";
 export type { FinalResult, Store } from "./consumer.js";
-export type { Corrected, Correction, Retracted } from "./corrections.js";
+export type { Corrected, Correction, Merged, Retracted } from "./corrections.js";
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counters.js";
 export type { PeriodScore, Periods } from "./counters.js";
 export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";

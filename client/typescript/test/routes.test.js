@@ -108,6 +108,11 @@ test("likes and results", async () => {
   const results = await all(game.results("laps", "ann", { after }));
   assert.deepEqual(results.map((each) => each.retracted), [true, false]);
   assert.deepEqual((await game.removeScore("b", "bob", { window: "all" })).previous, { all: 9 });
+  await game.define("coins", { rule: "sum" });
+  const planned = await game.mergeMember(17, { into: 18, dryRun: true, after: await game.add("coins", 17, 5) });
+  const merged = await game.mergeMember(17, { into: 18, boards: ["coins"] });
+  assert.deepEqual(merged.moved, planned.moved);
+  assert.equal((await game.rank("coins", 18, { after: merged })).score, 5);
 });
 
 test("profiles", async () => {

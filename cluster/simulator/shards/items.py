@@ -8,14 +8,11 @@ from random import Random
 
 from agent.boards.bans import EVERYWHERE
 from agent.boards.definition import COUNTERS, Definition
-from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.replica.board_changes import Define
 from agent.replica.corrections import Correct
-from agent.replica.entries import Write
 from agent.replica.moderation import SetBan
-from agent.replica.operation import Corrected, Written
-from agent.shards import shard_of
+from agent.replica.operation import Corrected
 from cluster.simulator import plain
 from cluster.simulator.agent import SimulatedAgent
 from cluster.simulator.events import ShardStep
@@ -47,14 +44,6 @@ class ItemWorld(ShardedWorld):
         assert first is not None
         for board, rule in ((VIEWS, "sum"), (LIKES, "distinct")):
             first.run([Define(board, Definition(rule=rule, members="items"))], self._ring.now_ms)
-
-    def _node(self, region: str, member: str) -> Node:
-        nodes = self._ring.regions[region]
-        return nodes[shard_of(member.encode(), len(nodes))]
-
-    def _submit(self, node: Node, board: str, entry: Entry) -> bool:
-        write, agent = Write((BoardEntries(board, [entry], [0]),)), node.agent
-        return agent is not None and isinstance(agent.run([write], self._ring.now_ms)[0], Written)
 
     def _write(self, event: ShardStep) -> None:
         super()._write(event)

@@ -125,6 +125,14 @@ class ShardedWorld:
         elif (agent := self._ring.regions[event.region][0].agent) is not None:
             (self._override if event.act == "override" else self._moderate)(agent, event)
 
+    def _node(self, region: str, member: str) -> Node:
+        nodes = self._ring.regions[region]
+        return nodes[shard_of(member.encode(), len(nodes))]
+
+    def _submit(self, node: Node, board: str, entry: Entry) -> bool:
+        write, agent = Write((BoardEntries(board, [entry], [0]),)), node.agent
+        return agent is not None and isinstance(agent.run([write], self._ring.now_ms)[0], Written)
+
     def _write(self, event: ShardStep) -> None:
         nodes, now_ms, member = self._ring.regions[event.region], event.at, event.member.encode()
         if (agent := nodes[shard_of(member, len(nodes))].agent) is None:

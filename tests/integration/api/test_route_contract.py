@@ -53,6 +53,7 @@ BODIES = {
     "set_score": {"score": 1, "reason": "test"},
     "import_scores": {"entries": [{"member": "ann", "score": 1}]},
     "import_results": {"entries": [{"member": "ann", "score": 1, "at": 1}]},
+    "merge_member": {"into": "bob"},
     "remove_likes": {"actors": ["ann"]},
     "rewind_scores": {
         "space": "",

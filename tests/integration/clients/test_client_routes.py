@@ -143,6 +143,11 @@ def likes_and_results(game):
     assert (fast.retracted, fast.data, slow.retracted) == (True, {"kart": 7}, False)
     assert slow.at == datetime.fromisoformat(CLOSED)
     assert game.remove_score("b", "bob", window="all").previous == {"all": 9}
+    game.define("coins", rule="sum")
+    planned = game.merge_member(17, into=18, dry_run=True, after=game.add("coins", 17, 5))
+    merged = game.merge_member(17, into=18, boards="coins")
+    assert merged.moved == planned.moved
+    assert merged.moved[0].score == game.rank("coins", 18, after=merged).score == 5
 
 
 def profiles(game):

@@ -83,6 +83,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["board", "delete", "old"],
             ["board", "define", "votes", "--rule=distinct"],
             ["remove-likes", "votes", "eve"],
+            ["merge", "eve", "--into=ann"],
             ["ban", "eve"],
             ["bans"],
             ["disqualify", "laps", DAY, "eve"],

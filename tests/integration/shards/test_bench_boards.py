@@ -19,5 +19,5 @@ from bench.scale import FULL
 async def test_each_layout_reports_its_figures(tmp_path, layout, counts, days, units):
     scale = replace(FULL, seconds=0.01, population=100, boards=counts, days=days, layout=layout)
     figures = [each async for each in boards(tmp_path, scale)]
-    assert [figure.unit for figure in figures] == units
+    assert [figure.unit for figure in figures] == [*units, "ms", "ms", "s", "ms", "ms"]
     assert all(isfinite(each.middle) and len(each.beside) == len(counts) - 1 for each in figures)

@@ -1,0 +1,114 @@
+"""Decides the cells that move a guest's score to a user in one window. Pure.
+
+agent/crdt/transfer.py has the cells, and docs/reference/concurrent-updates.md the outcomes.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from agent.boards.rules.base import ScoringRule
+from agent.boards.rules.best_latest import Register
+from agent.crdt.adjustment import (
+    ADJUSTMENT_SLOT,
+    MERGE_KEY,
+    OVERLAY_SLOT,
+    Action,
+    Adjustment,
+    adjustment_in,
+)
+from agent.crdt.cell import Value, join
+from agent.crdt.slot import COUNTER_KINDS, Kind
+from agent.crdt.total import NEVER_MS, score_of
+from agent.crdt.transfer import ADJUSTED, DEBIT, OPPOSITE, credit_slot, debit_slot, flags_of
+
+Cells: TypeAlias = dict[bytes, Value]
+"""One member's cells in one window, by slot."""
+
+
+def debited(rule: ScoringRule, guest: Cells, *, is_shown: bool) -> Cells:
+    """The guest's cells once its whole score has left. A sliding window's bucket is not shown."""
+    cells = dict(guest)
+    if isinstance(rule, Register):
+        _debit_register(rule, cells, is_shown=is_shown)
+    elif rule.standing_of(cells.items()) or score_of(cells.items()):
+        _debit_counters(rule, cells)
+        if is_shown and rule.standing_of(cells.items()):
+            removal = _removal(adjustment_in(cells.get(ADJUSTMENT_SLOT)))
+            # A discount of version 0.2 counts differently after a correction.
+            excess = score_of({**cells, ADJUSTMENT_SLOT: removal.pack()}.items())
+            cells[ADJUSTMENT_SLOT] = removal._replace(offset=removal.offset - excess).pack()
+    return cells
+
+
+def _debit_counters(rule: ScoringRule, cells: Cells) -> None:
+    """Cancel each counter slot, then the duplicates and discounts, then the adjustment.
+
+    The last two can rise and fall, so each has a pair of slots. Their time is fixed, because a
+    total requires that a slot's time never falls while its amount rises.
+    """
+    for slot, value in [*cells.items()]:
+        if slot[0] in COUNTER_KINDS and not (flags := flags_of(slot)) & DEBIT:
+            _raise(cells, debit_slot(OPPOSITE[slot[0]], slot, flags), value)
+    if rest := score_of(rule.pooled([[*cells.items()]])):
+        _debit_rest(cells, rest, 0, 0)
+    known = adjustment_in(cells.get(ADJUSTMENT_SLOT))
+    if (rest := score_of(cells.items())) or (known and known.target is not None):
+        _debit_rest(cells, rest, max(0, known.reached_ms) if known else 0, ADJUSTED)
+
+
+def _debit_rest(cells: Cells, amount: int, at_ms: int, flags: int) -> None:
+    slot = debit_slot(Kind.UP if amount < 0 else Kind.DOWN, b"%d" % at_ms, flags)
+    cells[slot] = (cells.get(slot, (0,))[0] + abs(amount), at_ms, b"")
+
+
+def _debit_register(rule: Register, cells: Cells, *, is_shown: bool) -> None:
+    """Record the score that counts, and each entry since the last real correction.
+
+    An earlier merge's removal may hide such entries. Its `offset` is that correction's time, or 0.
+    """
+    known, corrected_ms = adjustment_in(cells.get(OVERLAY_SLOT)), 0
+    if known and known.is_correction:
+        corrected_ms = known.offset if known.is_merge else known.at_ms
+    entries = {s: v for s, v in cells.items() if s[0] in rule.kinds and s != OVERLAY_SLOT}
+    moved = [v for s, v in entries.items() if int.from_bytes(s[1:9], signed=True) >= corrected_ms]
+    if standing := rule.standing_from(cells.get):
+        adjusted = rule.value_for(standing._replace(reached_ms=max(0, standing.reached_ms)))
+        equal = (value for value in entries.values() if rule.standing_in(value) == standing)
+        moved.append(max(equal, default=adjusted))
+    for value in moved:
+        _raise(cells, debit_slot(Kind.TRANSFER, b"%d %d %d" % (corrected_ms, *value[:2])), value)
+    if standing and is_shown:
+        removal = _removal(known, standing.reached_ms if rule.register is Kind.LATEST else 0)
+        cells[OVERLAY_SLOT] = removal._replace(offset=corrected_ms, baseline=None).pack()
+
+
+def _removal(known: Adjustment | None, from_ms: int = 0) -> Adjustment:
+    """Hide the guest, as early as possible, so that a concurrent correction still wins."""
+    known = known or Adjustment(Action.IMPORTED, 0, 0, 0, NEVER_MS)
+    if not known.is_correction:  # far in the past, but still in the order of the imports
+        known = known._replace(at_ms=known.at_ms // 1000, data=b"", baseline=())
+    at_ms = max(from_ms, known.at_ms + 1)
+    return known._replace(action=Action.REMOVED, at_ms=at_ms, score=0, key=MERGE_KEY)
+
+
+def credited(rule: ScoringRule, space: bytes, name: bytes, guest: Cells, user: Cells) -> Cells:
+    """The user's cells once it has received all debits of the guest with this name."""
+    cells = dict(user)
+    owed = {credit_slot(space, name, s): v for s, v in guest.items() if flags_of(s) & DEBIT}
+    new = [value for slot, value in owed.items() if _raise(cells, slot, value)]
+    if new and isinstance(rule, Register):
+        received = [rule.standing_in(user[slot]) for slot in owed if slot in user]
+        if rule.register is Kind.BEST or rule.standing_from(user.get) in (None, *received):
+            _raise(cells, rule.register.to_bytes(), max(new))
+            if (known := adjustment_in(user.get(OVERLAY_SLOT))) and known.is_correction:
+                _raise(cells, known.since_slot, max(new))
+    elif new and (known := adjustment_in(user.get(ADJUSTMENT_SLOT))) and known.target is None:
+        cells[ADJUSTMENT_SLOT] = known._replace(action=Action.RETURNED).pack()
+    return cells
+
+
+def _raise(cells: Cells, slot: bytes, value: Value) -> bool:
+    current = cells.get(slot)
+    cells[slot] = join(current, value)
+    return cells[slot] != current

@@ -1,0 +1,48 @@
+"""Response types for the merge of two members. Field names match the HTTP API."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from tallyring.answers import Value, Written
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MovedScore:
+    """A window in which a merged member's `amount` took the other from `previous` to `score`.
+
+    sliding: the sliding windows that are computed from it.
+    """
+
+    board: str
+    window: str
+    amount: Value | None
+    previous: Value | None
+    score: Value | None
+    sliding: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SkippedScore:
+    """A window whose score did not move. `reason` is a stable code, such as `closed`."""
+
+    board: str
+    window: str
+    reason: str
+    detail: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Merged(Written):
+    """The result of a merge. Pass it as `after` like any other write.
+
+    changed: False if nothing was left to move, as after a retry.
+    """
+
+    into: str
+    dry_run: bool
+    changed: bool
+    moved: Sequence[MovedScore]
+    skipped: Sequence[SkippedScore]
+    profile_copied: bool

@@ -1,0 +1,73 @@
+"""Merges guests into users in random regions, and checks that each point arrives once."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from random import Random
+
+import aiohttp
+
+from cluster.chaos.clients import REQUEST_S, request
+from cluster.chaos.judge import reachable
+from cluster.chaos.latest_wins import POLL_S, SETTLE_S, lost_members
+from cluster.chaos.ledger import Ledger, Outcome
+from cluster.expected import BoardSpec
+
+BOARD = "chaos-merges"
+MERGED = BoardSpec(BOARD, "sum")
+PAIRS = 20
+
+
+class Merges:
+    """The amounts that each guest and its user have sent, by the guest and the outcome."""
+
+    def __init__(self) -> None:
+        self.amounts = defaultdict[tuple[str, Outcome], list[int]](list)
+
+    async def run(self, urls: Sequence[str], seed: int, until: Callable[[], bool]) -> None:
+        """Write and merge until `until()`."""
+        chance = Random(f"{seed} merges")
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(REQUEST_S)) as session:
+            while not until():
+                guest, amount = f"guest-{chance.randrange(PAIRS)}", chance.randint(1, 100)
+                entry = {"member": chance.choice((guest, guest, f"user-{guest}")), "add": amount}
+                path = f"{chance.choice(urls)}/v1/boards/{BOARD}/entries"
+                outcome, _ = await request(session, "POST", path, entry)
+                self.amounts[guest, outcome].append(amount)
+                await _merge(session, chance.choice(urls), guest)
+                await asyncio.sleep(2 * POLL_S)
+
+    async def judge(self, ledger: Ledger, urls: Sequence[str]) -> list[str]:
+        """Repeat each merge until all regions serve its sum, unless it lost a last copy."""
+        deadline_s, problems = time.monotonic() + SETTLE_S, []
+        lost = {name.removeprefix("user-") for name in lost_members(ledger, BOARD)}
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(REQUEST_S)) as session:
+            for guest in sorted({guest for guest, _ in self.amounts} - lost):
+                sums = reachable(
+                    sum(self.amounts[guest, Outcome.OK]), self.amounts[guest, Outcome.INDEFINITE]
+                )
+                allowed = [{f"user-{guest}": total} if total else {} for total in sums]
+                for url in urls:
+                    while (served := await _merged_scores(session, url, guest)) not in allowed:
+                        if time.monotonic() > deadline_s:
+                            problems.append(f"{url} serves {served}, not one of {allowed}")
+                            break
+                        await asyncio.sleep(POLL_S)
+        return problems
+
+
+async def _merge(session: aiohttp.ClientSession, url: str, guest: str) -> None:
+    await request(session, "POST", f"{url}/v1/members/{guest}/merge", {"into": f"user-{guest}"})
+
+
+async def _merged_scores(session: aiohttp.ClientSession, url: str, guest: str) -> object:
+    await _merge(session, url, guest)
+    outcome, page = await request(
+        session, "GET", f"{url}/v1/boards/{BOARD}/entries?limit={2 * PAIRS}"
+    )
+    if outcome is not Outcome.OK:
+        return outcome
+    return {row["member"]: row["score"] for row in page["entries"] if row["member"].endswith(guest)}

@@ -1,0 +1,93 @@
+"""A sharded run in which regions merge guests into users, and may stop between the two steps."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import product
+from random import Random
+
+from agent.boards.definition import Definition, check
+from agent.entry import Entry
+from agent.replica.board_changes import Define
+from agent.replica.member_merges import Pair, Skip, WriteMerge, plan
+from cluster.simulator import plain
+from cluster.simulator.events import ShardStep
+from cluster.simulator.faults import MakeDisk
+from cluster.simulator.script import Settings
+from cluster.simulator.shard_events import REGIONS
+from cluster.simulator.shards.world import ShardedWorld
+
+RULES = ("sum", "best", "mean")  # also the names of the boards
+USER = "m7"
+TARGETS = {"m3": "m4", "m4": USER, "m5": USER, "m6": USER}  # in the order of the chain
+
+
+def has_merges(seed: int) -> bool:
+    """Whether a seed's sharded run merges members."""
+    return 400 <= seed % 1000 < 500
+
+
+class MergeWorld(ShardedWorld):
+    """After healing and one more merge of each guest, the user must have every entry once."""
+
+    def __init__(self, settings: Settings, make_disk: MakeDisk, *, trace: bool = False) -> None:
+        super().__init__(settings, make_disk, trace=trace)
+        self._numbers = defaultdict[str, list[int]](list)
+        first = self._ring.regions[REGIONS[0]][0].agent
+        assert first is not None
+        for rule in RULES:
+            first.run([Define(rule, check(Definition(rule=rule)))], self._ring.now_ms)
+
+    def _write(self, event: ShardStep) -> None:
+        super()._write(event)
+        r = Random(event.at)
+        name, number = r.choice([*TARGETS, USER]), r.randint(-20, 50)
+        for rule in RULES:
+            entry = Entry(name, add=number, key=str(event.at), at=event.at)
+            entry = Entry(name, score=abs(number)) if rule == "best" else entry
+            nodes = [self._node(region, name) for region in r.choices(REGIONS, k=2)]  # a retry
+            if sum(self._submit(node, rule, entry) for node in nodes):
+                self._numbers[rule].append(number)
+            for region in r.sample(REGIONS, 2):
+                self._merge(region, rule, r.choice([*TARGETS]), is_interrupted=r.random() < 0.3)
+
+    def _merge(self, region: str, rule: str, guest: str, *, is_interrupted: bool = False) -> None:
+        pair, now_ms = Pair(guest.encode(), TARGETS[guest].encode()), self._ring.now_ms
+        nodes = [self._node(region, name.decode()) for name in pair]
+        board = nodes[0].disk.state().catalog.board(rule)
+        source, target = (
+            dict(node.disk.snapshot().slots_of(board.space, name))
+            for node, name in zip(nodes, pair, strict=True)
+        )
+        planned = plan(board.place(board.resolve(None, now_ms)), pair, source, target, None)
+        if planned is None or isinstance(planned, Skip):
+            return
+        for node, change in zip(nodes, planned, strict=True):
+            if not node.agent or node.agent.run([WriteMerge(pair, [change])], now_ms) != [True]:
+                return
+            if is_interrupted:
+                self.seen["merge interrupted"] += 1
+                return
+        self.seen["merge between shards" if nodes[0] != nodes[1] else "merge in one shard"] += 1
+        self.seen["merge in an isolated region"] += self._ring.has("isolate", nodes[0])
+        self.seen["merge during a split"] += self._ring.is_splitting
+
+    def _heal(self) -> None:
+        super()._heal()
+        self._converge()
+        for region, rule, guest in product(REGIONS, RULES, TARGETS):
+            self._merge(region, rule, guest)
+
+    def _unfinished(self) -> Iterator[str]:
+        yield from super()._unfinished()
+        for region, rule, name in product(REGIONS, self._numbers, [*TARGETS, USER]):
+            node, numbers = self._node(region, name), self._numbers[rule]
+            mean = 1000 * sum(numbers) // len(numbers)
+            scores = {"sum": sum(numbers), "best": max(map(abs, numbers)), "mean": mean}
+            expected = scores[rule] if name == USER else None
+            board = node.disk.state().catalog.board(rule)
+            slots = plain.slots_of(node.disk.values(), board.space, name.encode())
+            standing = board.scoring.standing_of(slots.items())
+            if (score := standing and standing.score) != expected:
+                yield f"{node}: {name} has {score} on {rule}, not {expected}"

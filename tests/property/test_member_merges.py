@@ -1,0 +1,196 @@
+"""The table of concurrent merges, and seeded histories against plain integers."""
+
+from itertools import permutations
+from random import Random
+
+import pytest
+
+from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.rewind import Interval
+from agent.crdt.total import total_of
+from agent.entry import Entry
+from agent.errors import Refused
+from agent.replica.corrections import Correct
+from agent.replica.discounts import Discount
+from agent.replica.entries import Write
+from agent.replica.imports import ImportScores
+from agent.replica.member_merges import Pair, WriteMerge, plan
+from agent.replica.rewind import Rewind
+from agent.replica.ring_changes import Announce
+from tests.property.three_regions import NAMES, NOW_MS, Regions
+
+
+class Merging(Regions):
+    """Plays steps such as `eu add guest 5`. Regions replicate only in `heal`."""
+
+    def __init__(self, rule):
+        super().__init__(rule=rule)
+        self._field = "add" if rule in ("sum", "mean") else "score"
+        self.now_ms, self._saved = NOW_MS, []
+        for name in NAMES:
+            self.run(name, Announce(name, f"sim://{name}"))
+        self._heal()
+
+    def run(self, region, operation):
+        self.now_ms += 1_000
+        (answer,) = self.agents[region].committer.run([operation], self.now_ms).answers
+        assert not isinstance(answer, Refused), answer
+
+    def steps(self, text):
+        for step in text.split(", "):
+            region, action, *words = ("eu", "heal") if step == "heal" else step.split()
+            getattr(self, action)(region, *(int(w) if w[-1].isdigit() else w for w in words))
+
+    def heal(self, _=None):
+        self._heal()
+        self._heal()
+
+    def add(self, region, member, number, key=None):
+        entry = Entry(member, key=key, at=key and NOW_MS, **{self._field: number})
+        self.run(region, Write((BoardEntries("board", [entry], [0]),)))
+
+    def correct(self, region, member, score=None):
+        self.run(region, Correct("board", member.encode(), score))
+
+    def imports(self, region, member, score):
+        rows = BoardEntries("board", [Entry(member, score=score)], [0])
+        self.run(region, ImportScores(rows, False, "all"))
+
+    def discount(self, region, member, agent=None):
+        self.run(region, Discount("board", member.encode(), agent, (self._window(region).space,)))
+
+    def merge(self, region, guest="guest", user="user", steps=2):
+        pair, cells = Pair(guest.encode(), user.encode()), self.cells
+        planned = plan(self._window(region), pair, cells(region, guest), cells(region, user), None)
+        for change in (planned or ())[:steps]:
+            self.run(region, WriteMerge(pair, [change]))
+        return planned
+
+    def save(self, region):
+        kinds = self._window(region).board.scoring.kinds
+        cells = {
+            name: {s: v for s, v in self.cells(region, name).items() if s[0] in kinds}
+            for name in ("guest", "user")
+        }
+        self._saved.append((self.now_ms + 1, cells))
+
+    def rewind(self, region):
+        (from_ms, start), (to_ms, end) = self._saved
+        members = {name.encode(): (start[name], end[name]) for name in start}
+        interval = Interval(from_ms, from_ms, to_ms, False)
+        self.run(region, Rewind("board", "all", self._window(region).space, interval, members))
+
+    def scores(self, *members):
+        """The scores after healing. All regions must agree, and have the totals of their cells."""
+        self.heal()
+        for name in NAMES:
+            with self.agents[name].snapshot() as snapshot:
+                for member in members:
+                    owner = self._window(name).space, member.encode()
+                    stored = snapshot.totals_of([owner]).get(owner)
+                    assert stored == total_of(snapshot.slots_of(*owner))
+        (scores,) = {tuple(self.score(name, member) for member in members) for name in NAMES}
+        return scores
+
+
+# The guest starts with 10 and the user with 20. (guest, user), then the user after a repeat.
+BOTH = "eu merge, us merge"
+TABLE = [
+    ("sum", BOTH, (None, 30), 30),
+    ("sum", f"eu add guest 1, us add guest 2, {BOTH}", (None, 33), 33),
+    ("sum", "eu merge, us add guest 5", (5, 30), 35),
+    ("sum", "eu merge, eu add guest 0", (0, 30), 30),
+    ("sum", "eu merge, us add user 5", (None, 35), 35),
+    ("sum", "eu merge guest user 1", (None, 20), 30),
+    ("sum", "eu add guest 5 k, us add guest 5 k, eu merge", (None, 35), 35),
+    ("sum", f"eu add guest 5 k, us add guest 5 k, {BOTH}", (-5, 40), 35),
+    ("sum", f"eu imports guest 500, eu imports user 9000, heal, {BOTH}", (None, 9530), 9530),
+    ("sum", "eu imports guest 500, eu merge, eu imports guest 500", (None, 530), 530),
+    ("sum", "eu merge, us imports guest 500", (None, 30), 30),
+    ("sum", "eu correct guest 3, eu merge", (None, 23), 23),
+    ("sum", "eu correct guest, eu merge", (None, 20), 20),
+    ("sum", "us correct guest 3, eu merge", (-7, 30), 23),
+    ("sum", "us correct guest, eu merge", (-10, 30), 20),
+    ("sum", "eu merge, eu correct guest", (None, 30), 30),
+    ("sum", "eu merge, eu correct guest 3", (3, 30), 33),
+    ("sum", "eu merge, eu correct user 3, us merge", (None, 3), 3),
+    ("sum", "eu merge, us correct user 3", (None, 13), 13),
+    ("sum", "eu correct user, eu add guest -10, eu merge", (None, 0), 0),
+    ("sum", "us add guest 99, heal, eu discount guest us, eu merge", (None, 30), 30),
+    ("sum", "us add guest 99, heal, eu merge, eu discount guest us", (-99, 129), 30),
+    ("sum", "eu merge, eu discount guest, eu discount user", (None, 30), 30),
+    ("sum", "eu merge, us merge user guest", (20, 10), 30),
+    ("sum", "eu save, eu add guest 99, eu merge, eu save, eu rewind", (10, 20), 30),
+    ("sum", "eu save, eu add guest 99, eu save, eu merge, eu rewind", (-99, 129), 30),
+    ("sum", "eu save, eu add guest 9, eu save, eu rewind, eu merge, eu rewind", (None, 30), 30),
+    ("sum", "eu merge, eu save, eu add user 99, eu save, eu rewind", (None, 30), 30),
+    ("mean", f"eu add guest -3, {BOTH}", (None, 9_000), 9_000),
+    ("mean", f"eu add guest 3 k, us add guest 3 k, {BOTH}", (None, 9_000), 11_000),
+    ("best", BOTH, (None, 20), 20),
+    ("best", f"eu add guest 30, us add guest 40, {BOTH}", (None, 40), 40),
+    ("best", "eu merge, us add guest 40", (None, 20), 40),
+    ("best", "eu merge, eu add guest 40", (40, 20), 40),
+    ("best", "eu imports guest 40, eu merge guest user 1", (None, 20), 40),
+    ("best", "eu add guest 99, eu correct guest 25, eu merge", (None, 25), 25),
+    ("best", "eu add guest 99, eu correct guest, eu add guest 1, eu merge", (None, 20), 20),
+    (
+        "best",
+        "eu add guest 99, eu correct guest 25, heal, eu merge, us add guest 26",
+        (None, 25),
+        26,
+    ),
+    ("best", "eu add guest 99, eu merge, eu correct user 25", (None, 25), 25),
+    ("best", "eu add guest 99, eu merge, eu correct user 25, eu add guest 26", (26, 25), 26),
+    ("best", "eu add guest 99, heal, us correct guest 1, eu merge", (1, 99), 99),
+    ("best", "eu correct user 5, eu merge", (None, 10), 10),
+    (
+        "best",
+        "eu add guest 30, eu save, eu add guest 99, eu merge, eu save, eu rewind",
+        (30, 20),
+        30,
+    ),
+    ("latest", f"eu add guest 30, {BOTH}", (None, 20), 20),
+    ("latest", "eu correct user, eu merge", (None, 10), 10),
+    ("latest", "eu correct user, eu merge, us add guest 7", (7, 10), 7),
+    ("latest", "eu correct user, eu merge, eu add user 8, us add guest 7", (7, 8), 8),
+]
+
+
+@pytest.mark.parametrize(("rule", "steps", "scores", "repeated"), TABLE)
+def test_table_of_outcomes(rule, steps, scores, repeated):
+    regions = Merging(rule)
+    regions.steps(f"eu add guest 10, eu add user 20, heal, {steps}")
+    assert regions.scores("guest", "user") == scores
+    regions.steps("ap merge, us merge")
+    assert regions.scores("guest", "user") == (None, repeated)
+    assert regions.merge("eu") is None
+
+
+def test_partitioned_merges_into_two_users_credit_both():
+    regions = Merging("sum")
+    regions.steps("eu add guest 10, heal, eu merge, us merge guest other")
+    assert regions.scores("guest", "user", "other") == (None, 10, 10)
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_sums_are_conserved_along_a_chain(seed):
+    r, regions, expected, chain = Random(seed), Merging("sum"), 0, ("a", "b", "c")
+    for member in chain:
+        regions.imports("eu", member, imported := r.randint(-9, 9))
+        expected += imported
+    regions.heal()
+    for step in range(60):
+        region, member, number = r.choice(NAMES), r.choice(chain), r.randint(-9, 9)
+        if (chance := r.random()) < 0.3:
+            for each in {region, r.choice(NAMES)}:
+                regions.add(each, member, number, f"key-{step}")
+            expected += number
+        elif chance < 0.6:
+            regions.merge(region, *r.choice((chain[:2], chain[1:])), steps=r.choice((1, 2)))
+        elif chance < 0.65:
+            expected += number - (regions.scores(member)[0] or 0)
+            regions.correct(region, member, number)
+        else:
+            regions._deliver(*regions._send(*r.choice([*permutations(NAMES, 2)])))
+    regions.steps("heal, eu merge a b, eu merge b c")
+    assert regions.scores(*chain) == (None, None, expected)

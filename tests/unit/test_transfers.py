@@ -1,0 +1,40 @@
+"""The slots of transfers are frozen: a change would make a repeated merge count twice."""
+
+from agent.boards.definition import Definition, check
+from agent.boards.rules.merge import credited, debited
+from agent.crdt import max_register
+from agent.crdt.adjustment import Action, Adjustment
+from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
+from agent.crdt.transfer import flags_of, target_slot
+
+GUESTS = {
+    "sum": {
+        slot_of_replica(Kind.UP, 7): (10, 5, b""),
+        slot_of_key(Kind.COMPENSATION, b"key", 7): (3, 0, b""),
+        b"O": Adjustment(Action.IMPORTED, 9_000, 500, 500, 4).pack(),
+    },
+    "best": {b"M": max_register.of(61, 5)},
+}
+
+
+def transfers(name):
+    rule = check(Definition(rule=name)).scoring
+    guest = debited(rule, GUESTS[name], is_shown=True)
+    cells = guest | credited(rule, b"space", b"guest", guest, {})
+    return {slot.hex(): value[:2] for slot, value in cells.items() if flags_of(slot)}
+
+
+def test_slots_are_frozen():
+    assert transfers("sum") == {
+        "2d0000000000000000013e3f35174a7e290d": (10, 5),
+        "2b000000000000000001d804a830f7f036ab": (3, 0),
+        "2d0000000000000000059442081f110062a7": (500, 4),
+        "2b0000000000000000020da5f855d5815ada": (10, 5),
+        "2d000000000000000002ce2b979f914f5482": (3, 0),
+        "2b0000000000000000063ccbaa9065162c88": (500, 4),
+    }
+    assert transfers("best") == {
+        "6d0000000000000000015fd659f073b9b8e6": (61, -5),
+        "6d000000000000000002508e8722b0ff3ac0": (61, -5),
+    }
+    assert target_slot(b"space", b"user").hex() == "6d000000000000000008be31a52cf81d1edd"
