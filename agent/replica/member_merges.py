@@ -18,8 +18,8 @@ from agent.boards.rules.base import ReadSet
 from agent.boards.rules.merge import Cells, credited, debited
 from agent.boards.rules.sum import Sum
 from agent.boards.windows.routing import WindowRouting
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, MARKED, OVERLAY_SLOT
-from agent.crdt.cell import Row
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, MARKED, OVERLAY_SLOT, adjustment_in
+from agent.crdt.cell import Key, Row
 from agent.crdt.group import GROUP_KINDS, tier_of_division
 from agent.crdt.slot import COUNTER_KINDS
 from agent.crdt.space import PROFILES_SPACE
@@ -170,8 +170,15 @@ class WriteMerge(Operation):
         return 1 + sum(len(change.cells) for change in self.changes)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """The cells to write, and their members' totals."""
-        keys = {(space, member, slot) for space, member, cells in self.changes for slot in cells}
+        """The cells to write, and whatever else decides their members' standings."""
+        keys = set[Key]()
+        for space, member, cells in self.changes:
+            slots, window = [*cells], batch.state.catalog.window_of(space)
+            if window and (register := window.board.scoring.register):
+                slots += OVERLAY_SLOT, register.to_bytes()
+            if removal := adjustment_in(cells.get(OVERLAY_SLOT)):
+                slots.append(removal.since_slot)
+            keys.update((space, member, slot) for slot in slots)
         return ReadSet(keys, {key[:2] for key in keys if key[2][0] in COUNTER_KINDS})
 
     def apply(self, batch: WriteBatch) -> bool:
