@@ -158,8 +158,8 @@ def result_fields(text: str) -> Problems:
     """Each result type has a row that names its fields, or types whose fields it includes."""
     types = {
         name: {field.name for field in fields(kind)}
-        for module in (tallyring.answers, tallyring.finals, tallyring.leagues, tallyring.moderation)
-        for name, kind in vars(module).items()
+        for module in ("answers", "finals", "leagues", "merges", "moderation")
+        for name, kind in vars(getattr(tallyring, module)).items()
         if is_dataclass(kind)
     }
     shown = {name: ticked(row[2]) for name, row in _first_column(text)}

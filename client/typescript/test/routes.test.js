@@ -108,11 +108,11 @@ test("likes and results", async () => {
   const results = await all(game.results("laps", "ann", { after }));
   assert.deepEqual(results.map((each) => each.retracted), [true, false]);
   assert.deepEqual((await game.removeScore("b", "bob", { window: "all" })).previous, { all: 9 });
-  await game.define("coins", { rule: "sum" });
-  const planned = await game.mergeMember(17, { into: 18, dryRun: true, after: await game.add("coins", 17, 5) });
-  const merged = await game.mergeMember(17, { into: 18, boards: ["coins"] });
+  await game.define("merged", { rule: "sum" });
+  const planned = await game.mergeMember(17, { into: 18, dryRun: true, after: await game.add("merged", 17, 5) });
+  const merged = await game.mergeMember(17, { into: 18, boards: ["merged"] });
   assert.deepEqual(merged.moved, planned.moved);
-  assert.equal((await game.rank("coins", 18, { after: merged })).score, 5);
+  assert.equal((await game.rank("merged", 18, { after: merged })).score, 5);
 });
 
 test("profiles", async () => {
@@ -169,7 +169,7 @@ test("moderation", async () => {
 
 test("boards and windows", async () => {
   const names = (await all(game.boards())).map((each) => each.board);
-  assert.deepEqual(names, ["b", "coins", "counters", "laps", "likes", "xp"]);
+  assert.deepEqual(names, ["b", "coins", "counters", "laps", "likes", "merged", "xp"]);
   assert.equal(Date.parse((await game.board("b")).windows[0].next_reset), MIDNIGHT);
   const [, yesterday] = await all(game.windows("b"));
   assert.deepEqual([yesterday.window, yesterday.state], [DAY, "certified"]);

@@ -168,7 +168,8 @@ async def use_actors_and_results(call):
     assert (await call("list_actors", **post)).actors == ["ann"]
     removal = {"board": post["board"], "removal": {"actors": ["ann"]}}
     assert (await call("remove_likes", **removal, dry_run=True)).likes == {"all": 1}
-    merged = await call("merge_member", member=post["member"], merge={"into": "bob"})
+    merge = {"into": "bob", "boards": [post["board"]]}
+    merged = await call("merge_member", member=post["member"], merge=merge)
     assert [each.reason for each in merged.skipped] == ["unsupported"]
     await call("delete_actor", **post, actor="ann")
     assert not (await call("show_actor", **post, actor="ann")).present

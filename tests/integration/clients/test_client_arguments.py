@@ -28,12 +28,12 @@ IDS = (0, 2**64, UUID(int=7))
 # Parameters that are not IDs. Any other that can hold text must be in `id_arguments`.
 TEXT = {"board", "window", "group", "grouping", "league", "compare", "after", "reason", "cursor"}
 TEXT |= {"without", "expect", "reviewed_hash", "method", "path", "prefix", "start", "end"}
-TEXT |= {"set_profile.name", "final_results.name"}
+TEXT |= {"set_profile.name", "final_results.name", "merge_member.boards"}
 
 
 def id_arguments(value):
     row = {"member": value, "key": value, "groups": {"clan": value}, "score": 1, "at": 1}
-    names = ("member", "actor", "counter", "name", "key", "group_of", "tier", "player")
+    names = ("member", "actor", "counter", "name", "key", "group_of", "tier", "player", "into")
     return dict.fromkeys(names, value) | {
         "members": [value],
         "names": [value],

@@ -143,11 +143,11 @@ def likes_and_results(game):
     assert (fast.retracted, fast.data, slow.retracted) == (True, {"kart": 7}, False)
     assert slow.at == datetime.fromisoformat(CLOSED)
     assert game.remove_score("b", "bob", window="all").previous == {"all": 9}
-    game.define("coins", rule="sum")
-    planned = game.merge_member(17, into=18, dry_run=True, after=game.add("coins", 17, 5))
-    merged = game.merge_member(17, into=18, boards="coins")
+    game.define("merged", rule="sum")
+    planned = game.merge_member(17, into=18, dry_run=True, after=game.add("merged", 17, 5))
+    merged = game.merge_member(17, into=18, boards="merged")
     assert merged.moved == planned.moved
-    assert merged.moved[0].score == game.rank("coins", 18, after=merged).score == 5
+    assert merged.moved[0].score == game.rank("merged", 18, after=merged).score == 5
 
 
 def profiles(game):
@@ -195,7 +195,14 @@ def moderation(game):
 
 
 def boards(game):
-    assert [each.board for each in game.boards()] == ["b", "coins", "counters", "laps", "likes"]
+    assert [each.board for each in game.boards()] == [
+        "b",
+        "coins",
+        "counters",
+        "laps",
+        "likes",
+        "merged",
+    ]
     assert game.board("b").windows[0].next_reset == MIDNIGHT
     today, yesterday, _ = game.windows("b")
     assert (today.end, yesterday.window, yesterday.state) == (MIDNIGHT, DAY, "certified")
