@@ -256,7 +256,8 @@ class ImportResults(_Import):
                 is_kept |= not is_applied
             if is_kept:
                 summary.groups_kept.append(board_entries.indexes[position])
-            if note.superseded and len(note.superseded) == sum(r.shown for r in routes.open):
+            lost_in = note.superseded if board.scoring.register else ()  # a kept result is stored
+            if lost_in and len(lost_in) == sum(r.shown for r in routes.open):
                 summary.superseded += 1
             elif not is_moved and (note.counted_ms is not None or member not in changed):
                 summary.unchanged += 1

@@ -201,6 +201,11 @@ class Effect(msgspec.Struct):
     notes: dict[int, Note] = {}
     refused: list[tuple[int, Refused]] = []
 
+    def note_superseded(self, place: int, *windows: str) -> None:
+        """Record that another entry of the member wins in these windows."""
+        note = self.notes.get(place, Note())
+        self.notes[place] = note._replace(superseded=note.superseded + windows)
+
 
 class ReadSet(msgspec.Struct):
     """What to load before a batch is applied: cells, totals and groups of slots.

@@ -13,7 +13,6 @@ from agent.boards.rules.base import (
     NOT_NEGATIVE,
     CountedBoard,
     Counting,
-    Note,
     Part,
     ReadSet,
     ScoringRule,
@@ -93,8 +92,7 @@ class Register(ScoringRule):
             if standing is not None:
                 scores[route.window] = standing.score
         if superseded:
-            note = effect.notes.get(place, Note())
-            effect.notes[place] = note._replace(superseded=tuple(superseded))
+            effect.note_superseded(place, *superseded)
         return scores
 
     def _count_adjusted(
@@ -180,6 +178,10 @@ class KeptBest(KeptResults):
     def number(self, counting: Counting, entry: Entry) -> int:  # noqa: ARG002 -- `sum` names its board
         """The `score` of an entry, in the board's range."""
         return score_in(entry, self)
+
+    def supersedes(self, standing: Standing, score: int, at_ms: int) -> bool:
+        """Whether the standing comes from another result."""
+        return (standing.score, standing.reached_ms) != (score, at_ms)
 
 
 class Best(Register):

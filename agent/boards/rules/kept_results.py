@@ -54,6 +54,10 @@ class KeptResults(ScoringRule):
     def check_total(self, number: int, total: Total | None, window: str) -> None:
         """Refuse a result that would take its member's total out of the board's range."""
 
+    def supersedes(self, standing: Standing, score: int, at_ms: int) -> bool:  # noqa: ARG002
+        """Whether a member's standing makes a result `superseded`; never where results add up."""
+        return False
+
     def reads(self, board: CountedBoard, entries: Sequence[Entry], writer: Writer) -> ReadSet:
         """With `best_of`, also all results of each member."""
         reads = super().reads(board, entries, writer)
@@ -115,12 +119,13 @@ class KeptResults(ScoringRule):
                 keep = _keep_best if self.best_of else _keep
                 keep(counting, (route.space, member), key, stands, retracted=is_taken)
         # Where no result stands there is no score, not even 0.
-        standings = [
-            (route.window, self.standing(counting.total((route.space, member))))
-            for route in routes
-            if route.shown
-        ]
-        return {window: standing.score for window, standing in standings if standing is not None}
+        scores = {}
+        for route in routes:
+            if route.shown and (standing := self.standing(counting.total((route.space, member)))):
+                scores[route.window] = standing.score
+                if route in opened and self.supersedes(standing, score, at_ms):
+                    effect.note_superseded(place, route.window)
+        return scores
 
     def standing(self, total: Total | None) -> Standing | None:
         """The standing of a member of whom at least one result stands."""
