@@ -3,6 +3,7 @@
 Samples count, in every shard, the rows that outrank a common list of sort keys, the cuts. That
 gives the exact rank at each cut. In between, the rank is interpolated from the member's current
 position in its shard, so the estimate follows most changes since the samples were taken.
+With shared ties it is interpolated from the key instead, so that all shards agree on it.
 
 An estimate is used if either of two bounds is within 1%. The cuts around the member's key bound its
 rank on any distribution. Further down, where cuts are far apart, the bound is statistical: names
@@ -81,7 +82,7 @@ class Histogram:
     ) -> list[int] | None:
         """Estimate the ranks of rows of one shard; None if any must be read exactly.
 
-        A higher local rank always gets a higher estimate.
+        Among the rows, a higher local rank always gets a higher estimate.
 
         Args:
             rows: each row's sort key and its current rank within the shard.
@@ -91,10 +92,14 @@ class Histogram:
         growth = sum(sizes.values()) - ahead[-1]
         # The growth that this shard does not reflect, for example because it has stalled.
         skew = abs(growth - shards * (sizes[shard] - counts[-1]))
-        ranks = []
+        ranks, key_of_rank = [], dict[int, int]()
         for key, local_rank in rows:
-            rank, variance = self._interpolate(counts, local_rank)
+            expected, variance = self._interpolate(counts, local_rank)
             start = bisect_right(self._cuts, key)
+            rank = expected
+            if self._shared:
+                rank = self._shared_rank(key, start)
+                rank += rank * growth // max(1, ahead[-1])
             end = start if self._shared and start and self._cuts[start - 1] == key else start + 1
             moved = max(
                 rank * self._rates[start] * age_s,
@@ -102,12 +107,24 @@ class Histogram:
                 shards * max(counts[start] + 1 - local_rank, local_rank - 1 - counts[end]),
             )
             by_key = max(rank - ahead[start], ahead[end] + 1 - rank) + 2 * moved
-            by_position = DEVIATIONS * math.sqrt(variance + 2 * shards * moved)
+            by_position = abs(rank - expected) + DEVIATIONS * math.sqrt(
+                variance + 2 * shards * moved
+            )
             error = min(by_key, by_position) + skew
             if rank - error <= EXACT_RANKS or error > ERROR_MAX * rank:
                 return None
+            if self._shared and key_of_rank.setdefault(rank, key) != key:
+                return None  # different scores would look tied
             ranks.append(rank)
         return ranks
+
+    def _shared_rank(self, key: int, start: int) -> int:
+        """The rank of a key that follows `start` cuts. After the last cut, it is extrapolated."""
+        cuts, ahead, at = self._cuts, self._ahead, min(start, len(self._cuts) - 1)
+        if at < 1:
+            return ahead[start] + 1
+        offset = (key - cuts[at - 1]) * (ahead[at + 1] - ahead[at]) // (cuts[at] - cuts[at - 1])
+        return min(ahead[at] + offset + 1, ahead[-1])
 
     def _interpolate(self, counts: Sequence[int], local_rank: int) -> tuple[int, float]:
         """The expected rank of a shard's row at the time of sampling, and its variance."""

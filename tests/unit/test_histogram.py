@@ -166,3 +166,17 @@ def test_estimates_stay_within_1_percent_if_a_shard_has_missed_a_range_of_keys(m
     ]
     assert len(errors) > 1_500
     assert max(errors) < 0.01
+
+
+@pytest.mark.parametrize("tied", [3, 40, 5_000])
+def test_equal_scores_share_their_estimate_in_all_shards(tied):
+    shards = spread((n // tied for n in range(200_000)), 4)
+    histogram, sizes, ranks = histogram_of(shards, shared=True), sizes_of(shards), []
+    for key in sorted({n // tied for n in range(15_000, 200_000, 500)}):
+        (rank,) = {
+            estimate_of(histogram, key, shard, bisect_left(rows, (key,)) + 1, sizes)
+            for shard, rows in enumerate(shards)
+        }
+        assert rank == pytest.approx(key * tied + 1, rel=0.01)
+        ranks.append(rank)
+    assert ranks == sorted({*ranks})
