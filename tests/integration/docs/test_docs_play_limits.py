@@ -74,19 +74,30 @@ def test_idle_players_leave_the_ranking_and_keep_their_scores(ring, clients, gui
     eu, us = clients
 
     def active():
-        return scores(ring, clients, lambda game: guide.active_players(game, ring.now))
+        ring.converge()
+        return [guide.active_players(game, ring.now) for game in clients]
 
     ring.partition("us")
-    guide.report_rating(eu, "ann", 1500, ring.now)
-    guide.report_rating(eu, "bob", 1900, ring.now)
+    guide.report_match(eu, "ann", "m1", 300, ring.now)
+    guide.report_match(eu, "bob", "m2", 700, ring.now)
     ring.advance(days=31)
-    guide.report_rating(us, "ann", 1400, ring.now)
-    assert active() == [{}, {"ann": 1400}]
+    guide.report_match(us, "ann", "m3", -100, ring.now)
+    assert active() == [{}, {"ann": 1100}]
     ring.heal()
     assert active() == [{"ann": 1400}] * 2
-    assert us.rank("rating", "bob").score == 1900
-    guide.report_rating(us, "bob", 1890, ring.now)
+    assert us.rank("rating", "bob").score == 700
+    guide.report_match(us, "bob", "m4", -10, ring.now)
     assert active() == [{"ann": 1400, "bob": 1890}] * 2
+
+
+def test_concurrent_matches_both_change_a_rating_once(ring, clients, guide):
+    eu, us = clients
+    ring.partition("us")
+    for game, match_id, change in ((eu, "m5", 16), (us, "m6", 14), (us, "m5", 16)):
+        guide.report_match(game, "cy", match_id, change, ring.now)
+    ring.heal()
+    ring.converge()
+    assert [guide.active_players(game, ring.now)["cy"] for game in clients] == [1230] * 2
 
 
 def test_rate_is_per_agent(ring, clients):
