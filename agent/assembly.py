@@ -242,6 +242,7 @@ def assemble(
         is_converted=certifying.is_converted,
         shared_expiry=certifying.certifier.expiry,
         awaited_seeds=peers.awaited_seeds,
+        awaits_first_log=peers.awaits_first_log,
         replacing_bans=partial(row_disqualifications, lists),
     )
     redis_scrubber = _build_redis_scrubber(stack, peers, rank_store, projector)

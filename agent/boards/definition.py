@@ -66,6 +66,7 @@ DURATION_MS_MIN = 60_000  # of `key_retention`, `half_life` and `review`
 REVIEW_MS_MAX = 366 * 86_400_000
 MANUAL = "manual"
 _RESET_HINT = "POST .../reset with the new definition starts a new generation"
+_START_HINT = "keep `start` and change only `end`, or add a season with another name"
 
 
 class ScoreRange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -85,7 +86,7 @@ class Rate(Numbers, frozen=True, forbid_unknown_fields=True):
 ALL = WindowSpec("all")
 
 FirstEnds: TypeAlias = Mapping[str, int]
-"""By repeating season whose `end` was changed, the one that it was defined with, in ms.
+"""By season whose `end` was changed, the one that it was defined with, in ms.
 
 That one stays in its shape, so that it keeps its scores.
 """
@@ -564,7 +565,7 @@ def _depends(field: str, board: str, before: object) -> Conflict:
     return Conflict(
         "board_conflict",
         f"{field}: cannot be changed from {value}; the scores of board {board!r} depend on it",
-        hint=_RESET_HINT,
+        hint=_START_HINT if field.endswith(".start") else _RESET_HINT,
     )
 
 
@@ -600,6 +601,11 @@ def opening(
     return opens_ms
 
 
+def has_moved_single_season(definition: Definition, first_ends: FirstEnds) -> bool:
+    """Whether version 0.7 would drop one of the `first_ends`, and its scores, in any change."""
+    return any(spec.name in first_ends and not spec.every for spec in definition.windows)
+
+
 def to_body(
     definition: Definition | None,
     seen: dict[str, int],
@@ -621,7 +627,8 @@ def to_body(
     if definition is not None:
         content = {"definition": msgspec.to_builtins(definition)}
         if first_ends:  # inside the definition, which older versions then do not read at all
-            content["definition"]["first_ends"] = first_ends
+            key = "moved_ends" if has_moved_single_season(definition, first_ends) else "first_ends"
+            content["definition"][key] = first_ends
         if opens:
             content["opens"] = opens
     known = sorted(seen.items(), key=lambda item: item[1])
@@ -657,7 +664,8 @@ def from_body(data: bytes) -> DefinitionBody:
         if document.get("retired") is True:
             return DefinitionBody(None, seen)
         fields = document.get("definition")
-        first_ends = msgspec.convert(fields.pop("first_ends", {}), dict[str, int])
+        ends = fields.pop("first_ends", {}) | fields.pop("moved_ends", {})
+        first_ends = msgspec.convert(ends, dict[str, int])
         definition = msgspec.convert(fields, Definition)
         opens = msgspec.convert(document.get("opens", {}), dict[str, int])
         return DefinitionBody(check(definition), seen, opens=opens, first_ends=first_ends)

@@ -191,8 +191,10 @@ def _uncovered(line: _Line, mine: RetentionMark | None, vv: Mapping[int, int]) -
     """
     if mine is None or mine.seq <= vv.get(mine.inc, 0):
         return []
-    window = line.series.window(mine.window)
-    return [] if window is None else [DueMark(Kind.CLOSE, line.member, window, again=True)]
+    if (window := line.series.window(mine.window)) is None:
+        return []
+    # Marks are ordered by their end, and a season's may have moved since.
+    return [DueMark(Kind.CLOSE, line.member, window._replace(end_ms=mine.end_ms), again=True)]
 
 
 def _least(
@@ -249,3 +251,15 @@ def closed_early(
         if shut_ms > now_ms + CLOCK_OFF_MS:
             boards[board.name] = shut_ms
     return boards
+
+
+def missed_extensions(
+    catalog: Catalog, marks: RetentionMarks, agents: Sequence[str], now_ms: int
+) -> Iterator[tuple[str, str, str]]:
+    """(agent, board, window ID) for each running season that an agent closed at an earlier end."""
+    for board in catalog:
+        for counted in board.counted if board.version > 1 else ():
+            if counted.series.name.startswith("season:") and (window := counted.series.at(now_ms)):
+                for name, mark in marks.of(Kind.CLOSE, counted.marks).items():
+                    if name in agents and mark.window == window.id and mark.end_ms < window.end_ms:
+                        yield name, board.name, window.id

@@ -1,4 +1,4 @@
-"""Checks the `end` of repeating seasons, which is the only changeable part of a schedule."""
+"""Rules for a season's `end`: one in the future can move to any other future time."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def first_ends_after(
     Raises:
         Conflict: (`board_conflict`) the change of an `end` would affect the past.
     """
-    before = {spec.name: series_of(spec).shape_parts[2] for spec in old.windows if spec.every}
+    before = {spec.name: series_of(spec).shape_parts[2] for spec in old.windows if spec.start}
     changed = {}
     for index, spec in enumerate(new.windows):
         if spec.name not in before:

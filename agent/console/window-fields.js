@@ -105,7 +105,7 @@ function Season({ window, change, disabled }) {
     <${Field} key=${`start ${zone}`} label=${`Start${inUtc}`} value=${start} required ...${time}
       set=${(value) => change({ start: value })} />
     <${Field} key=${`end ${zone}`} label=${`${every ? "Stop repeating" : "End"}${inUtc}`} value=${end}
-      required=${!every} ...${time} set=${(value) => change({ end: value })} />
+      required=${!every} ...${time} disabled=${false} set=${(value) => change({ end: value })} />
     <${DurationField} label="Repeat every" value=${every} placeholder="never; such as 7d"
       disabled=${disabled} set=${setEvery} />
     ${(every || duration) && html`<${DurationField} label="Each lasts" value=${duration}

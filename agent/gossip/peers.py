@@ -342,6 +342,11 @@ class Peers:
         """The agents whose logs were read to the end since this process started."""
         return {link.name for link in self.links.values() if link.has_read}
 
+    def awaits_first_log(self) -> bool:
+        """Whether this process has caught up with no peer yet, although one may be reachable."""
+        links = (self.link_of(agent.name) for agent in self.others())
+        return not self.logs_read() and any(link is None or link.state == "ok" for link in links)
+
     def heard_clock(self, agent: str, its_ms: int, took_ms: int) -> int:
         """Record a peer's clock reading, and return how far it is ahead of this machine's."""
         return self.clock.hear(agent, its_ms, took_ms, self._peer_names())

@@ -6,7 +6,7 @@ from abc import abstractmethod
 from dataclasses import dataclass, replace
 
 from agent.boards import definition_changes
-from agent.boards.definition import COUNTERS, Definition, from_body
+from agent.boards.definition import COUNTERS, Definition, from_body, has_moved_single_season
 from agent.boards.definition_changes import Writes
 from agent.boards.possible import is_possible
 from agent.boards.windows.record_buckets import keys_series
@@ -107,8 +107,9 @@ class Define(BoardChange):
         cells = definition_changes.define(
             state.catalog, state.agent, self.board, self.definition, hlc
         )
-        if cells and from_body(cells[0][1][2]).first_ends:
-            state.ring.require(features.SEASON_ENDS)
+        if cells and (first_ends := from_body(cells[0][1][2]).first_ends):
+            is_single = has_moved_single_season(self.definition, first_ends)
+            state.ring.require(features.MOVED_ENDS if is_single else features.SEASON_ENDS)
         if cells and self.board == COUNTERS:
             state.ring.require(features.COUNTER_OPTIONS)
         return cells

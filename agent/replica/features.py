@@ -40,6 +40,7 @@ COUNTER_OPTIONS = "counters"  # a stored definition of the built-in board
 ITEMS = "items"  # the board option `members`
 TIMER = "timer"  # the window option `review`, and votes on the revision that ends a timed review
 DELETION = "deletion"  # the window option `keep_finals`, and deleted generations
+MOVED_ENDS = "moved_ends"  # a changed `end` of a single season
 
 FEATURES = frozenset(
     {
@@ -76,5 +77,6 @@ FEATURES = frozenset(
         ITEMS,
         TIMER,
         DELETION,
+        MOVED_ENDS,
     }
 )

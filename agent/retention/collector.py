@@ -97,6 +97,7 @@ class Collector:
         cutoff, needs_names: see `Eraser`.
         schedule: when a large database is rewritten.
         shared_expiry: see `Expiry`. Its result for every board depends on `is_converted`.
+        awaits_first_log: while true, no season is closed: its end may have moved during a downtime.
         replacing_bans: returns what to commit before the bans of erased members are deleted.
     """
 
@@ -117,6 +118,7 @@ class Collector:
         shared_expiry: Callable[[str], SharedExpiry | None],
         is_converted: Callable[[], bool] = lambda: True,
         awaited_seeds: Callable[[], Sequence[str]] = tuple,
+        awaits_first_log: Callable[[], bool] = lambda: False,
         replacing_bans: Callable[[set[bytes], Snapshot], Sequence[Operation]] = lambda *_: (),
     ) -> None:
         self._queue = queue
@@ -124,7 +126,7 @@ class Collector:
         self._confirmed_ms = confirmed_ms
         self._heard, self._wall_ms = HeardTime(), wall_ms
         self._is_converted, self._awaited_seeds = is_converted, awaited_seeds
-        self._replacing_bans = replacing_bans
+        self._replacing_bans, self._awaits_first_log = replacing_bans, awaits_first_log
         self._loop = BackgroundLoop("garbage_collection", self._turn, retry_s=interval_s)
         self._inputs = Watch(queue.state, lambda its: (its.bans, its.erased, its.ring))
         self._looks = ScanTimer(interval_s)
@@ -226,10 +228,12 @@ class Collector:
             return
         if (began_s := time.monotonic()) < self._gather_until_s:
             return
-        self._is_looking = True
+        self._is_looking, defers_seasons = True, self._awaits_first_log()
         with expiry.agenda.taking(BOARDS_AT_ONCE) as boards:
             marks = await look(boards)
         self._is_looking = False
+        if defers_seasons:  # the next tick looks again
+            marks = [mark for mark in marks if not mark.window.name.startswith("season:")]
         if len(boards) < BOARDS_AT_ONCE:  # let the next changes of a board share one look
             self._gather_until_s = began_s + rest_after(time.monotonic() - began_s, GATHER_MAX_S)
         for operation in mark_operations(marks):

@@ -204,8 +204,13 @@ def _window(text: str) -> dict[str, Any]:
             window[field.strip()] = None
         if field.strip() == "reset_hour" and word.isdecimal():
             window["reset_hour"] = int(word)
+    return _with_end_time(window)
+
+
+def _with_end_time(window: dict[str, Any]) -> dict[str, Any]:
+    """Convert a season's `end` from a duration since its start to a time."""
     start, end = window.get("start"), window.get("end")
-    if isinstance(start, str) and isinstance(end, str):  # of a season
+    if isinstance(start, str) and isinstance(end, str):
         window["end"] = end_of(end, lambda: datetime.fromisoformat(start))
     return window
 
@@ -307,7 +312,8 @@ def update(
     """Change the named options of board NAME and keep the others.
 
     --window and --group add one, or change the named settings of an existing one. Options that
-    stored scores depend on, such as the rule and a season's bounds, require 'board reset'.
+    stored scores depend on, such as the rule, require 'board reset'. To move a season's end, use
+    --window season:NAME,end=END with a time, or a duration since the season's start.
     """
     patch = dict.fromkeys(field.replace("-", "_") for field in unset) | _fields(**options)
     if not patch and not remove_window and not remove_group:
@@ -323,7 +329,7 @@ def update(
                 text = f"--remove-{kind}: board {name!r} has no {kind} {missing!r}"
                 raise CommandError(text, f"its {kind}s: {', '.join(items) or 'none'}")
             for item in patch.get(f"{kind}s") or ():
-                items[item["name"]] = items.get(item["name"], {}) | item
+                items[item["name"]] = _with_end_time(items.get(item["name"], {}) | item)
             patch[f"{kind}s"] = [each for key, each in items.items() if key not in removed[kind]]
         headers["If-Match"] = '"{generation}.{version}.{written_by}"'.format_map(known)
     answer = _change(api, partial(api.send, "PATCH", path, patch, headers=headers), dry_run, yes)

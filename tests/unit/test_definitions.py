@@ -184,11 +184,6 @@ FULL = Definition(rule="sum", windows=(DAY, SEASON, WindowSpec("last:7d")))
         (Definition(rule="sum", windows=(DAY,)), {"results": "keep"}, "results"),
         (Definition(rule="trend"), {"half_life": "1h"}, "half_life"),
         (FULL, {"windows": (WindowSpec("day", zone="Asia/Tokyo"),)}, r"windows\[0\].zone"),
-        (
-            FULL,
-            {"windows": (DAY, msgspec.structs.replace(SEASON, end="2027-03-02T00:00:00Z"))},
-            r"windows\[1\].start, end",
-        ),
     ],
 )
 def test_what_the_numbers_depend_on_can_not_be_changed(

@@ -198,9 +198,8 @@ class Season(Series):
     repeats = False
 
     def fixed_options(self) -> dict[str, object]:
-        """The season's bounds. `every` comes first: a repeating season has other options."""
-        bounds = f"{rfc3339(self._only.start_ms)} to {rfc3339(self._only.end_ms)}"
-        return {"every": None, "start, end": bounds}
+        """The season's start. `every` comes first: a repeating season has other options."""
+        return {"every": None, "start": rfc3339(self._only.start_ms)}
 
     @property
     def _only(self) -> Window:

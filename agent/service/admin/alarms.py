@@ -11,7 +11,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import get_args
 
-from agent.boards.due_marks import closed_early
+from agent.boards.due_marks import closed_early, missed_extensions
 from agent.entry import rfc3339
 from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
@@ -244,15 +244,20 @@ def _of_clock(services: Services) -> dict[AlarmName, str]:
             " inaccurate clock is corrected"
         )
     state = services.queue.state
-    now_ms = services.board_now_ms()
-    early = closed_early(state.catalog, state.marks, state.ring.names(), now_ms)
-    if early:
+    known = state.catalog, state.marks, state.ring.names(), services.board_now_ms()
+    if early := closed_early(*known):
         shown = [f"{name!r} until {rfc3339(ms)}" for name, ms in islice(early.items(), EARLY_SHOWN)]
         more = f" and {len(early) - len(shown)} more boards" if len(early) > len(shown) else ""
         sentences["closed_early"] = (
             "a fast clock prematurely closed windows or idempotency keys of board"
             f" {', '.join(shown)}{more}; entries are rejected until then. 'tallyring board reset"
             " BOARD' reopens the board but clears its scores"
+        )
+    elif missed := sorted(missed_extensions(*known)):
+        shown = [f"{agent} closed {window} of board {board!r}" for agent, board, window in missed]
+        sentences["closed_early"] = (
+            f"{', '.join(shown[:EARLY_SHOWN])} before learning of its later end. A closed window"
+            " never reopens, so send its entries to another region"
         )
     return sentences
 

@@ -18,7 +18,7 @@ from agent.service.boards.descriptions import BoardAnswer, DeletedLists, describ
 from agent.service.boards.held_windows import held_warnings
 from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import field_changes, preview, removed_fields
-from agent.service.boards.score_limits import check_scores_fit
+from agent.service.boards.score_limits import check_scores_fit, coarser_tie_warnings
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.seasons import check_seasons_are_new
 from agent.service.services import Services
@@ -173,7 +173,8 @@ async def retire_board(context: Context, request: BoardChange) -> RetiredAnswer:
 def _change_warnings(services: Services, name: str, before: Catalog, after: Catalog) -> list[str]:
     old, new = before.find(name), after.find(name)
     unlimited = unlimited_warnings(services, old, new) if old and new else []
-    return held_warnings(services, before, after) + unlimited
+    ties = coarser_tie_warnings(old, new) if old and new else []
+    return [*held_warnings(services, before, after), *unlimited, *ties]
 
 
 def _checked_name(name: str) -> str:

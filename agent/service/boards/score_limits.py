@@ -1,4 +1,4 @@
-"""Rejects a board definition under which Redis could no longer rank an existing score."""
+"""Checks whether Redis can still rank the existing scores and ties under a new definition."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import msgspec
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import Definition
 from agent.boards.rules.base import Slots
+from agent.durations import duration_text
 from agent.errors import Conflict
 from agent.limits import SCORE_MAX
 from agent.projection.expected import intact_after
@@ -55,6 +56,20 @@ async def check_scores_fit(services: Services, old: Board, new: Board) -> None:
         await asyncio.gather(
             *(_check_shard(services, each, board_window, old_limit) for each in shards)
         )
+
+
+def coarser_tie_warnings(old: Board, new: Board) -> Iterator[str]:
+    """Warn of each season whose later end leaves fewer bits for the time of a tie."""
+    before = {each.marks: each.series.window(each.series.name) for each in old.counted}
+    for each in new.counted:
+        was, window = before.get(each.marks), each.series.window(each.series.name)
+        if was and window and was != window:
+            tick_ms = new.place(window).encoding.tick_ms
+            if tick_ms > old.place(was).encoding.tick_ms:
+                yield (
+                    f"{window.id}: at this length, ties are resolved to {duration_text(tick_ms)},"
+                    " which can reorder equal scores. A narrower score range avoids that"
+                )
 
 
 def _narrowed(old: Board, new: Board, now_ms: int) -> Iterator[tuple[BoardWindow, int]]:

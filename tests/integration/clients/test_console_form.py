@@ -178,6 +178,15 @@ async def test_limits_per_column_and_a_reset_to_another_rule(api, page):  # noqa
     assert (after["rule"], day["keep"], day["reset_hour"]) == ("distinct", "3d", 5)
 
 
+async def test_season_end_moves_without_a_reset(api, page):  # noqa: F811
+    season = {"name": "season:s1", "start": "2090-01-01T00:00:00Z", "end": "2090-02-01T00:00:00Z"}
+    await api.define("longer", rule="sum", windows=[season])
+    await open_form(page, api, "longer")
+    await fill(page, {"End": "2090-03-01T00:00"})
+    await submit(page, "Change longer")
+    assert (await definition_of(api, "longer"))["windows"][0]["end"].startswith("2090-03-01")
+
+
 async def test_mistakes_are_reported_and_replace_no_board(api, page):  # noqa: F811
     await api.define("taken", rule="sum", rate={"per_member": 5})
     await open_form(page, api)

@@ -157,10 +157,12 @@ async def test_migration_guide_under_live_writes(regions, old_redis, tmp_path):
     with pytest.raises(AssertionError, match=r"2 of \d+ members"):
         await follow(compare.partition("Then compare")[2])
 
-    await follow("".join(others) + sections(page("docs/guides/boards.md"), 2)["Extend a season"])
+    await follow(
+        "".join(others) + sections(page("docs/guides/boards.md"), 2)["Move a season's end"]
+    )
     assert (await scores(regions, "coins"))["traveler"] == 730
     assert await scores(regions, "drivers", "year") == {"007": 13.5}
-    assert await scores(regions, "cup-long", "season:s1") == {"ann": 42}
+    assert await scores(regions, "cup", "season:s1") == {"ann": 42}
 
 
 @pytest.mark.parametrize(
