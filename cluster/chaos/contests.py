@@ -30,6 +30,7 @@ OUTAGE_NUMBER = 10 * CONTESTS_MAX  # above the numbers of the contests during th
 LEAD_S = (0.0, 3.0)  # from the definition to the start
 ENDING_S = 0.6  # mean time from the close to a reset or retirement: about that of certification
 MEMBERS = (1, 2, 8, 8, 8)  # with few members, a shard is really empty
+END_SHIFTS_MS = (0, -500, 0, 500, 0, 0)  # in turn: from a season's end to the one it starts with
 CHEATER_EVERY = 5  # contests
 REVIEWS = ("", "approved", "", "approved", "held")  # in turn; a cheater's contest has none
 SCORE_MAX = 5  # so that members of different shards tie
@@ -102,9 +103,14 @@ class Contests:
         players = chance.sample(agents, chance.choice((1, 1, len(agents))))
         path = f"/v1/boards/{contest.spec.name}"
         url = self._urls[players[0]][0] + path
-        outcome, _ = await request(session, "PUT", url, _definition(contest.spec, contest))
+        shift_ms = END_SHIFTS_MS[number % len(END_SHIFTS_MS)]
+        outcome, _ = await request(
+            session, "PUT", url, _definition(contest.spec, contest, shift_ms)
+        )
         if outcome is Outcome.REFUSED:
             return
+        if shift_ms and outcome is Outcome.OK:
+            await request(session, "PATCH", url, _definition(contest.spec, contest))
         self.all.append(contest)
         if decoys := schedules.decoys(contest, SCORE_MAX):
             await request(session, "POST", f"{url}/entries?partial=true", {"entries": decoys})
@@ -250,10 +256,10 @@ def _draw(number: int, chance: Random) -> Contest:
     return contest
 
 
-def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
+def _definition(spec: BoardSpec, contest: Contest, shift_ms: int = 0) -> dict[str, Any]:
     start, end = (
         datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="milliseconds")
-        for ms in (contest.window.start_ms, contest.window.end_ms)
+        for ms in (contest.window.start_ms, contest.window.end_ms + shift_ms)
     )
     season = {"name": SEASON, "start": start, "end": end, "grace": "0s"}
     if contest.has_deadline:

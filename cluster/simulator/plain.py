@@ -283,6 +283,7 @@ class Frame(NamedTuple):
     ends_ms: int
 
 
+SEASON, SEASON_START_MS = "season:once", 1_799_971_200_000  # 2027-01-15; it does not repeat
 _FOREVER = 2**62
 _SPAN_MS = {"hour": HOUR_MS, "day": DAY_MS}
 _KEEP = {"hour": "2d", "day": "8d"}
@@ -295,11 +296,18 @@ def duration_ms(text: str) -> int:
 
 
 def frames(definition: Definition, at_ms: int) -> list[Frame]:
-    """The windows of a definition that a time falls in: `all`, hours, days and occurrences."""
+    """The windows of a definition that a time falls in: `all`, hours, days and seasons."""
     windows = []
     for spec in definition.windows:
         if spec.name == "all":
             windows.append(Frame("all", -_FOREVER, _FOREVER, _FOREVER))
+            continue
+        if spec.name == SEASON:  # with a `grace` and a `keep`
+            end_ms = int(datetime.fromisoformat(str(spec.end)).timestamp()) * 1000
+            closes_ms = end_ms + duration_ms(str(spec.grace))
+            if SEASON_START_MS <= at_ms < end_ms:
+                ends_ms = closes_ms + duration_ms(str(spec.keep))
+                windows.append(Frame(SEASON, SEASON_START_MS, closes_ms, ends_ms))
             continue
         if spec.every:  # in UTC, with a `duration` and a `keep`, and not in whole days
             first_ms = int(datetime.fromisoformat(str(spec.start)).timestamp()) * 1000
@@ -337,6 +345,8 @@ def start_of(window: str) -> int:
     """When an hour, a day or an occurrence begins in UTC; the window `all` always was."""
     if window == "all":
         return -_FOREVER
+    if window == SEASON:
+        return SEASON_START_MS
     name = name_of(window)
     rest = window.removeprefix(f"{name}:")
     moment = datetime.fromisoformat(rest if name == "day" else f"{rest}:00")

@@ -239,8 +239,11 @@ class _Outcome:
         self._seen["late entry"] += bool(late)
         if any(spec.every for spec in definition.windows):
             frames = plain.frames(definition, self._batch.at_ms(figure))
-            in_season = any(frame.id.startswith("season:") for frame in frames)
+            in_season = any(frame.id.startswith("season:cup") for frame in frames)
             self._seen["entry in an occurrence" if in_season else "entry in a gap"] += 1
+        if plain.SEASON in windows.closed:
+            closes_ms = plain.times_of(definition, plain.SEASON)[0]
+            self._seen["entry after a missed extension"] += self._batch.now_ms < closes_ms
         self._seen["entry with decimals"] += bool(definition.decimals)
         self._seen["entry with columns"] += bool(definition.columns)
         for window, space in expected.items():

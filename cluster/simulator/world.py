@@ -209,10 +209,12 @@ class World:
             case _:
                 operation = Reset(event.board, event.definition)
         if not agent.closed:
+            if event.definition and any(spec.start for spec in event.definition.windows):
+                agent.settle_boards(now_ms)  # a peer's move must not be taken for this one
             before = agent.state.catalog.find(event.board)
             agent.run([operation], now_ms)
             after = agent.state.catalog.find(event.board)
-            self.problems += season_events.change_problems(before, after, self.seen)
+            self.problems += season_events.change_problems(before, after, now_ms, self.seen)
 
     # --- messages --------------------------------------------------------------------------
 

@@ -37,11 +37,12 @@ def test_ignored_add_range_is_detected(monkeypatch):
 
 
 def ending_reports():
-    return (simulate(seed, theme="windows") for seed in range(900, 920))
+    return (simulate(seed, theme="windows") for seed in range(915, 975, 2))
 
 
 def test_seasons_end_and_entries_skip_closed_boards():
-    missing = {"end of a season changed", "entry skipped"}
+    missing = {"end of a season changed", "entry skipped", "season extended", "season shortened"}
+    missing.add("entry after a missed extension")
     for report in ending_reports():
         assert report.ok, f"{report.problems}\nrepeat it with: {report.command}"
         if not (missing := missing - set(report.faults)):
@@ -52,3 +53,9 @@ def test_seasons_end_and_entries_skip_closed_boards():
 def test_end_that_changes_the_shape_is_detected(monkeypatch):
     monkeypatch.setattr(definition_changes, "first_ends_after", lambda *_: {})
     assert any("lost its scores" in str(report.problems) for report in ending_reports())
+
+
+def test_move_of_a_past_end_is_detected(monkeypatch):
+    check = definition_changes.first_ends_after
+    monkeypatch.setattr(definition_changes, "first_ends_after", lambda *args: check(*args[:3], 0))
+    assert any("once has changed its past" in str(report.problems) for report in ending_reports())
