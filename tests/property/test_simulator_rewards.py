@@ -82,7 +82,7 @@ def local_id(space, version, calls=count()):  # noqa: B008
 FAULTS = {
     "percentage": (Band, "contains", percent_rounded_up, "has the rewards"),
     "group rank": (Index, "count_before", lambda _self, _group, number: number, "has the rewards"),
-    "missed change": (FinalChanges, "_add", lambda *_: None, "skipped"),
+    "missed change": (FinalChanges, "add", lambda *_: None, "skipped"),
     "ID without version": (payouts, "feed_id", lambda space, _: feed_id(space, 0), "skipped"),
     "local ID": (payouts, "feed_id", local_id, "another ID"),
 }
