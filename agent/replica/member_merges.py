@@ -105,9 +105,12 @@ def slidings_over(window: BoardWindow) -> list[str]:
 
 def obstacle(state: State, space: bytes, guest: bytes, at_ms: int) -> Skip | None:
     """Why a window must not change at a time. A bucket has no final standings, so it can."""
-    window = state.catalog.window_of(space)
-    if window is None or state.marks.collects(space):
-        return CLOSED
+    if space == PROFILES_SPACE:
+        return None
+    if (window := state.catalog.window_of(space)) is None:
+        raise Unavailable("busy", "a board's definition is changing", hint="retry shortly")
+    if state.marks.collects(space):
+        return Skip("closed", "the window has expired")
     routing = WindowRouting([window.counted], state.marks, state.agent, at_ms)
     if window.counted.shown and not routing.at(window.window.start_ms).open:
         return CLOSED
@@ -185,7 +188,7 @@ class WriteMerge(Operation):
         """Check every window again, then write."""
         state, join = batch.state, Join(batch)
         self.pair.check(state, ())
-        for space in {change.space for change in self.changes} - {PROFILES_SPACE}:
+        for space in {change.space for change in self.changes}:
             if skip := obstacle(state, space, self.pair.guest, batch.now_ms + self.closing_ms):
                 raise Unavailable("busy", f"during the merge: {skip.detail}", hint="repeat it")
         for space, member, cells in self.changes:

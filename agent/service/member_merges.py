@@ -164,7 +164,7 @@ class _Merge:
             users |= user
             for space, skip, other in zip(step, skips, others, strict=True):
                 if space in by_space:
-                    self._plan_window(by_space[space], guest[space], user[space], skip or other)
+                    self._plan_window(by_space[space], guest[space], user[space], other or skip)
         pair.check_target(guests, users)
         value = guests[PROFILES_SPACE].get(profile.PROFILE_SLOT)
         if copies_profile and value and value[2] and not users[PROFILES_SPACE]:

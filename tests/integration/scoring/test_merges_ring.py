@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
+from agent.boards.definition import Definition, check
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import Indefinite, Refused, Unavailable
+from agent.replica.board_changes import Define
 from agent.replica.entries import Write
 from agent.replica.features import FEATURES, MERGES
 from agent.replica.ring_changes import Announce
@@ -15,6 +17,7 @@ from agent.service.finals.standings import show_final
 from agent.service.member_merges import MergeRequest, merge_member
 from agent.shards import shard_of
 from tests.integration.fixtures.deletion_rig import NAMES, two_regions
+from tests.integration.fixtures.finals_rig import scores
 
 pytestmark = pytest.mark.virtual_time
 
@@ -137,3 +140,11 @@ async def test_an_older_agent_prevents_merges(regions):
     with pytest.raises(Refused) as error:
         await merge(regions)
     assert error.value.code == "feature_unsupported"
+
+
+async def test_a_board_that_one_shard_lacks_is_not_reported_as_closed(regions):
+    agent = regions.rings[1].agents["a"]  # shard 0 does not copy its definitions
+    await agent.do(Define("new", check(Definition(rule="best"))))
+    await agent.do(scores("new", bob=1))
+    with pytest.raises(Unavailable):
+        await regions.call(merge_member, member="bob", merge=MergeRequest("ann"))
