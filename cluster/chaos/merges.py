@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from itertools import count
 from random import Random
 
 import aiohttp
@@ -18,7 +19,7 @@ from cluster.expected import BoardSpec
 
 BOARD = "chaos-merges"
 MERGED = BoardSpec(BOARD, "sum")
-PAIRS = 20
+WRITES_PER_PAIR = 8  # few, so that a lost disk excuses few
 
 
 class Merges:
@@ -29,10 +30,10 @@ class Merges:
 
     async def run(self, urls: Sequence[str], seed: int, until: Callable[[], bool]) -> None:
         """Write and merge until `until()`."""
-        chance = Random(f"{seed} merges")
+        chance, writes = Random(f"{seed} merges"), count()
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(REQUEST_S)) as session:
             while not until():
-                guest, amount = f"guest-{chance.randrange(PAIRS)}", chance.randint(1, 100)
+                guest, amount = f"guest-{next(writes) // WRITES_PER_PAIR}", chance.randint(1, 100)
                 entry = {"member": chance.choice((guest, guest, f"user-{guest}")), "add": amount}
                 path = f"{chance.choice(urls)}/v1/boards/{BOARD}/entries"
                 outcome, _ = await request(session, "POST", path, entry)
@@ -42,7 +43,6 @@ class Merges:
 
     async def judge(self, ledger: Ledger, urls: Sequence[str]) -> list[str]:
         """Repeat each merge until all regions serve its sum, unless it lost a last copy."""
-        deadline_s, problems = time.monotonic() + SETTLE_S, []
         lost = {name.removeprefix("user-") for name in lost_members(ledger, BOARD)}
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(REQUEST_S)) as session:
             for guest in sorted({guest for guest, _ in self.amounts} - lost):
@@ -50,13 +50,13 @@ class Merges:
                     sum(self.amounts[guest, Outcome.OK]), self.amounts[guest, Outcome.INDEFINITE]
                 )
                 allowed = [{f"user-{guest}": total} if total else {} for total in sums]
+                deadline_s = time.monotonic() + SETTLE_S
                 for url in urls:
                     while (served := await _merged_scores(session, url, guest)) not in allowed:
                         if time.monotonic() > deadline_s:
-                            problems.append(f"{url} serves {served}, not one of {allowed}")
-                            break
+                            return [f"{url} serves {served}, not one of {allowed}"]
                         await asyncio.sleep(POLL_S)
-        return problems
+        return []
 
 
 async def _merge(session: aiohttp.ClientSession, url: str, guest: str) -> None:
@@ -65,9 +65,8 @@ async def _merge(session: aiohttp.ClientSession, url: str, guest: str) -> None:
 
 async def _merged_scores(session: aiohttp.ClientSession, url: str, guest: str) -> object:
     await _merge(session, url, guest)
-    outcome, page = await request(
-        session, "GET", f"{url}/v1/boards/{BOARD}/entries?limit={2 * PAIRS}"
-    )
+    body = {"members": [guest, f"user-{guest}"]}
+    outcome, page = await request(session, "POST", f"{url}/v1/boards/{BOARD}/among", body)
     if outcome is not Outcome.OK:
         return outcome
-    return {row["member"]: row["score"] for row in page["entries"] if row["member"].endswith(guest)}
+    return {row["member"]: row["score"] for row in page["entries"]}
