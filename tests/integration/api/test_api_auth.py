@@ -130,6 +130,7 @@ async def test_scopes_and_boards(
 FOR_ANY_BOARD = {
     "POST /v1/entries",
     "POST /v1/ranks",
+    "POST /v1/members/{member}/merge",
     "GET /v1/boards",
     "GET /v1/bans",
     "GET /v1/bans/{member}",
