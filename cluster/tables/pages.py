@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-from agent.boards.definition import COUNTERS
-
 ORIGIN_FIELDS = ("as_of", "max_lag_ms", "board", "window", "group", "member")
 CURSOR = re.compile(
     r"(^|\.)(next_?(page)?_?(cursor|token|ur[il]|link|offset|\.href)?|has_?(more|next)_?(pages?)?"
@@ -28,7 +26,7 @@ def origin_of(page: dict[str, Any]) -> Origin:
     """Read ORIGIN_FIELDS. Responses about counters name no board or window."""
     if "max_lag_ms" not in page or not isinstance(page.get("as_of"), dict):
         return Origin()
-    board, window = str(page.get("board", COUNTERS)), str(page.get("window", "all"))
+    board, window = str(page.get("board", "counters")), str(page.get("window", "all"))
     subset = f"{page.get('group')} {page.get('member')}"
     return Origin(frozenset(page["as_of"]), board, window, subset)
 
