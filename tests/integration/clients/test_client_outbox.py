@@ -136,6 +136,7 @@ async def test_a_frozen_sender_is_replaced_and_does_not_resend(api, language, tm
         if frozen.is_set():
             return web.Response(status=401)
         sender.send_signal(signal.SIGSTOP)
+        os.waitpid(sender.pid, os.WUNTRACED)  # until then, its other threads can still retry
         frozen.set()
         return web.Response(status=502)
 
