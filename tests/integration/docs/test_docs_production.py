@@ -18,6 +18,7 @@ import pytest
 from tallyring import AsyncClient, Client, Refused, TallyringError
 
 from agent.config import READERS_PORT_OFFSET
+from agent.service.tokens import CHECK_AGAIN_S
 from tests.integration.docs.test_docs_install import PIP, copy_sources
 from tests.integration.docs.test_docs_recipes import scripts
 from tests.integration.docs.test_docs_screen import DEFINE, SCREEN, WRITE
@@ -191,6 +192,7 @@ async def build_screen(game):
 async def replace_token(operator, game, install):
     old, game.token = game.token, (await operator.run(NEW_TOKEN)).split()[-1]
     await operator.run(install)
+    await asyncio.sleep(CHECK_AGAIN_S)  # each shard and reader reloads the file by itself
     for url in game.urls:
         await eventually(partial(game.scores, url), equals=game.totals, poll_s=0.2)
         assert await game.scores(url, old) == game.totals
