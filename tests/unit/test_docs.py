@@ -7,6 +7,7 @@ import re
 import tomllib
 from collections.abc import Callable, Iterator
 from dataclasses import fields, is_dataclass
+from operator import attrgetter
 from pathlib import Path
 from typing import get_args, get_type_hints
 
@@ -187,6 +188,23 @@ def places(text: str) -> Problems:
                 yield from (f"{part} is not in {' or '.join(paths)}" for part in missing)
 
 
+def traced_functions(text: str) -> Problems:
+    """Each step of the two request traces names a function that its file defines."""
+    for heading in ("Follow one write", "Follow one rank read"):
+        _header, *steps = rows(sections(text, 2)[heading])
+        for step in steps:
+            path, name = ticked(step[1] + step[2])
+            module = importlib.import_module(path.removesuffix(".py").replace("/", "."))
+            try:
+                function = attrgetter(name)(module)
+            except AttributeError:
+                yield f"{path} has no {name}"
+                continue
+            # An action wraps its function.
+            if getattr(function, "function", function).__module__ != module.__name__:
+                yield f"{path} only imports {name}"
+
+
 def tokens(text: str) -> Problems:
     (example,) = (fence.body for fence in fences(text) if fence.info == "toml")
     msgspec.convert(tomllib.loads(example)["token"], tuple[Token, ...])
@@ -220,6 +238,8 @@ CHECKS = [
     ("docs/reference/redis.md", redis_names, "`tick_ms`", "`tick`"),
     ("docs/reference/python-results.md", result_fields, "`top_percent`; ", ""),
     ("docs/internals/architecture.md", numbers, "100,000", "10,000"),
+    ("docs/internals/architecture.md", traced_functions, "`Ranks.member`", "`Ranks.rank`"),
+    ("docs/internals/architecture.md", traced_functions, "ranks/views.py", "ranks/reads.py"),
     ("docs/internals/protocol.md", defaults, "(50", "(60"),
     ("docs/operations/security.md", tokens, "`admin`", "`root`"),
     ("docs/operations/monitoring.md", alarms, "`tail_lost`", "`tail`"),

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.unit.documents import ROOT, pages, prose, ticked
+from tests.unit.documents import ROOT, page, pages, prose, ticked
 
 Problems = Iterator[str]
 _LINK = re.compile(r"\[[^]]*\]\(([^)\s]+)\)")
@@ -46,6 +47,19 @@ def missing_files(text: str, folder: Path) -> Problems:
 def test_links_and_files_are_there(path: Path) -> None:
     text = path.read_text()
     assert [*broken_links(text, path.parent), *missing_files(text, path.parent)] == []
+
+
+@pytest.mark.parametrize(
+    "path", sorted(ROOT.glob("agent/*/__init__.py")), ids=lambda path: path.parent.name
+)
+def test_package_has_a_short_overview_that_names_real_files(path: Path) -> None:
+    overview = ast.get_docstring(ast.parse(path.read_text())) or ""
+    assert 1 < len(overview.splitlines()) <= 25
+    names = re.findall(r"[\w/]+\.(?:py|lua|md)\b|\bagent/[\w/]+", overview)
+    assert any((path.parent / name).is_file() for name in names), "name the file to read first"
+    for name in names:
+        assert (path.parent / name).exists() or (ROOT / name).exists(), name
+    assert f"(../../{path.relative_to(ROOT)})" in page("docs/internals/architecture.md")
 
 
 def test_index_links_to_every_page() -> None:
