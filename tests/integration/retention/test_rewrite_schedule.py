@@ -247,6 +247,33 @@ async def test_erasure_completes_while_a_rewrite_runs_and_keys_expire(tmp_path, 
         await eventually(lambda: not a.collector.status().collecting)
 
 
+@pytest.mark.real_time  # as above
+async def test_erasure_during_a_rewrite_is_purged_only_by_the_next_one(tmp_path, rewrites):
+    first, second = Event(), Event()
+
+    def block():
+        (first if len(rewrites.agents) == 1 else second).wait()
+
+    async with ring_of(tmp_path, ("a",)) as ring:
+        a, rewrites.before = ring.agents["a"], block
+        try:
+            await erase(a, NAME)
+            await eventually(lambda: rewrites.agents)
+            covered_lsn = a.queue.state.lsn
+            await erase(a, OTHER)
+            # An erasure requests its rewrite only after `complete`, once its name is dropped.
+            await eventually(lambda: not a.queue.state.erased.named)
+            await eventually(lambda: a.collector.eraser.vacuum.needed > covered_lsn)
+            first.set()
+            await until(a, NAME, "purged")
+            assert not (await receipt_of(a.services, OTHER)).purged
+        finally:
+            first.set()
+            second.set()
+        await until(a, OTHER, "purged")
+        assert rewrites.agents == ["a", "a"]
+
+
 async def test_failing_and_overdue_rewrites_raise_the_alarm(tmp_path, rewrites, clock):
     def fail():
         raise sqlite3.OperationalError("disk I/O error")
