@@ -1,4 +1,4 @@
-"""Adapters for boards: their ETags, and changes that depend on them."""
+"""Adapters for boards: ETags and conditional changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An HTTP request on its way to an action."""
+"""Binds an HTTP request to an action."""
 
 from __future__ import annotations
 
@@ -54,22 +54,22 @@ class RankCall:
 
     @property
     def holder(self) -> str:
-        """The caller whose shares the request uses: a token's name, or else an address."""
+        """The caller whose quotas the request uses: a token's name, or else an IP address."""
         by_token = self.caller is not LOOPBACK and "Authorization" in self.request.headers
         return self.caller.name if by_token else self.request.remote or ""
 
     async def body(self) -> tuple[bytes, str]:
-        """Read the body; returns it with its media type. Raises as agent/api/http/bodies.py."""
+        """Return the body and its media type. Raises the errors of `media_of` and `read_body`."""
         media = media_of(self.request)
         data = await self.receive(self.route.body_bytes_max, self.frontend.bodies)
         return without_bom(data) if media is JSON else data, media
 
     async def receive(self, bytes_max: int, bodies: Shares) -> bytes:
-        """Read the body, which uses a share of `bodies` until the request is answered."""
+        """Read the body, which counts toward the `bodies` quota until the handler returns."""
         return await read_body(self.request, bytes_max, self.hold(bodies))
 
     def hold(self, shares: Shares, amount: int = 0) -> Holding:
-        """Take the request's one share of a resource (`Shares.take`), until it is answered."""
+        """Reserve part of a quota until the handler returns. Call at most once per request."""
         self.holding = Holding(shares, self.holder)
         self.holding.grow(amount)
         return self.holding
@@ -77,7 +77,7 @@ class RankCall:
     def answer(
         self, answer: object, status: int = 200, headers: Mapping[str, str] | None = None
     ) -> Response:
-        """The response that carries an answer, as JSON or msgpack."""
+        """Encode a result as a JSON or msgpack response."""
         return answer_to(self.request, answer, status, headers)
 
 

@@ -20,7 +20,7 @@ MEDIA = {
     ".svg": "image/svg+xml",
 }
 PAGE = "index.html"
-# Scripts, styles and calls are the agent's own alone. Pico.css has its icons in data URLs.
+# Allow only same-origin scripts, styles and requests. Pico.css has its icons in data URLs.
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self';"
     " img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"

@@ -18,7 +18,7 @@ from agent.service.finals.export import ExportFinal, export_final
 from agent.service.finals.standings import FinalPage, ShowFinal
 
 JSON_LINES = "application/x-ndjson"
-TAKE_S = 60.0  # within which a client takes a chunk
+TAKE_S = 60.0  # timeout for the client to read one chunk
 MATCHES = (
     ("If-Match", "Return 412 unless the final standings have the hash in this ETag."),
     ("If-None-Match", "Return 304 if the response has this ETag and is unchanged."),

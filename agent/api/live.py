@@ -1,11 +1,11 @@
-"""Live boards: streams the top of a window as server-sent events (docs/reference/api.md).
+"""Streams a window's top-N page as server-sent events (docs/reference/api.md).
 
-A slow client skips states, as it always gets the newest one. An event's id identifies the state, so
-any agent of the region can continue the stream, and sends nothing that the client has already.
+A slow client skips to the newest state. An event's ID identifies the state, so any agent of the
+region can resume the stream without repeating an event.
 
-A browser's `EventSource` can't send a token in a header. So a client with a token asks for a URL
-that holds a proof instead: a keyed hash of board, window, group, end, and the token's entry in the
-tokens file. Each agent with that file accepts it; removing the token revokes it.
+A browser's `EventSource` cannot send a token in a header, so an authenticated client requests a
+signed URL. Its HMAC covers the board, window, options, expiry and the token's hash. Every agent
+with that token in its tokens file accepts the URL, and removing the token revokes it.
 """
 
 from __future__ import annotations
@@ -77,9 +77,9 @@ async def _find_board(call: RankCall, after: str | None = None) -> str:
 
 
 def maker_of(services: RankServices, parts: Mapping[str, str], query: str) -> Token:
-    """The token of the client that asked for a live URL with these path parts and query.
+    """Return the token that created a signed stream URL.
 
-    Unauthorized if it has expired, was changed, or its maker's token is not in force any more.
+    Raises Unauthorized if the URL has expired or was modified, or if the token was revoked.
     """
     values = dict(parse_qsl(query, keep_blank_values=True))
     board, window = parts["board"], values.get("window")
@@ -93,7 +93,9 @@ def maker_of(services: RankServices, parts: Mapping[str, str], query: str) -> To
         if "read" in token.scopes and token.allows(board):
             for secret in services.secrets.current():
                 right = _proof(secret, token, board, window, int(end), values)
-                if hmac.compare_digest(right.encode(), proof.encode()):  # texts must be ASCII
+                if hmac.compare_digest(
+                    right.encode(), proof.encode()
+                ):  # a str would have to be ASCII
                     return token
     raise Unauthorized(
         "token: not valid for this board, window and options, or created with a revoked token",
@@ -126,7 +128,7 @@ EVENT_STREAM = "text/event-stream"
 async def show_live(call: RankCall) -> Stream:
     """Stream a window's top-N page as server-sent events."""
     services, request, query = call.services, call.request, call.query
-    # Refuses what is not there before anything is sent: a browser does not connect again then.
+    # Validate before streaming: a browser does not reconnect after an error status.
     name = await _find_board(call, query["after"])
     response = Stream(headers={"X-Accel-Buffering": "no"})
     response.content_type = EVENT_STREAM
@@ -156,7 +158,7 @@ async def show_live(call: RankCall) -> Stream:
         live.dropped += 1
         if request.transport is not None:
             request.transport.abort()
-    except OSError:  # the listener has gone
+    except OSError:  # the client disconnected
         pass
     finally:
         live.leave(channel)

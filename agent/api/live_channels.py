@@ -1,4 +1,4 @@
-"""Live channels: read each top once, however many clients stream it.
+"""Live channels: read each top-N page once, however many clients stream it.
 
 Each board, window, group and limit has one reader. It reads when the projector has changed Redis,
 and publishes only changes.
@@ -23,24 +23,24 @@ from agent.ranks.sorted_sets import Watermarks
 from agent.ranks.staleness import Staleness
 from agent.region.overload import Overload, Reads
 
-READ_EVERY_S = 0.2  # between two reads of a top that changes all the time
+READ_EVERY_S = 0.2  # minimum interval between reads of a page
 READ_UNDER_LOAD_EVERY_S = 5.0
-POLL_EVERY_S = 1.0  # where other processes project as well, which do not notify this one
-IDLE_READ_EVERY_S = 15.0  # where nothing changes
+POLL_EVERY_S = 1.0  # if other processes also project, since they do not notify this one
+IDLE_READ_EVERY_S = 15.0  # if nothing changes
 
 Key: TypeAlias = tuple[object, ...]
-"""What selects a top: its board, window, limit and options."""
+"""Identifies a top-N page: its board, window, limit and options."""
 ReadTop: TypeAlias = Callable[[], Awaitable[tuple[str, bytes]]]
 
 
 @dataclass(slots=True, eq=False)
 class Channel:
-    """A top of a board, and the newest event for the clients that stream it.
+    """A top-N page, and the newest event for the clients that stream it.
 
-    id: of the newest state; empty before there is one. event: its bytes.
-    changed: set when there is something newer, and then another one.
-    over: the last event; nothing follows it.
-    caller: the first listener's, whose share of the tops it uses.
+    id, event: the newest state's ID and encoded event; empty before the first read.
+    changed: set on each update, and then replaced by a new Event.
+    over: the event that ends the stream; empty until then.
+    caller: the first client, whose quota of pages the channel uses.
     """
 
     key: Key
@@ -61,7 +61,7 @@ class Channel:
             self.tell()
 
     def trouble(self, error: TallyringError) -> None:
-        """Publish that the top can't be read now."""
+        """Publish a `stale` event, once, while the page cannot be read."""
         if not self.stale:
             self.stale = problem_event("stale", error)
             self.tell()
@@ -76,13 +76,13 @@ class Live:
     """All channels with a stream. Their readers run while `run` does.
 
     Args:
-        overload: tops are read less often under load.
-        shards: how many fill the region's ranks.
+        overload: pages are read less often under load.
+        shards: the number of shards that write the region's ranks.
         staleness: runs with the readers, and wakes all streams when it changes.
 
-    streams, tops: what callers hold of them.
+    streams, tops: the quotas for open streams and for distinct pages.
     keep: called for each connection in use, so that the server does not close it as idle.
-    sent: events. dropped: listeners that took nothing any more.
+    sent, dropped: the numbers of events sent and of stalled clients disconnected.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class Live:
             channel.tell()
 
     def join(self, key: Key, caller: str, read_top: ReadTop) -> Channel:
-        """Open a stream on a channel, unless (`busy`) too many tops are listened to."""
+        """Subscribe to a channel. Raises `busy` at shutdown, or over the quota of pages."""
         if self._group is None:
             raise Unavailable("busy", "agent is shutting down", hint="retry shortly")
         channel = self._channels.get(key)
@@ -131,7 +131,7 @@ class Live:
         return channel
 
     def leave(self, channel: Channel) -> None:
-        """Close a stream; the last one ends the channel's reader."""
+        """Unsubscribe from a channel, and cancel its reader if no stream remains."""
         channel.listeners -= 1
         if not channel.listeners:
             self._forget(channel)
@@ -146,7 +146,7 @@ class Live:
             self.tops.give_back(channel.caller)
 
     async def _read(self, channel: Channel, read_top: ReadTop) -> None:
-        """Read a top whenever it may have changed, and publish changes."""
+        """Read a page whenever it may have changed, and publish changes."""
         while not channel.over:
             moved = self._watermarks.moved
             try:
@@ -156,7 +156,7 @@ class Live:
             except (Unavailable, StoreError) as error:
                 channel.trouble(error)
                 wait_s = POLL_EVERY_S
-            except Refused as error:  # the board is no more, say
+            except Refused as error:  # for example, the board was retired
                 channel.over = problem_event("end", error)
                 channel.tell()
                 self._forget(channel)
@@ -173,5 +173,5 @@ def event(name: str, data: bytes, id_: str = "") -> bytes:
 
 
 def problem_event(name: str, error: TallyringError) -> bytes:
-    """Format a server-sent event that says why there is nothing to show."""
+    """Format an error as a server-sent event with a problem document."""
     return event(name, encode(problem_of(error), JSON))

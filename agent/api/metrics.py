@@ -1,6 +1,6 @@
 """Metrics: the table of everything that GET /metrics shows, and its collector.
 
-To add one: a row here. Units stand last in a name.
+To add a metric, add a row. A name ends with its unit.
 """
 
 from __future__ import annotations
@@ -70,8 +70,8 @@ Of_contra = TypeVar("Of_contra", contravariant=True)
 class Metric(NamedTuple, Generic[Of_contra]):
     """One row of the table.
 
-    name: without `tallyring_`; a counter is shown with `_total` behind it.
-    read: a number, None where it is not known, or numbers by the values of the labels.
+    name: without the prefix `tallyring_`, and without a counter's suffix `_total`.
+    read: returns a number, None if it is unknown, or a mapping from label values to numbers.
     """
 
     kind: type[CounterMetricFamily | GaugeMetricFamily]

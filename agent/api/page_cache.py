@@ -1,7 +1,7 @@
-"""Cache of top pages: reads a page from Redis at most once a second, or less often under load.
+"""Caches top-N pages, so that each is read from Redis at most once per second, less under load.
 
-The cache holds a page's bytes up to the lag, which grows with the page's age. A cached page is not
-used after a change of the board's definition, bans or erasures, nor for reads with `after`.
+A page is stored encoded, except for its last field, `max_lag_ms`, which grows with its age. A
+change of the definition, bans or erasures invalidates it. Reads with `after` bypass the cache.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ KEPT_MS, KEPT_UNDER_LOAD_MS = 1_000, 10_000
 PROJECTED_MS, KEPT_BRIEFLY_MS = 1_000, 100
 PAGES_MAX = 256  # about 30 KB each at the most
 PAGE_ENTRIES_MAX = 100
-BOARDS_MAX = 1_024  # about which it is known since when they are as they are
+BOARDS_MAX = 1_024  # boards whose last policy change is tracked
 CACHE_CONTROL = "private, max-age=1"
 
 PageKey: TypeAlias = tuple[str, str, int, bool, bool, str | None]
@@ -41,8 +41,8 @@ _Stamp: TypeAlias = tuple[object, object, object]
 class _Kept:
     """A cached page.
 
-    made_ms: when. policy: the board's definition, bans and erasures then.
-    head: its bytes up to the lag. as_of: by region.
+    made_ms: when it was read. policy: the board's definition, bans and erasures at that time.
+    head: the encoded page before the value of `max_lag_ms`. as_of: times in ms, by region.
     """
 
     made_ms: int
@@ -54,7 +54,7 @@ class _Kept:
 
 
 class TopPages:
-    """Top pages that were read lately. For one event loop."""
+    """Recently read top-N pages. Not thread-safe."""
 
     def __init__(self, overload: Overload) -> None:
         self._overload = overload
@@ -83,7 +83,7 @@ class TopPages:
         return ended is not None and await ended.wait()
 
     def since(self, state: Policy, board: str) -> int:
-        """The log position from which on a page follows the board's present definition and bans."""
+        """The lsn from which a page reflects the board's current definition and bans."""
         before = self._since.get(board)
         if before is not None and before[0] == _policy_of(state, board):
             return before[1]
@@ -142,7 +142,7 @@ class TopPages:
 
 
 def tag_of(page: PageAnswer) -> str:
-    """The ETag of a page: weak, as `as_of` moves on while nothing else does."""
+    """A page's ETag. It is weak because `as_of` advances even if the rows are unchanged."""
     content = encode([page.window, page.total, page.offset, page.entries], JSON)
     if page.compared:
         content += encode(page.compared, JSON)

@@ -31,7 +31,7 @@ def is_public(services: RankServices, route: Route, parts: Mapping[str, str], te
 
 
 def public_headers(status: int) -> dict[str, str]:
-    """What lets any web page read a response, and a CDN keep a page for callers without a token."""
+    """Headers that let any origin read a response, and a CDN cache it for anonymous callers."""
     return {
         hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
         hdrs.ACCESS_CONTROL_EXPOSE_HEADERS: ", ".join(EXPOSED_HEADERS),

@@ -246,12 +246,12 @@ READY_FOR = Query(
 )
 
 CLOSED_CODES = ("removed", "leaving", "fork")
-"""Why an agent takes no writes any more."""
+"""Why an agent no longer accepts writes."""
 ACK_CODES = ("not_replicated", *CLOSED_CODES)
 KEY_CODES = ("key_conflict", "key_expired", "member_erased")
-"""Why an entry with an idempotency key is refused."""
+"""Why an entry with an idempotency key is rejected."""
 CELL_CODES = ("unknown_board", "unknown_window", "member_erased")
-"""Of reads of a member's cells."""
+"""Errors when reading a member's cells."""
 RANK_CODES = (
     "unknown_board",
     "unknown_window",
@@ -260,7 +260,7 @@ RANK_CODES = (
     "rank_store_down",
     "busy",
 )
-"""Of reads of ranks."""
+"""Errors when reading ranks."""
 WRITE_CODES = (
     "unknown_board",
     "out_of_range",

@@ -60,7 +60,7 @@ async def _top_page(call: RankCall) -> Response:
     request.profiles, request.compare = query["profiles"], query["compare"]
     with cache.refilling(key) if services.config.api.cache_top_pages else nullcontext():
         top = await dispatch(services, call.caller, show_top, request)
-    # Where another agent of the region projects, the lsn is one of its log.
+    # If another agent of the region projects, the lsn refers to that agent's log.
     follows = services.ranks.sets.watermarks.follows
     is_current = top.lsn >= since or not follows
     is_brief = not follows and cache.is_new(state, board, now_ms)

@@ -77,8 +77,8 @@ class _Target:
 class AgentServer(BoundedServer):
     """The server, for a `web.ServerRunner`; it listens before the agent is ready.
 
-    Until `serve`, GET /healthz says that the process is alive, and GET /readyz what it waits for.
-    Whatever else is asked waits for the agent, as most starts are short, and is refused after 5 s.
+    Until `serve` is called, GET /healthz succeeds and GET /readyz reports the startup step. Other
+    requests wait, because startup is usually short, and fail with `busy` after START_S.
     """
 
     def __init__(self, origins: tuple[str, ...], tracing: Tracing | None = None) -> None:
@@ -99,12 +99,12 @@ class AgentServer(BoundedServer):
         self._start_ended.set()
 
     def pre_shutdown(self) -> None:
-        """Called when the server ends. What waits for a start that failed is refused at once."""
+        """Begin the shutdown, and reject the requests that are still waiting for startup."""
         super().pre_shutdown()
         self._start_ended.set()
 
     async def _wait(self, request: web.BaseRequest) -> AnyResponse:
-        """Answer a request over a connection that was opened before `serve`."""
+        """Handle a request on a connection that was opened before `serve`."""
         path = request.raw_path.partition("?")[0]
         if not self._start_ended.is_set() and request.method in ("GET", "HEAD"):
             if path == "/healthz":
@@ -128,7 +128,7 @@ def _agent_site(frontend: Frontend) -> Site:
 
 
 def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
-    """Make the function that answers requests."""
+    """Build the request handler."""
     services, auth, staleness = frontend.services, frontend.auth, frontend.staleness
     services.registry.register(site.metrics)
     ProcessCollector(registry=services.registry)
@@ -165,7 +165,7 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
             finally:
                 if call.holding is not None:
                     call.holding.end()
-        except Exception as error:  # noqa: BLE001 -- every error becomes an answer, and is logged
+        except Exception as error:  # noqa: BLE001 -- every error becomes a response; 500s are logged
             response = cors.preflight(request, error) or _error_response(request, route, error)
             _end_body(request, response)
             drop_frames(error)
@@ -233,7 +233,7 @@ def _error_response(request: web.BaseRequest, route: Route | None, error: Except
 def _log_failure(
     request: web.BaseRequest, route: Route | None, response: Response, error: Exception
 ) -> None:
-    """Log an unexpected error under the id of its request, which the response names as well.
+    """Log an unexpected error with a request ID, and add that ID to the response.
 
     It is the client's own `X-Request-ID` if that is 1 to 64 visible ASCII characters, else random.
     """
@@ -266,9 +266,9 @@ async def _expected(request: web.BaseRequest) -> None:
 
 
 def _end_body(request: web.BaseRequest, response: AnyResponse) -> None:
-    """Close the connection after a refusal if the body was not read to its end.
+    """Close the connection after an error response if the request body was not fully read.
 
-    Of a body whose encoding is broken there is no rest that could be read.
+    A body with a transfer error is marked as ended, because the rest cannot be read.
     """
     content = request.content
     if content.exception() is not None:

@@ -131,7 +131,7 @@ def _decode_entries(data: bytes, media: str) -> Entry | list[Entry]:
 
 
 def _refuse_amount(data: bytes, media: str) -> None:
-    """Refuse a batch of counters that has a value which is no number, naming the counter."""
+    """Raise Malformed, naming the counter, if a value in the batch is not a number."""
     try:
         body = _raw_values.parse(data, media)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):

@@ -1,1 +1,1 @@
-"""The demo: replays real input in three regions, cuts one off, and checks every score."""
+"""The demo: replays real input in three regions, partitions one, and checks every score."""

@@ -1,12 +1,12 @@
-"""Plans and sends likes on both sides of a cut link.
+"""Plans and sends likes on both sides of a network partition.
 
 A repeated like is one like. An unlike removes the likes that its region has seen; a like that was
 added in another region meanwhile stays. So the outcome of concurrent taps usually depends on
 timing. This plan has only taps whose outcome does not:
 
     walk        one region alone taps on and off: the last tap counts
-    twice off   both sides of the cut take the same like back: none is left
-    both        a like that one side takes back, the other taps again: one is left
+    twice off   both sides of the partition remove the same like: none is left
+    both        one side removes a like while the other repeats it: one is left
     twice on    all regions add the same new like: one is left
 """
 
@@ -25,13 +25,13 @@ from cluster.expected import Entry
 
 PLAYERS = 50
 MEMBERS = ("9E", "AA", "AS", "B6", "DL", "EV", "F9", "FL", "HA", "MQ", "UA", "US", "VX", "WN")
-LIKED_BEFORE = 0.7  # of all pairs of a player and a member
-TAPS_AT_ONCE = 100  # of one request
-SHORT_FORMS = 20  # taps of a region that go as PUT or DELETE, one by one
+LIKED_BEFORE = 0.7  # fraction of (player, member) pairs liked before the partition
+TAPS_AT_ONCE = 100  # per request
+SHORT_FORMS = 20  # taps per region that are sent as individual PUT or DELETE requests
 
 
 class Tap(NamedTuple):
-    """A player likes a member, or takes the like back."""
+    """A player's like or unlike of a member."""
 
     member: str
     player: str
@@ -40,9 +40,9 @@ class Tap(NamedTuple):
 
 @dataclass(slots=True)
 class TapCounts:
-    """Numbers of taps: all, those without an effect, and those that took a like back.
+    """Counts of all taps, of redundant ones (`doubled`), and of unlikes.
 
-    across: likes of which several regions tapped, on both sides of the cut.
+    across: likes that were tapped on both sides of the partition.
     """
 
     taps: int = 0
@@ -53,9 +53,9 @@ class TapCounts:
 
 @dataclass(slots=True)
 class Taps:
-    """A plan of taps, in order: by region, those `before` and `during` a cut.
+    """Each region's taps, in order, `before` and `during` a partition.
 
-    outcome: by (member, player), whether a like must be left, for all that were tapped.
+    outcome: for each tapped (member, player), whether the like must remain.
     """
 
     before: dict[str, list[Tap]]
@@ -95,7 +95,7 @@ class _Planner:
         chance, regions = self._chance, [*self._others, self._victim]
         liked = chance.random() < LIKED_BEFORE
         if liked:
-            # A double tap, here or in another region, is no second like.
+            # A repeated like counts once, even in another region.
             times = chance.choice((1, 1, 1, 2))
             for _ in range(times):
                 self._tap(self._taps.before, chance.choice(regions), Tap(member, player, True))
@@ -147,7 +147,7 @@ async def send_taps(
     """Send a region's taps in their order, the first ones one by one, then in batches.
 
     Raises:
-        ReplayError: the agent refused one.
+        ReplayError: the agent rejected a request.
         aiohttp.ClientError: the agent can't be reached.
     """
     base = f"{url}/v1/boards/{quote(board, safe='')}"

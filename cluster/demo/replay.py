@@ -1,12 +1,11 @@
 """Sends the rows of a workload to their regions' agents, in batches.
 
-    rows --> one batch a region (ENTRIES_MAX) --> bounded queue --> IN_FLIGHT senders --> agent
+    rows --> one batch per region (ENTRIES_MAX) --> bounded queue --> IN_FLIGHT senders --> agent
 
-Everything that is sent is counted in the expectation first, so that the checker knows what must
-come out. A batch that an agent refuses for a while (503, definite) is sent again; any other refusal
-ends the replay, because the right answer would be unknown.
+Each entry is added to the checker's expectation before it is sent. A batch is retried after a
+definite 503. Any other error ends the replay, because the correct scores would be unknown.
 
-Where the workload has a pace, each agent's manual clock is moved to the newest time of a batch
+If the workload has a pace, each agent's manual clock is moved to the newest time of a batch
 before the batch is sent.
 """
 
@@ -28,7 +27,7 @@ from cluster.expected import BoardSpec, Entry, Expectation
 
 
 class ClockError(Exception):
-    """An agent refused to move its clock; the text is its answer."""
+    """An agent rejected a clock change. The message includes its response."""
 
 
 class Clocks:
@@ -69,25 +68,25 @@ class Clocks:
         await asyncio.gather(*(self.move(region, now_ms) for region in self._urls))
 
 
-ENTRIES_MAX = 4_000  # of one request: large enough to be quick, small enough to flow
-IN_FLIGHT = 3  # requests at a time to one agent: while one is committed the next is parsed
-QUEUED_MAX = 2  # batches that wait for a sender; the reader of the input waits beyond
+ENTRIES_MAX = 4_000  # per request: balances throughput against steady progress
+IN_FLIGHT = 3  # concurrent requests per agent: one is parsed while another is committed
+QUEUED_MAX = 2  # batches per region that wait for a sender; a full queue blocks the input
 REQUEST_S = 60.0
 BUSY_S = 0.2
 COUNTERS = "counters"  # the built-in board behind /v1/counters
 
 
 class ReplayError(Exception):
-    """An agent refused a batch; the text is its problem document's."""
+    """An agent rejected a request. The message includes the error code and detail."""
 
 
 @dataclass(slots=True)
 class Progress:
     """The progress of a replay; rows and entries count once they are acknowledged.
 
-    keys: entries with a key, each once. resent: those sent again. duplicates: how many of these
-        were answered so: where the region knew the key already.
-    late: entries that came too late for one of their windows.
+    keys: distinct entries with a key. resent: retries of those entries.
+    duplicates: retries reported as duplicates, because the region already had the key.
+    late: entries that arrived too late for one of their windows.
     at_ms: the time of the newest row that was read.
     """
 
@@ -107,24 +106,24 @@ class Progress:
 
     @property
     def seconds(self) -> float:
-        """The duration so far, or in all."""
+        """The elapsed time, or the total duration once the replay has ended."""
         return (self.ended or time.monotonic()) - self.started
 
     @property
     def entries_per_s(self) -> float:
-        """Acknowledged entries a second, over all regions."""
+        """Acknowledged entries per second, over all regions."""
         return self.entries / max(self.seconds, 1e-9)
 
 
 class _Counted(msgspec.Struct):
-    """The fields of an entry's answer that the replay reads."""
+    """The fields of an entry's result that the replay reads."""
 
     duplicate: bool = False
     late: list[str] = []
 
 
 class _Answer(msgspec.Struct):
-    """The fields of an answer to entries that the replay reads."""
+    """The fields of a batch response that the replay reads."""
 
     entries: list[_Counted]
 
@@ -159,9 +158,9 @@ class _Batch:
         self.entries.append(document)
 
     def body(self) -> tuple[bytes, int]:
-        """The request as JSON, and how many entries it stands for.
+        """Return the JSON request body and the number of entries that it represents.
 
-        Counters are members of a board like others: all goes in one request.
+        Counters are members of a built-in board, so they share the request.
         """
         counters = [
             {"board": COUNTERS, "member": name, "add": by} for name, by in self.counters.items()
@@ -177,8 +176,8 @@ class Replay:
         urls: by region, its agent's URL.
         expectation: everything that is sent is counted in it.
         checkpoints: by row number, what to await before that row is read. Batches that were
-            handed over before go on.
-        clocks: of the agents, where the workload has a pace.
+            already queued are still sent meanwhile.
+        clocks: the agents' manual clocks, used if the workload has a pace.
     """
 
     def __init__(
@@ -203,7 +202,7 @@ class Replay:
         """Send all rows; returns when the last entry is acknowledged.
 
         Raises:
-            ReplayError: an agent refused a batch.
+            ReplayError: an agent rejected a batch.
             ClockError: an agent refused to move its clock.
             aiohttp.ClientError: an agent can't be reached.
         """
@@ -235,7 +234,7 @@ class Replay:
         self._again = {region: [] for region in queues}
         pace = self._workload.pace
         step_ends_ms = None if pace is None else pace.starts_ms + pace.step_ms
-        # Small inputs are cut into several requests, too: a replay of one request shows nothing.
+        # Split small inputs too: a replay of a single request would demonstrate nothing.
         entries_max = min(ENTRIES_MAX, max(1, self._workload.rows_total // 8))
         for number, row in enumerate(self._workload.rows()):
             if number in self._checkpoints:
@@ -256,7 +255,7 @@ class Replay:
     def _take(self, row: Row) -> None:
         """Add a row's entries to its region's batch, and its retries to those of other regions.
 
-        One to the same region goes into the batch after, so that it is a request of its own.
+        A retry to the same region goes into the next batch, so that it is in a separate request.
         """
         batch = self._batches[row.region]
         batch.rows += 1
@@ -314,11 +313,7 @@ class Replay:
 
 
 async def checked(response: aiohttp.ClientResponse) -> bytes:
-    """The body of a successful answer.
-
-    Raises:
-        ReplayError: it is a refusal; the text is its problem document's.
-    """
+    """Return the body of a successful response, or raise ReplayError."""
     if response.status < 300:
         return await response.read()
     try:

@@ -1,11 +1,10 @@
-"""Runs the demo: replays the input, cuts and heals a link, checks scores.
+"""Runs the demo: replays the input, partitions and reconnects a region, and checks scores.
 
-The input is real: agents are processes with an embedded Valkey each, every row is written in its
-own region only, and one region is cut off for half of the replay while it still accepts writes.
-With the demo's own input, entries with keys are sent to several regions, players tap likes on both
-sides of the cut, and the agents' manual clocks go through the whole year, so that days, weeks and
-months open, close and end. At the end every score and every rank of every window in every region is
-compared with plain Python's.
+Each agent is a process with an embedded Valkey. Every row is written only in its own region, and
+one region is partitioned for half of the replay while it still accepts writes. With the built-in
+input, keyed entries are sent to several regions, players send likes on both sides of the partition,
+and manual clocks advance through the year, so that days, weeks and months open, close and expire.
+Finally, every score and rank of every window in every region is compared with a plain Python model.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ from cluster.local_ring.ring import LocalRing
 
 @dataclass(slots=True)
 class Cut:
-    """Measurements of the time in which one region was cut off."""
+    """Measurements of one region's network partition."""
 
     region: str = ""
     seconds: float = 0.0
@@ -45,16 +44,16 @@ class Cut:
     lag_ms: int | None = None  # how far behind it was when the link was healed
     refused_connections: int = 0
     refused_bytes: int = 0
-    caught_up_s: float | None = None  # from the heal until every region included its time
+    caught_up_s: float | None = None  # from reconnection until all regions had all earlier writes
 
 
 @dataclass(slots=True)
 class Keyed:
     """Counts of entries with keys, and of their retries.
 
-    keys: how many there were. resent: how often one was sent once more. answered: how many of those
-    the region answered as duplicates. late: entries that a window did not take any more.
-    records: by region, the keys that are still remembered.
+    keys: distinct keys. resent: retries. answered: retries that were reported as duplicates.
+    late: entries that arrived too late for a window.
+    records: by region, the number of keys still retained.
     """
 
     keys: int = 0
@@ -65,7 +64,7 @@ class Keyed:
 
     @property
     def taken_back(self) -> int:
-        """How many were counted once more in a region that could not know, until they met."""
+        """Retries that a region counted before it knew the key, and that replication undid."""
         return self.resent - self.answered
 
 
@@ -73,15 +72,15 @@ class Keyed:
 class Result:
     """All measurements of a run. Bytes are those of all links, HTTP included.
 
-    times: of the boards, from and to, in ms since 1970; None where the agents went by the system's
-        clock. taps: None without likes.
+    times: the start and end of the manual clocks, in Unix ms; None with the system clock.
+    taps: None without likes.
     """
 
     regions: tuple[str, ...]
     rows: int = 0
     entries: int = 0
     replay_s: float = 0.0
-    converged_s: float | None = None  # from the last answer until every region included it
+    converged_s: float | None = None  # from the last response until all regions had all writes
     cut: Cut = field(default_factory=Cut)
     keyed: Keyed = field(default_factory=Keyed)
     times: tuple[int, int] | None = None
@@ -99,12 +98,12 @@ class Result:
 
     @property
     def proven(self) -> bool:
-        """Whether the cut refused traffic; a ring of one region has no link to cut."""
+        """Whether the partition blocked any traffic. Always true for a single region."""
         return len(self.regions) < 2 or self.cut.refused_bytes > 0
 
     @property
     def good(self) -> bool:
-        """Whether all scores were right, the cut was real, and the regions converged."""
+        """Whether all scores were correct, the partition took effect, and the ring converged."""
         return self.verdict.equal and self.proven and self.converged_s is not None
 
     @property
@@ -114,13 +113,13 @@ class Result:
         return self.wire_bytes / max(1, self.entries) / peers
 
 
-CUT_AT, HEAL_AT = 0.25, 0.75  # parts of the replay
+CUT_AT, HEAL_AT = 0.25, 0.75  # fractions of the replay
 CONVERGE_S = 120.0
-EVIDENCE_S = 20.0  # a cut lasts until something was refused, at most this long
+EVIDENCE_S = 20.0  # maximum wait for the partition to block some traffic
 LOADED_PROBES_PER_S = 5.0
 CALM_PROBES_PER_S = 40.0
 CALM_S = 1.5
-# An agent that was cut off is looked for again at least this often: the ring is on one machine.
+# A short backoff reconnects a partitioned agent quickly, and is cheap on one machine.
 SETTINGS = {"gossip": {"backoff_max_s": 2.0}}
 MANUAL = {"agent": {"clock": "manual"}}
 
@@ -141,7 +140,7 @@ class Options:
 
 
 Say = Callable[[str], None]
-"""Told, in a few words, what the demo does now."""
+"""Receives a short description of each step of the demo."""
 
 Watch = Callable[[Progress, LocalRing], Coroutine[None, None, None]]
 """Shows the progress until it is cancelled."""
@@ -150,7 +149,7 @@ Linger = Callable[[LocalRing, Result], Awaitable[None]]
 """Run at the end, while the ring is still up."""
 
 ReportCheck = Callable[[int, int], None]
-"""Told during the check how many windows are compared, and how many there are."""
+"""Receives the number of windows compared so far, and their total."""
 
 
 async def run(
@@ -164,7 +163,7 @@ async def run(
 
     Raises:
         RingError: an agent could not be started.
-        ReplayError: an agent refused a batch.
+        ReplayError: an agent rejected a batch.
         ClockError: an agent refused to move its clock.
     """
     workload = options.workload
@@ -280,7 +279,7 @@ async def _replay_and_measure(
 
 
 class _CutScenario:
-    """Cuts and heals the links at their rows, and records the measurements."""
+    """Starts and heals the partition at fixed rows, and records the measurements."""
 
     def __init__(
         self,
@@ -312,7 +311,7 @@ class _CutScenario:
         return {cut: self._cut, heal: self._heal} if self.will_heal else {}
 
     async def like(self, expectation: Expectation, seed: int) -> None:
-        """Plan the likes, and send those that come before the cut."""
+        """Plan the likes, and send those that come before the partition."""
         boards = [spec.name for spec in expectation.boards.values() if spec.rule == "distinct"]
         if not boards or not self.will_heal:
             return
@@ -325,7 +324,7 @@ class _CutScenario:
         self._liked_ms = time.time_ns() // 1_000_000
 
     async def tap(self) -> None:
-        """Send likes on both sides of the cut; it is healed only after that."""
+        """Send likes on both sides of the partition, which is not healed until they are sent."""
         await self._is_cut.wait()
         if self._taps is not None:
             await self._send(self._taps.during)
@@ -346,7 +345,7 @@ class _CutScenario:
                 self.result.cut.caught_up_s = (done_ms - self._healed_ms) / 1000
 
     async def _cut(self) -> None:
-        """Cut the victim off, once every region has seen the likes from before."""
+        """Partition the victim, once every region has the earlier likes."""
         await until_included(self._ring.agents.values(), self._liked_ms)
         self._say(f"partitioning {self.victim}; it still accepts writes")
         self._ring.cut_off(self.victim)
@@ -393,7 +392,7 @@ class _CutScenario:
 
 
 async def _lag_ms(url: str) -> int | None:
-    """The lag of an agent's answers; None where the agent does not know it."""
+    """The `max_lag_ms` that an agent reports; None if it is unknown."""
     async with (
         aiohttp.ClientSession() as session,
         session.get(f"{url}/v1/boards/{PROBE_BOARD.name}/entries?limit=1") as response,

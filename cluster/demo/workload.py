@@ -1,16 +1,16 @@
 """Workload: reads the demo's input as entries of each region.
 
-There are two inputs: the departures of New York's three airports (departures.py), and own files.
+There are two inputs: the departures of New York's three airports (departures.py), and user files.
 
-Own files are CSV with a header, JSON Lines or a JSON array, plain or `.gz`, with the columns
+User files are CSV with a header, JSON Lines or a JSON array, plain or `.gz`, with the columns
 
-    region   the region that takes the write (at most 8; lower-cased, `A-Z a-z 0-9 . _ -`)
+    region   the region that receives the write (at most 8; lower-cased, `A-Z a-z 0-9 . _ -`)
     board    the board it is for
     member   the member
     add      an integer, for boards with rule `sum`; or
     score    an integer, for boards with rule `best` or `latest`
     at       optional: a date or ms since 1970; without it, 2020-01-01 plus the row's number in ms
-    data     optional, beside `score`: JSON, shown with the score
+    data     optional, with `score`: JSON, shown with the score
 
 Boards come from a JSON file `{"board": {"rule": ..., "order": ..., "ties": ..., ...}}` in the form
 of PUT /v1/boards/{board}; those that it does not name are taken as `sum` (rows with `add`) or
@@ -58,7 +58,7 @@ class Retry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One row of the input: its region, its entries, and the counters that it raises by 1."""
+    """One row of the input: its region, its entries, and the counters that it increments."""
 
     region: str
     entries: tuple[Entry, ...]
@@ -70,10 +70,10 @@ class Row:
 class Pace:
     """How the agents' manual clocks follow rows that are sorted by time.
 
-    starts_ms: what they show before the first row, in ms since 1970.
-    step_ms: no request holds entries of a longer time.
-    in_flight: how many requests are on their way to one agent at a time.
-    rest_ms: how far they go on after the last row.
+    starts_ms: the time before the first row, in Unix ms.
+    step_ms: the maximum time span of the entries in one request.
+    in_flight: the number of concurrent requests per agent.
+    rest_ms: how far the clocks advance after the last row.
     """
 
     starts_ms: int
@@ -106,7 +106,7 @@ class Workload(Protocol):
 
 
 class OwnInput:
-    """A user's CSV or JSON lines; the text of this module describes the columns.
+    """A user's CSV or JSON lines; the module docstring describes the columns.
 
     Raises:
         InputError: the file, or the file of boards, can't be used.

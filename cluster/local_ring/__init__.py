@@ -1,1 +1,1 @@
-"""Local ring: agent processes on this machine, with links that can be cut."""
+"""Local ring: agent processes on this machine, with simulated network partitions."""

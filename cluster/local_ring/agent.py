@@ -34,7 +34,7 @@ from cluster.processes import end_with_parent, safe_imports
 
 LOG_SHOWN_LINES = 30
 PORTS = (10_240, 32_000)
-HELD_MAX = 64  # ports: more than a ring has
+HELD_MAX = 64  # reserved ports; more than one ring needs
 
 _random = SystemRandom()
 _held: deque[socket.socket] = deque()
@@ -49,7 +49,7 @@ class AgentProcess:
     """
 
     def __init__(self, config: Path, log: Path, reader: tuple[str, int] | None = None) -> None:
-        # As a daemon it is not waited for when this process ends without stopping it.
+        # A daemon process does not block this one from exiting.
         arguments = (config, log, dict(os.environ), reader)
         self._process = _server.Process(target=_run, args=arguments, daemon=True)
         with safe_imports():
@@ -63,12 +63,12 @@ class AgentProcess:
         return self._process.exitcode
 
     def wait(self, timeout_s: float | None = None) -> int | None:
-        """Wait for the exit code; None if time is up first."""
+        """Wait for the exit code; None on timeout."""
         self._process.join(timeout_s)
         return self.returncode
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal, unless it has ended."""
+        """Send a signal, unless the process has exited."""
         if self.returncode is None:
             os.kill(self.pid, number)
 
@@ -89,7 +89,7 @@ def _run(
 
     os.environ.clear()  # the fork server has the environment from when it was started
     os.environ.update(environment)
-    os.setsid()  # Ctrl-C reaches the process that started it alone, which then stops them all
+    os.setsid()  # Ctrl-C then reaches only the parent, which stops all agents
     end_with_parent()
     with log.open("ab") as output:
         for stream in (sys.stdout, sys.stderr):
@@ -112,11 +112,11 @@ def has_loopback_addresses() -> bool:
 
 
 def free_port(wanted: int | None = None, count: int = 1) -> int:
-    """Find free TCP ports on 127.0.0.1, the first of so many: the wanted one, else a random one.
+    """Return the first of `count` consecutive free TCP ports on 127.0.0.1, preferably `wanted`.
 
-    From below the range that systems give to outgoing connections: one of those would else take it
-    before it is listened on. A UDP socket holds its number for a while, which keeps other searches
-    away, but not a server.
+    Random ports are below the ephemeral range, so that no outgoing connection takes one first. A
+    UDP socket reserves each number against other calls of this function without blocking a TCP
+    server.
     """
     while True:
         first = wanted or _random.randint(*PORTS)
@@ -133,11 +133,11 @@ def release_ports(ports: range) -> None:
 
 
 def _hold(port: int) -> bool:
-    """Keep other searches away from a port; returns whether it was free."""
+    """Reserve a port against other calls of `free_port`; returns whether it was free."""
     address = ("127.0.0.1", port)
     holder = socket.socket(type=socket.SOCK_DGRAM)
     with socket.socket() as probe:
-        # As a server does: connections of an earlier one, which has ended, take no port.
+        # Like a server, ignore connections in TIME_WAIT.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             holder.bind(address)
@@ -155,7 +155,7 @@ def _hold(port: int) -> bool:
 class LocalAgent:
     """An agent's files and addresses, and its process while it runs.
 
-    port: of its first shard, as that of the first proxy; the others have the next ones.
+    port: that of shard 0. Further shards use consecutive ports, as do their proxies.
     """
 
     name: str
@@ -213,7 +213,7 @@ class LocalAgent:
 
     @property
     def log(self) -> Path:
-        """The file with the output of all its starts."""
+        """The file with its output, appended to across restarts."""
         return self.folder / "agent.log"
 
     @property
@@ -246,7 +246,7 @@ class LocalAgent:
 
     @property
     def resident_bytes(self) -> int:
-        """The memory of its process; 0 where that is not known."""
+        """The resident memory of its process; 0 if unknown."""
         if self.process is None:
             return 0
         with suppress(OSError):
@@ -256,7 +256,7 @@ class LocalAgent:
         return 0
 
     async def why_not_ready(self, session: aiohttp.ClientSession) -> str:
-        """Why it does not take writes and serve ranks; empty if it does."""
+        """Why it cannot accept writes and serve ranks yet; empty if it is ready."""
         try:
             urls = self.urls
             for url in urls:
@@ -307,7 +307,7 @@ def _loaded(path: Path, _content: bytes, variables: tuple[tuple[str, str], ...])
 
 
 def _numbers(database: Path) -> tuple[int, int]:
-    """(cells, records): of the newest commit in the journal, or in the tables."""
+    """Count (cells, records) as of the journal's newest commit, or else from the tables."""
     newest = None
     for segment in segments(database):
         for changes in segment.changes():

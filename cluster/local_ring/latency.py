@@ -1,9 +1,8 @@
 """Measures how long a write takes to be visible in another region's Redis.
 
-A probe writes one entry for a member of its own in one region, and from the moment of the answer on
-looks into the other regions' Redis until the member is there. Probes run at a moderate rate,
-several at a time, so a slow one does not hold up the next. Resolution: about 1 ms, and 5 % of what
-takes long, so that looking does not become a load of its own.
+A probe writes an entry for a new member in one region. After the acknowledgment, it polls the other
+regions' Redis until the member appears. Probes run concurrently, so a slow one does not delay the
+next. To limit the polling load, the resolution is 1 ms or 5% of the latency, whichever is larger.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from cluster.local_ring.agent import LocalAgent
 
 PROBE_BOARD = BoardSpec("probe", "sum", ties="member")
 POLL_S = 0.001
-POLL_PART = 0.05  # of the time that a probe has taken so far
+POLL_PART = 0.05  # poll interval as a fraction of the probe's elapsed time
 VISIBLE_S = 30.0  # after this a probe counts as lost
 
 
@@ -68,7 +67,7 @@ class Prober:
         """Probe between these regions until `until()`; each region writes in turn.
 
         Raises:
-            aiohttp.ClientError: a write was refused.
+            aiohttp.ClientError: a write was rejected.
         """
         latencies = Latencies()
         writers = itertools.cycle(names)
@@ -111,8 +110,8 @@ async def until_included(
 ) -> int:
     """Wait until every region's Redis has all writes up to `since_ms`.
 
-    Returns the time (ms since 1970) at which that was seen. It takes the agents' word for it, the
-    `as_of` of a rank on `board`; the check that follows does not.
+    Returns the Unix time in ms at which that was observed. This trusts the `as_of` that agents
+    report for `board`; it does not check the data.
     """
     async with aiohttp.ClientSession() as session:
         for region in regions:

@@ -1,7 +1,7 @@
 """A TCP proxy between two agents that can cut, delay and throttle their link.
 
-A fault test is worth something only if its fault really happened. So the proxy does not just stop
-forwarding: what a cut refuses is accepted, read, counted and then reset, and a test asserts that
+A fault test must prove that its fault happened. So during a partition (`cut`), the proxy still
+accepts each connection, counts its bytes and then resets it. A test can then assert that
 `traffic.refused_bytes` is not zero. One proxy is one link. It listens on its own address, relays
 every connection to `upstream`, and can be cut, healed, delayed and throttled while it runs.
 """
@@ -23,10 +23,10 @@ from enum import Enum
 from types import TracebackType
 from typing import Any, Self, TypeAlias
 
-CHUNK_BYTES = 64 * 1024  # the most that is read, or written, in one go
-HELD_BYTES_MAX = 4 * 1024 * 1024  # of one direction of a connection; bounds bandwidth x delay
+CHUNK_BYTES = 64 * 1024  # maximum size of one read or write
+HELD_BYTES_MAX = 4 * 1024 * 1024  # per connection and direction; bounds bandwidth x delay
 HELD_CHUNKS_MAX = 4096  # the same for a sender of tiny chunks
-PIECE_S = 0.05  # a throttled write takes about this long, so that a change of rate is felt soon
+PIECE_S = 0.05  # duration of one throttled write; short, so that a new rate applies quickly
 
 End: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 """One side of a connection, as asyncio hands it out."""
@@ -41,7 +41,7 @@ class Direction(Enum):
 
 @dataclass(slots=True)
 class Traffic:
-    """Counters of a proxy; they only rise."""
+    """A proxy's cumulative counters."""
 
     connections: int = 0  # relayed
     failed_connections: int = 0  # the upstream did not accept
@@ -64,7 +64,7 @@ class Traffic:
 
 @dataclass(slots=True)
 class Fuse:
-    """A cut that takes effect after so many more bytes."""
+    """A pending connection reset, triggered after `size` more bytes."""
 
     size: int  # bytes to go
     direction: Direction | None
@@ -135,7 +135,7 @@ class Connection:
                     self._tasks.append(group.create_task(lane.deliver()))
             ended = not self._severed
         except* OSError:
-            pass  # one end was reset or is gone; resetting the other tells it so
+            pass  # one side was reset or disconnected; the other is reset below
         finally:
             for writer in self._writers:
                 if ended:
@@ -188,7 +188,7 @@ class _Lane:
         self._held_bytes = 0  # received and not known to be forwarded
         self._writing = 0  # of these, given to the transport, which may not have sent them
         self._room = asyncio.Event()
-        # drain() then returns only when the system has taken everything: that is "forwarded".
+        # drain() then waits until the kernel has every byte, which counts as forwarded.
         sink.transport.set_write_buffer_limits(high=0)
 
     async def receive(self) -> None:
@@ -262,7 +262,7 @@ def reset(writer: asyncio.StreamWriter) -> None:
 
 
 def unread_bytes(writer: asyncio.StreamWriter) -> int:
-    """The bytes that the system has received and the proxy has not read."""
+    """The bytes that the kernel has received and the proxy has not read."""
     if writer.is_closing():
         return 0
     with suppress(OSError):
@@ -271,8 +271,8 @@ def unread_bytes(writer: asyncio.StreamWriter) -> int:
     return 0
 
 
-REFUSAL_READ_S = 0.05  # how long a refused client is listened to before its reset
-CONNECT_S = 5.0  # how long the other end may take to accept
+REFUSAL_READ_S = 0.05  # how long to read from a blocked client before resetting it
+CONNECT_S = 5.0  # timeout for connecting to the upstream
 
 Address: TypeAlias = tuple[str, int]
 """Host and port."""
@@ -343,7 +343,7 @@ class Proxy:
 
     @property
     def open_connections(self) -> int:
-        """The number of connections that are relayed, refused or closed right now."""
+        """The number of connections currently being relayed, rejected or closed."""
         return len(self._handlers)
 
     @property
@@ -392,7 +392,7 @@ class Proxy:
             self._conditions.delays_s[source] = seconds
 
     def throttle(self, bytes_per_s: float | None) -> None:
-        """Limit the bytes a second in each direction, over all connections; None: no limit."""
+        """Limit bytes per second in each direction, over all connections; None: no limit."""
         if bytes_per_s is not None and not (math.isfinite(bytes_per_s) and bytes_per_s > 0):
             raise ValueError(f"a throttle is a rate above 0 bytes/s, or None, not {bytes_per_s!r}")
         self._conditions.bandwidth = Bandwidth(bytes_per_s)
@@ -402,7 +402,7 @@ class Proxy:
 
         Only that one connection; the next is relayed again, so that a transfer can be resumed.
         Bytes of all connections count, in one direction or (None) in both. A later call replaces
-        one that has not come to pass; `traffic.cut_transfers` tells whether it has.
+        one that has not triggered yet; `traffic.cut_transfers` tells whether it has.
         """
         if size < 0:
             raise ValueError(f"a transfer is cut after 0 bytes or more, not {size!r}")
@@ -410,7 +410,7 @@ class Proxy:
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
-        if task is None or self._server is None:  # stopped before this connection was looked at
+        if task is None or self._server is None:  # stopped before this handler started
             reset(writer)
             return
         self._handlers.add(task)
@@ -431,7 +431,7 @@ class Proxy:
 
     async def _refuse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.traffic.refused_connections += 1
-        with suppress(OSError):  # a time-out is one, too
+        with suppress(OSError):  # includes TimeoutError
             async with asyncio.timeout(REFUSAL_READ_S):
                 while data := await reader.read(CHUNK_BYTES):
                     self.traffic.refused_bytes += len(data)
@@ -446,7 +446,7 @@ class Proxy:
         except OSError:
             self.traffic.failed_connections += 1
             return
-        if self._refuses(source):  # the cut fell into the handshake
+        if self._refuses(source):  # the partition began while connecting
             reset(upstream[1])
             await self._refuse(reader, writer)
             return

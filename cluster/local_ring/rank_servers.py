@@ -1,4 +1,4 @@
-"""Servers of ranks: one, a Valkey Cluster, and a primary with Sentinels."""
+"""Starts local rank stores: a single server, a Valkey Cluster, or a primary with Sentinels."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ PRIMARIES = 3
 SERVICE = "main"
 POLL_S = 0.03
 READY_S = 100.0
-DOWN_MS = 2_000  # of silence, after which others take over: longer than a busy machine pauses
+DOWN_MS = 2_000  # failover timeout; longer than the pauses of a busy machine
 
 
 @dataclass(slots=True, eq=False)
 class Server:
-    """One process of a server."""
+    """A Valkey or Sentinel process."""
 
     port: int
     process: asyncio.subprocess.Process
@@ -39,21 +39,21 @@ class Server:
         return f"redis://127.0.0.1:{self.port}"
 
     async def ask(self, *command: str | int) -> Any:
-        """The answer to one command."""
+        """Run a command and return its reply."""
         return await self.redis.execute_command(*command)  # type: ignore[no-untyped-call]
 
     def kill(self) -> None:
-        """End it as a machine does that loses its power."""
+        """Kill the server with SIGKILL, to simulate a power failure."""
         self.process.kill()
 
     def pause(self) -> None:
-        """Leave it silent, with its connections open."""
+        """Suspend the server with SIGSTOP; its connections stay open."""
         self.process.send_signal(signal.SIGSTOP)
 
 
 @dataclass(slots=True)
 class RankServers:
-    """Servers that know each other, and the URL under which an agent finds them."""
+    """The servers of one deployment, and the URL that an agent uses for them."""
 
     url: str
     servers: Sequence[Server]
@@ -66,7 +66,7 @@ class RankServers:
 
 
 async def _until(holds: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until other processes have brought something about."""
+    """Poll until a condition holds, for at most READY_S."""
     async with asyncio.timeout(READY_S):
         while not await holds():  # noqa: ASYNC110 -- they have no event
             await asyncio.sleep(POLL_S)

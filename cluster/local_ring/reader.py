@@ -55,7 +55,7 @@ class LocalReader:
         raise RingError(f"a reader did not become ready\n{self.log.read_text()[-2_000:]}")
 
     async def stop(self) -> None:
-        """End it with SIGTERM, or else with SIGKILL."""
+        """Stop the reader with SIGTERM, or with SIGKILL after STOP_S."""
         if (process := self.process) is not None:
             self.process = None
             process.terminate()

@@ -1,4 +1,4 @@
-"""Starts, stops and parts a ring of agent processes on this machine.
+"""Starts, stops and partitions a ring of agent processes on this machine.
 
     folder/ring.secret, .gitignore
     folder/NAME/agent.toml, data/, agent.log
@@ -6,8 +6,8 @@
 With `links=True` every agent is reached by its peers through a proxy of its own, which is the URL
 that it advertises. Each agent calls from a loopback address of its own (`gossip.source_address`),
 so that a proxy knows the caller: an agent is cut off by refusing all callers at its proxy, and its
-own calls at all other proxies. Clients reach each agent directly, whatever is cut. Where a
-system has one loopback address only (macOS), a cut parts all agents from each other.
+own calls at all other proxies. Clients reach each agent directly, even in a partition. On a
+system with only one loopback address (macOS), a partition isolates every agent.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ from cluster.local_ring.agent import (
 from cluster.local_ring.proxy import Proxy
 
 READY_S = 60.0
-ANSWER_S = 5.0  # of one request: a hung one would use up the whole time
+ANSWER_S = 5.0  # per request, so that a hung one does not use up READY_S
 STOP_S = 25.0  # includes the time limit of the last archive upload
 POLL_S = 0.05
-SHARDS = int(os.environ.get("TALLYRING_RING_SHARDS", "1"))  # as agents read it, too
+SHARDS = int(os.environ.get("TALLYRING_RING_SHARDS", "1"))  # agents read the same variable
 
 
 class RingError(Exception):
-    """An agent did not start or stop; the text includes the end of its log."""
+    """An agent did not start or stop; the message includes the end of its log."""
 
 
 class LocalRing:
@@ -61,8 +61,8 @@ class LocalRing:
         links: put a proxy in front of each agent.
         redis_urls: by name, a server from `rank_servers` to use instead of an embedded Valkey.
         settings: more settings for every agent: {"section": {"field": value}}.
-        ports: by name, the port to take if it is free or from `free_port`; its Valkey's is ten
-            above.
+        ports: by name, the preferred port, used if it is free or was reserved by `free_port`.
+            The agent's Valkey prefers that port plus 10.
     """
 
     def __init__(
@@ -177,7 +177,7 @@ class LocalRing:
         """Start a stopped or killed agent, and wait until it is ready and its Redis is filled.
 
         Raises:
-            RingError: it ended, or was not ready in time.
+            RingError: it exited, or was not ready in time.
         """
         agent, process = self.agents[name], self.launch(name)
         timeout, why = aiohttp.ClientTimeout(total=ANSWER_S), "no answer"
@@ -196,7 +196,7 @@ class LocalRing:
             ) from None
 
     def kill(self, name: str) -> None:
-        """Kill an agent with SIGKILL; its embedded Valkey ends with it."""
+        """Kill an agent with SIGKILL; its embedded Valkey exits with it."""
         agent = self.agents[name]
         assert agent.process is not None, f"{name} does not run"
         agent.process.kill()
@@ -215,13 +215,13 @@ class LocalRing:
         self._signal_all(name, signal.SIGCONT)
 
     def set_clock_right(self, name: str) -> None:
-        """End the shift of an agent's clock (`agent.clock_shift_ms`) while it runs."""
+        """Remove the clock offset (`agent.clock_shift_ms`) of a running agent."""
         self._signal(name, signal.SIGUSR1)
 
     def limit_files(self, name: str, size: int | None) -> None:
         """Limit the size of an agent's files, like a full disk; None: no limit.
 
-        Linux only (`prlimit`): writes beyond fail, and go through again once the limit is lifted.
+        Linux only (`prlimit`). Writes past the limit fail until it is lifted.
         """
         for pid in self.pids(name):
             with suppress(ProcessLookupError):
@@ -229,7 +229,7 @@ class LocalRing:
                 resource.prlimit(pid, resource.RLIMIT_FSIZE, (hard if size is None else size, hard))
 
     def pids(self, name: str) -> list[int]:
-        """The process of a running agent and, if it supervises shards, theirs (Linux only)."""
+        """The process IDs of a running agent and of any shards that it supervises (Linux only)."""
         agent = self.agents[name]
         assert agent.process is not None, f"{name} does not run"
         pid = agent.process.pid
@@ -285,7 +285,7 @@ class LocalRing:
         """Define boards at the first agent, and wait until every agent knows them.
 
         Raises:
-            RingError: a definition was refused, or did not reach every agent in READY_S.
+            RingError: a definition was rejected, or did not reach every agent in READY_S.
         """
         specs, agents = list(boards), list(self.agents.values())
         async with aiohttp.ClientSession() as session:
@@ -307,8 +307,8 @@ class LocalRing:
     def cut_off(self, *names: str, shards: int | None = None) -> None:
         """Partition these agents from all others; their clients and Redis stay connected.
 
-        `shards` limits it to the first so many. A later shard cannot be partitioned alone, because
-        its peers would reach it through the port of shard 0.
+        `shards` limits it to the first N shards. A later shard cannot be partitioned alone,
+        because its peers would reach it through the port of shard 0.
         """
         inside = [self.agents[name].source for name in names]
         outside = [agent.source for agent in self.agents.values() if agent.name not in names]
@@ -328,7 +328,7 @@ class LocalRing:
 
     @property
     def refused(self) -> tuple[int, int]:
-        """The connections and the bytes that all cuts have refused so far."""
+        """The numbers of connections and of bytes that partitions have blocked so far."""
         traffic = [proxy.traffic for agent in self.agents.values() for proxy in agent.proxies]
         return (
             sum(t.refused_connections + t.reset_connections for t in traffic),

@@ -39,7 +39,7 @@ class Auth:
 
         Raises:
             Unauthorized: the token is missing or unknown.
-            Forbidden: there is no tokens file, and the caller is remote or a foreign page.
+            Forbidden: there is no tokens file, and the caller is remote or cross-origin.
         """
         headers = request.headers
         credentials = headers.get("Authorization", "")
@@ -53,7 +53,7 @@ class Auth:
         return LOOPBACK
 
     def check_shard(self, request: web.BaseRequest) -> None:
-        """Refuse (Unauthorized) what no other shard of this region has sent to this one."""
+        """Raise Unauthorized unless the request comes from a shard of this region."""
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
         if (
             scheme != SHARD
@@ -85,11 +85,11 @@ class Auth:
 
 @lru_cache(1024)
 def _refusal(remote: str, host: str, origin: str | None) -> str | None:
-    """Why a caller without a token is refused; None if it may call."""
+    """Why a caller without a token is rejected; None if it is allowed."""
     if not _is_loopback(remote):
         return "only loopback clients are allowed when auth.tokens_file is not set"
     if not _is_address(host):
-        # A name that a foreign page made point to this machine (DNS rebinding).
+        # Another site may have pointed its own host name at this machine (DNS rebinding).
         return f"Host: {host[:80]!r} is not localhost or an IP address"
     if origin is not None and origin not in (f"http://{host}", f"https://{host}"):
         return f"Origin: cross-origin requests from {origin[:80]!r} are not allowed"

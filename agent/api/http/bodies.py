@@ -1,8 +1,8 @@
 """Request and response bodies in JSON or msgpack: media types, size limits and decoding.
 
-The types that decode a request are the ones the OpenAPI document shows. A body is read up to its
-limit *after* decompression, so that a small bomb is refused like a big body. msgspec allocates no
-more for an array or a map than the bytes that are there, whatever its header claims.
+The OpenAPI document shows the same types that decode requests. Size limits also apply *after*
+decompression, which stops decompression bombs. msgspec bounds the allocation for an array or a map
+by the size of the input, regardless of the length that its header declares.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _MEDIA = {
 }
 _CHARSETS = {"utf-8", "utf8", "us-ascii"}
 _ENCODINGS = {"gzip", "deflate", "identity"}
-GZIP_MEMBERS_MAX = 16  # of one body: what is behind a member is copied for the next one
+GZIP_MEMBERS_MAX = 16  # per body, because each gzip member copies the remaining input
 
 Body = TypeVar("Body")
 Encoded: TypeAlias = bytes | msgspec.Raw
@@ -50,11 +50,11 @@ class Decoder(Generic[Body]):
         self._msgpack: Callable[[Encoded], Body] = msgspec.msgpack.Decoder(body).decode
 
     def parse(self, data: Encoded, media: str) -> Body:
-        """Decode a body; raises what `refuse` takes."""
+        """Decode a body, raising the decoder's own errors. Pass those to `refuse`."""
         return self._json(data) if media is JSON else self._msgpack(data)
 
     def decode(self, data: Encoded, media: str) -> Body:
-        """Decode a body, or refuse it with the name of the wrong field."""
+        """Decode a body, or raise an API error that names the invalid field."""
         try:
             return self._json(data) if media is JSON else self._msgpack(data)
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
@@ -68,11 +68,11 @@ decoder_of: Callable[[Any], Decoder[Any]] = cache(Decoder)
 def media_of(request: web.BaseRequest) -> str:
     """Whether a body is JSON or msgpack, by its Content-Type.
 
-    Nothing else is taken, not even without a type: a page of another site can make a browser send
-    forms and plain text to a loopback address, but not these types.
+    Any other or missing type is rejected: a cross-site page can make a browser send forms and plain
+    text to a loopback address, but not these types.
 
     Raises:
-        UnsupportedMedia: neither, or in an encoding that is not known.
+        UnsupportedMedia: the type, charset or Content-Encoding is not supported.
     """
     headers = request.headers
     if "Content-Encoding" in headers and headers["Content-Encoding"].lower() not in _ENCODINGS:
@@ -100,18 +100,18 @@ async def read_body(request: web.BaseRequest, bytes_max: int, holding: Holding) 
     """Read a request's whole body, and decompress it.
 
     Args:
-        holding: what the request holds: its body, beyond what every request may have.
+        holding: the request's reservation, which grows by the bytes beyond BODY_FREE_BYTES.
 
     Raises:
-        TooLarge: over `bytes_max`, before or after decompression; no more than that was kept.
-        Malformed: it ended early, did not arrive in time, or its encoding is broken.
-        Unavailable: (`busy`) all bodies together hold too much.
+        TooLarge: over `bytes_max`, before or after decompression; the excess is not buffered.
+        Malformed: the body is truncated, timed out, or cannot be decompressed.
+        Unavailable: (`busy`) the quota for buffered bodies is exhausted.
     """
     if (request.content_length or 0) > bytes_max:
         raise TooLarge(f"body: {request.content_length} bytes exceed the limit of {bytes_max}")
     content = request.content
     try:
-        if content.is_eof():  # all of it is here, as nearly always
+        if content.is_eof():  # the usual case: the whole body has arrived
             data = await _received(content, bytes_max, holding)
         else:
             async with asyncio.timeout(BODY_TIME_S):
@@ -185,7 +185,7 @@ def prefers(accept: str, media: str) -> bool:
 
 
 def answer_media(request: web.BaseRequest) -> str:
-    """The media type of the answer: by Accept, else that of the request's body."""
+    """The response's media type: from Accept, or else that of the request body."""
     headers = request.headers
     accept = headers.get("Accept", "*/*")
     if prefers(accept, "msgpack"):
@@ -200,7 +200,7 @@ _to_msgpack = msgspec.msgpack.Encoder().encode
 
 
 def encode(answer: Any, media: str) -> bytes:
-    """Encode an answer."""
+    """Encode a response body."""
     return _to_json(answer) if media is JSON else _to_msgpack(answer)
 
 
@@ -210,7 +210,7 @@ def answer_to(
     status: int = 200,
     headers: Mapping[str, str] | None = None,
 ) -> Response:
-    """The response that carries an answer, in the media type that the request asks for."""
+    """Encode a result as a response in the negotiated media type."""
     media = answer_media(request)
     return Response(encode(answer, media), media, status, headers)
 
@@ -227,6 +227,6 @@ def header_tags(request: web.BaseRequest, name: str) -> frozenset[str] | None:
 
 
 def not_modified(request: web.BaseRequest, tag: str) -> bool:
-    """Whether the client has what an ETag names already."""
+    """Whether the request's If-None-Match header matches an ETag."""
     tags = request.headers.get("If-None-Match")
     return tags is not None and not tags_in(tags).isdisjoint({"*", *tags_in(tag)})

@@ -20,20 +20,19 @@ from agent.api.http.problem import problem_response
 from agent.api.http.response import AddHeaders, AnyResponse
 from agent.errors import Malformed
 
-# Each holds about 20 KB; half of the descriptors that the system grants is left for everything
-# else.
+# Each connection uses about 20 KB. Half of the file descriptor limit is reserved for other uses.
 CONNECTIONS_MAX = 16_384
-# What clients have not taken of their answers yet, beyond what each connection may have.
+# Limit on unread response bytes, over all connections that buffer more than UNREAD_FREE_BYTES.
 UNREAD_BYTES_MAX = 64 * 2**20
 UNREAD_FREE_BYTES = 16 * 2**10
-TAKE_S = 30.0  # within which a client takes some of its answer
-# How much of an answer the kernel buffers before the client has room for it: by default megabytes a
-# connection, which `Unread` does not see. Bytes in flight are not limited, nor is the throughput.
+TAKE_S = 30.0  # a client that reads nothing of its response for this long is disconnected
+# Limits the unsent bytes in the kernel, which `Unread` cannot see and which default to megabytes
+# per connection. It does not limit bytes in flight or throughput.
 UNSENT_BYTES = 128 * 2**10
-# Linux has it; a Python that was built for older systems (conda's) does not name it.
+# Linux supports this option, but Python builds for older systems (conda's) lack the constant.
 _UNSENT_OPTION = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 LINGER_S = 2.0
-"""After a refusal the rest of a body is still read for so long, so that the client sees it."""
+"""How long to keep reading a rejected body, so that the client receives the error response."""
 
 _log = structlog.get_logger(__name__)
 
@@ -41,7 +40,7 @@ _log = structlog.get_logger(__name__)
 class BoundedServer(web.Server):
     """A server with at most `connections_max` connections; by default what the system allows.
 
-    add_headers: adds to the head of every answer, those that aiohttp makes among them.
+    add_headers: called for every response, including those that aiohttp generates.
     """
 
     def __init__(
@@ -53,7 +52,7 @@ class BoundedServer(web.Server):
         super().__init__(handler)  # type: ignore[arg-type]  # see Response
         self._add_headers = add_headers
         self.connections_max = connections_max or min(CONNECTIONS_MAX, _raise_descriptors() // 2)
-        self._silent: dict[web.RequestHandler, None] = {}  # the longest first
+        self._silent: dict[web.RequestHandler, None] = {}  # longest idle first
         self.unread = Unread()
 
     def __call__(self) -> web.RequestHandler:
@@ -64,7 +63,7 @@ class BoundedServer(web.Server):
             loop=loop,
             access_log=None,  # type: ignore[arg-type]  # None is how it is turned off
             lingering_time=LINGER_S,
-            auto_decompress=False,  # http/bodies.py does, and sees where a body ends early
+            auto_decompress=False,  # bodies.py decompresses, and detects truncation
         )
         connection.add_headers = self._add_headers
         connection.unread = self.unread
@@ -99,9 +98,9 @@ class BoundedServer(web.Server):
 
 
 class Unread:
-    """Responses that clients have not read yet: their size, and for how long they wait.
+    """Tracks the size and age of responses that clients have not read yet.
 
-    Where they hold too much together, the connection that has waited longest is closed.
+    Above UNREAD_BYTES_MAX in total, the connection that has waited longest is closed.
     """
 
     def __init__(self) -> None:
@@ -109,7 +108,7 @@ class Unread:
         self.held_bytes = 0
 
     def wait(self, handler: web.RequestHandler) -> None:
-        """Count a response that is larger than the client reads at once."""
+        """Start tracking a response that has filled the connection's write buffer."""
         if handler.transport is None:
             return
         size = handler.transport.get_write_buffer_size()
@@ -120,7 +119,7 @@ class Unread:
             self._close(next(iter(self._waiting)))
 
     def forget(self, handler: web.RequestHandler) -> None:
-        """Stop counting a response: the client has read it, or has gone."""
+        """Stop tracking a response: the client has read it or disconnected."""
         if handler in self._waiting:
             size, timer = self._waiting.pop(handler)
             timer.cancel()
@@ -142,7 +141,7 @@ class Unread:
 
 
 class _Connection(web.RequestHandler):
-    """A connection. Bytes that are not HTTP are answered with a problem, and logged."""
+    """A connection that logs invalid HTTP and responds to it with a problem document."""
 
     __slots__ = ("add_headers", "unread")
     add_headers: AddHeaders
@@ -165,34 +164,31 @@ class _Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """The answer to bytes that are not an HTTP request; the connection ends with it."""
+        """Build the response to invalid HTTP, which also closes the connection."""
         if status != 400 or request.writer.output_size > 0:
             failure = super().handle_error(request, status, exc, message)
             self.add_headers(request, failure)
             return failure
         what = " ".join((message or "").split())[:200]
-        _log.debug("not_http", remote=request.remote, error=type(exc).__name__)  # not what was sent
+        _log.debug("not_http", remote=request.remote, error=type(exc).__name__)  # omit the content
         response = problem_response(Malformed(f"invalid HTTP request: {what}"))
         response.force_close()
         return cast("web.StreamResponse", response)
 
 
 async def send(response: web.StreamResponse, data: bytes, take_s: float) -> None:
-    """Send a part of a stream; TimeoutError if the client takes nothing, OSError if it has gone."""
+    """Write to a stream. Raises TimeoutError if the client stalls, OSError if it disconnects."""
     async with asyncio.timeout(take_s):
         await response.write(data)
 
 
 def _raise_descriptors() -> int:
-    """Raise how many files and connections this process may have open; returns the number.
-
-    The usual limit of 1,024 is a soft one.
-    """
+    """Raise the soft limit on file descriptors, often 1,024, and return how many to use."""
     wanted = 2 * CONNECTIONS_MAX
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted
     soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    with suppress(ValueError, OSError):  # macOS has a lower limit than it names
+    with suppress(ValueError, OSError):  # macOS enforces a lower limit than it reports
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]

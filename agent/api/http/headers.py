@@ -32,11 +32,11 @@ EXPOSED_HEADERS = (
     hdrs.X_REQUEST_ID,
     STALE_HEADER,
 )
-PREFLIGHT_S = 600  # for which a browser remembers a preflight
+PREFLIGHT_S = 600  # how long a browser may cache a preflight response
 
 
 class Cors:
-    """Adds the headers that every response has; `origins`: of the pages that may call."""
+    """Adds the common response headers, and CORS headers for the allowed `origins`."""
 
     def __init__(self, origins: tuple[str, ...]) -> None:
         self._origins = frozenset(origins)
@@ -49,7 +49,7 @@ class Cors:
         headers.setdefault(hdrs.CACHE_CONTROL, "private, no-store")
         if not self._origins or headers.get(hdrs.ACCESS_CONTROL_ALLOW_ORIGIN) == "*":
             return
-        # A cache must not give one page the response for another.
+        # A cache must not serve one origin's response to another.
         headers[hdrs.VARY] = f"{headers[hdrs.VARY]}, Origin" if hdrs.VARY in headers else "Origin"
         origin = request.headers.get(hdrs.ORIGIN)
         if origin in self._origins:
@@ -57,10 +57,10 @@ class Cors:
             headers[hdrs.ACCESS_CONTROL_EXPOSE_HEADERS] = ", ".join(EXPOSED_HEADERS)
 
     def preflight(self, request: web.BaseRequest, error: Exception) -> Response | None:
-        """The answer to a preflight request; None if the request is none, or no page may call.
+        """Respond to a preflight request; None for other requests, or if CORS is disabled.
 
         Args:
-            error: the router's refusal of OPTIONS, which names the methods of the path.
+            error: the router's error for OPTIONS, which lists the path's methods.
         """
         origin = request.headers.get(hdrs.ORIGIN)
         if request.method != hdrs.METH_OPTIONS or origin is None or not self._origins:

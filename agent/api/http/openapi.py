@@ -1,7 +1,7 @@
 """The OpenAPI 3.1 document, generated from the route table.
 
-Schemas come from the types that decode requests and encode answers, paths and parameters from the
-routes that the server uses. So the document can't differ from what the agent does.
+Schemas come from the types that decode requests and encode responses, paths and parameters from
+the routes that the server uses. So the document cannot differ from the agent's behavior.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from agent.limits import AGENT_NAME_BYTES_MAX, KEY_BYTES_MAX, MEMBER_BYTES_MAX, 
 
 PROBLEM = "application/problem+json"
 _PATH_PART = re.compile(r"\{(\w+)\}")
-_PATH_PARTS = {  # what each is, and its most characters
+_PATH_PARTS = {  # description and maximum length
     "shard": ("Shard number.", 2),
     "board": ("Board name.", 64),
     "grouping": ("Name of one of the board's groupings.", 32),
@@ -38,7 +38,7 @@ _PATH_PARTS = {  # what each is, and its most characters
 
 
 def codes_of(route: Route) -> list[str]:
-    """Every error code that a route can answer with."""
+    """Every error code that a route can return."""
     codes = ["internal", "malformed", *route.codes]
     if route.scope is not None:
         codes += ["unauthorized", "forbidden"]

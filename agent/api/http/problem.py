@@ -90,7 +90,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 def problem_of(error: Exception) -> Problem:
-    """The problem document of an error; of an unexpected one it says no more than `internal`."""
+    """Convert an error to a problem document. Unexpected errors reveal only `internal`."""
     match error:
         case Refused() if error.code == IN_PROGRESS:
             problem = _problem("busy", error.title, error.status, error.detail, error.hint)
@@ -112,7 +112,7 @@ def problem_of(error: Exception) -> Problem:
             problem = _problem(error.code, error.title, error.status, error.detail, hint)
             if isinstance(error, NotReplicated) and error.errors:
                 problem.errors = entry_problems(error.errors)
-        case StoreError():  # of a read: nothing was to be stored
+        case StoreError():  # from a read, so nothing was stored
             return _problem("busy", "Service unavailable", 503, str(error), "")
         case TallyringError():
             problem = _problem("internal", "Internal error", 500, str(error), "")

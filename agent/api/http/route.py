@@ -44,7 +44,7 @@ class Query:
     numeric: re.Pattern[str] | None = None
 
     def parse(self, text: str) -> QueryValue:
-        """The parameter's value; Malformed if it is not of its kind, or out of its bounds."""
+        """Parse a value. Raises Malformed if it has the wrong type or is out of range."""
         if self.kind == "string":
             return int(text) if self.numeric and self.numeric.fullmatch(text) else text
         if self.kind == "boolean":
@@ -82,15 +82,15 @@ class Route:
     body: the request's field that receives the body. The body is optional if it has a default.
     adapter: replaces the plain binding, to handle headers, unusual bodies or streams.
     access: what a handler requires of a token; None if every client may call it.
-    bodies: the types of which the body is one, if the adapter decodes it.
+    bodies: the accepted body types, if the adapter decodes it.
     codes: its errors, other than those that every route has.
     answer: the type of the response, by default the target's result; None if it is not JSON.
-    media: of a response without a type.
+    media: the response's media type, if `answer` is None.
     streamed: another media type in which the response is streamed; empty if there is none.
     headers: the request headers that it reads other than Accept, each with its purpose.
     statuses: those of a successful response.
     url_caller: finds the caller of a URL that holds a token, given the services, the path's
-        variable parts and the query; None where the route takes no such URLs.
+        variable parts and the query; None if the route accepts no such URLs.
     is_public: whether a request needs no token, given the services, this route, the path's
         variable parts and the query; None if it always does.
     """
@@ -165,7 +165,7 @@ class Route:
         return token
 
     def check_body(self, request: web.BaseRequest) -> None:
-        """Refuse (Malformed) a body on a route that takes none."""
+        """Raise Malformed if a request other than POST has a body that the route does not use."""
         if not self.bodies and self.method != "POST" and request.can_read_body:
             raise Malformed(f"body: not allowed in a {self.method} request to this path")
 

@@ -1,8 +1,8 @@
 """Router: finds the route of a path in a tree of path segments.
 
-aiohttp's own router costs a third of what a bare request does, and decodes a path before it is cut
-into parts. Here the raw path is cut first and each variable part decoded by itself, so a member may
-hold a slash (%2F), a percent sign or be `..`.
+aiohttp's router costs a third of a minimal request, and decodes a path before splitting it. This
+one splits the raw path first and decodes each variable separately, so a member name may contain a
+slash (%2F) or a percent sign, or be `..`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Router(Generic[Target]):
                 node.targets["HEAD"] = target
 
     def find(self, method: str, raw_path: str) -> tuple[Target, dict[str, str]]:
-        """The target and the decoded variable parts; or `unknown_route`, MethodNotAllowed."""
+        """Return the target and decoded path variables, or raise NotFound or MethodNotAllowed."""
         node = self._root
         values: dict[str, str] = {}
         for part in raw_path.split("/")[1:]:

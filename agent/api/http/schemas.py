@@ -44,7 +44,7 @@ _SHARED: dict[str, tuple[Any, str]] = {
     "Move": (Move, "A promotion or a relegation in a league."),
     "Weekday": (Weekday, "The first day of a week."),
 }
-# Of two that have a field, the later one gives its type. A top-N page's `previous` is always null.
+# If two types share a field, the later one's schema wins. A top-N page's `previous` is always null.
 _READ_RESULTS = (PageAnswer, AmongAnswer, FinalMemberAnswer, Problem, MemberAnswer)
 
 

@@ -1,4 +1,4 @@
-"""Shares of a resource: limits what one caller holds, and what all hold together.
+"""Per-caller and total quotas for a resource.
 
 A caller is a token, or an address if there are no tokens. One caller gets at most half of a
 resource.
@@ -15,7 +15,7 @@ from agent.errors import Unavailable
 class Shares:
     """How much of a resource each caller holds now.
 
-    name: of the resource, for refusals. most: of all callers together.
+    name: the resource's name in error messages. most: the limit for all callers together.
     """
 
     name: str
@@ -24,7 +24,7 @@ class Shares:
     _of: dict[str, int] = field(default_factory=dict)
 
     def take(self, caller: str, amount: int = 1) -> None:
-        """Reserve an amount for a caller; `busy`, and nothing reserved, if it is too much."""
+        """Reserve an amount for a caller. Over a limit, raise `busy` and reserve nothing."""
         mine = self._of.get(caller, 0) + amount
         if mine > self.most // 2:
             detail = f"{self.name}: per-client limit of {self.most // 2} reached"
@@ -45,20 +45,20 @@ class Shares:
 
 @dataclass(slots=True)
 class Holding:
-    """What one request holds of a resource until it is answered."""
+    """One request's reservation of a resource."""
 
     shares: Shares
     caller: str
     amount: int = 0
 
     def grow(self, amount: int) -> None:
-        """Raise what the request holds to `amount`, if it holds less, as `Shares.take`."""
+        """Increase the reservation to at least `amount`. Raises `busy` like `Shares.take`."""
         if amount > self.amount:
             self.shares.take(self.caller, amount - self.amount)
             self.amount = amount
 
     def end(self) -> None:
-        """Release all of it."""
+        """Release the reservation."""
         if self.amount:
             self.shares.give_back(self.caller, self.amount)
             self.amount = 0
