@@ -44,7 +44,7 @@ class Items(msgspec.Struct, forbid_unknown_fields=True):
     entries: Annotated[list[Item], msgspec.Meta(min_length=1, max_length=3)]
 
 
-def test_an_audit_of_all_shards_keeps_its_time_while_they_end_one_by_one() -> None:
+def test_merged_audit_keeps_its_start_time_as_shards_finish() -> None:
     for states in ("running", "running"), ("done", "running"), ("running", "done"):
         reports = [Report(AuditState(state), began_ms=ms) for ms, state in enumerate(states, 1)]
         merged = merge_audits(None, None, [answer_of(report) for report in reports])
@@ -53,7 +53,7 @@ def test_an_audit_of_all_shards_keeps_its_time_while_they_end_one_by_one() -> No
     assert merge_audits(None, None, [*map(answer_of, restarted)]).began_at is None
 
 
-def test_a_position_survives_its_text() -> None:
+def test_position_round_trips_through_text() -> None:
     assert str(Position(0xABC, 3, 9)) == "abc-3-9"
     assert parse_position("abc-3-9") == {0: [Position(0xABC, 3, 9)]}
     parts = {0: [Position(0xABC, 3, 9)], 2: [Position(0xDEF, 1, 10)]}
@@ -181,7 +181,7 @@ class Nested(msgspec.Struct, forbid_unknown_fields=True):
         (Nested, {"items": [], "by_names": {}}, ": items, by_name"),
     ],
 )
-def test_what_is_unknown_is_told_with_what_is_known(type_: Any, body: Any, hint: str) -> None:
+def test_hint_for_an_unknown_name_lists_the_valid_ones(type_: Any, body: Any, hint: str) -> None:
     with pytest.raises(Malformed) as caught:
         Decoder(type_).decode(msgspec.json.encode(body), JSON)
     assert caught.value.hint.endswith(hint)
@@ -274,7 +274,7 @@ def test_routes_are_found(method: str, path: str, target: str, values: dict[str,
 @pytest.mark.parametrize(
     "path", ["", "/", "/v1", "/v1/boards/", "/v1/boards/x/entries", "/v1/boards/x/entries/m/n"]
 )
-def test_other_paths_are_not(path: str) -> None:
+def test_unknown_paths_are_not_found(path: str) -> None:
     with pytest.raises(NotFound):
         ROUTER.find("GET", path)
 
@@ -296,7 +296,7 @@ def test_a_duration_is_in_the_first_bucket_that_holds_it() -> None:
 
 
 @pytest.mark.parametrize(("soft", "hard", "raised"), [(1024, 4096, 4096), (1024, 2**20, 32768)])
-def test_an_agent_takes_as_many_connections_as_it_may(
+def test_file_descriptor_limit_is_raised_within_the_hard_limit(
     soft: int, hard: int, raised: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits = [(soft, hard)]

@@ -150,7 +150,7 @@ def test_a_code_and_its_status_agree_with_the_error_classes() -> None:
         ({"entries": [{"member": "m"}] * 10_001}, False),
     ],
 )
-def test_the_schema_of_entries_fits_what_is_taken(value: Any, fits: bool) -> None:
+def test_entry_schema_matches_the_accepted_bodies(value: Any, fits: bool) -> None:
     content = operation("post", "/v1/boards/{board}/entries")["requestBody"]["content"]
     assert (not faults(content["application/json"]["schema"], value, DOCUMENT)) is fits
 
@@ -165,13 +165,13 @@ def test_the_schema_of_entries_fits_what_is_taken(value: Any, fits: bool) -> Non
         ("429", {"rate_limited"}),
     ],
 )
-def test_what_an_entry_can_meet_is_described(status: str, codes: set[str]) -> None:
+def test_error_codes_of_entries_are_documented(status: str, codes: set[str]) -> None:
     described = operation("post", "/v1/boards/{board}/entries")["responses"][status]
     listed = described["description"].partition(": ")[2].split(", ")
     assert set(listed) == codes
 
 
-def test_an_answer_to_an_entry_may_say_more_than_the_score() -> None:
+def test_entry_response_schema_allows_optional_fields() -> None:
     schema = {"$ref": "#/components/schemas/EntryAnswer"}
     plain = {"member": "m", "score": {"day:2026-11-30": 1}}
     more = {"late": ["hour:2026-11-30T12"], "duplicate": True, "rounded": {"all": "1.2K"}}

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 # --- counters ----------------------------------------------------------------------------
 
 
-async def test_counters_count_and_are_read_at_once(api: Api) -> None:
+async def test_counter_increments_are_readable_immediately(api: Api) -> None:
     first = await api.post("/v1/counters/visits", {"by": 3})
     assert (first.status, first.body["name"], first.body["value"]) == (200, "visits", 3)
     second = await api.post("/v1/counters/visits", {"by": -5.0})
@@ -44,7 +44,7 @@ async def test_a_batch_of_counters_keeps_its_order(api: Api) -> None:
     assert (read.body["name"], read.body["value"]) == ("ünï/çode", 3)
 
 
-async def test_names_survive_the_path(api: Api) -> None:
+async def test_names_round_trip_through_the_url_path(api: Api) -> None:
     for name, sent in (("{}", "%7B%7D"), ("a b", "a%20b"), ("50%", "50%25"), ("%2F", "%252F")):
         written = await api.post(f"/v1/counters/{sent}", {"by": 1})
         assert written.body["name"] == name
@@ -95,7 +95,7 @@ async def test_one_call_for_several_boards(api: Api) -> None:
     assert (await api.get("/v1/counters/several")).body["value"] == 1
 
 
-async def test_latest_goes_up_and_down(api: Api) -> None:
+async def test_latest_rule_keeps_the_newest_score_even_if_lower(api: Api) -> None:
     await api.define("temperature", rule="latest")
     for score, at in ((20, "2026-11-01T10:00:00Z"), (12, "2026-11-01T11:00:00Z")):
         await api.post("/v1/boards/temperature/entries", {"member": "t", "score": score, "at": at})
@@ -154,14 +154,14 @@ async def test_pages_and_neighbours(api: Api) -> None:
     assert (past["entries"], past["total"]) == ([], 30)
 
 
-async def test_other_windows_are_unknown(api: Api) -> None:
+async def test_undefined_window_is_not_found(api: Api) -> None:
     await api.define("w", rule="sum")
     answer = await api.get("/v1/boards/w/entries?window=day")
     assert (answer.status, answer.code) == (404, "unknown_window")
     assert (await page(api, "w", "window=all"))["entries"] == []
 
 
-async def test_a_score_beyond_redis_is_shown_exactly(api: Api) -> None:
+async def test_score_beyond_the_redis_range_is_returned_exactly(api: Api) -> None:
     """Two regions together carry a total over the range: Redis clamps, the page does not."""
     await api.define("huge", rule="sum", score={"min": 0, "max": 2**28 - 1})
     most = 2**28 - 1
@@ -174,7 +174,7 @@ async def test_a_score_beyond_redis_is_shown_exactly(api: Api) -> None:
     assert (member["score"], member["rank"]) == (2 * most, 1)
 
 
-async def test_an_idempotency_key_goes_with_one_entry(api: Api) -> None:
+async def test_idempotency_key_header_applies_to_a_single_entry(api: Api) -> None:
     await api.define("keyed", rule="best")
     one = {"member": "m", "score": 1}
     header = {"Idempotency-Key": "k1"}
@@ -223,7 +223,7 @@ async def test_msgpack_in_and_out(api: Api) -> None:
     assert answer.body["entries"] == [{"member": "m", "score": {"all": 1}}]
 
 
-async def test_an_entry_about_entries(api: Api) -> None:
+async def test_entry_containing_the_word_entries_is_not_a_batch(api: Api) -> None:
     """A single entry may hold the word that tells a batch."""
     await api.define("words", rule="best")
     one = {"member": "entries", "score": 1, "data": {"entries": []}}
@@ -251,7 +251,7 @@ async def test_positions_and_staleness(api: Api) -> None:
     assert ranked.body["score"] == 42
 
 
-async def test_a_write_that_never_arrives_is_too_stale(tmp_path, monkeypatch) -> None:
+async def test_read_after_a_missing_write_fails_with_too_stale(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("TALLYRING_API_AFTER_WAIT_S", "0.05")
     async with running_api(tmp_path) as api:
         for path in ("/v1/counters/fresh", "/v1/boards/counters/entries"):
@@ -308,7 +308,7 @@ async def test_durations_of_requests_are_counted_by_method_and_route(api: Api) -
     assert 'method="GET",route="/v1/boards/{board}/live"' not in text  # lasts as one listens
 
 
-async def test_a_client_may_ask_before_it_sends(api: Api) -> None:
+async def test_expect_header_supports_only_100_continue(api: Api) -> None:
     """curl does so with large bodies, and would wait a second for each."""
     async with api.session.post(
         f"{api.url}/v1/counters/asked", json={"by": 1}, expect100=True
@@ -325,17 +325,17 @@ async def test_head_has_no_body(api: Api) -> None:
         assert await response.read() == b""
 
 
-async def test_the_clock_of_the_system_is_not_set(api: Api) -> None:
+async def test_clock_route_requires_a_manual_clock(api: Api) -> None:
     answer = await api.post("/v1/clock", {"now": 1})
     assert (answer.status, answer.code) == (404, "unknown_route")
 
 
-async def test_peers_have_a_door_of_their_own(api: Api) -> None:
+async def test_peer_route_rejects_a_truncated_message(api: Api) -> None:
     async with api.session.post(f"{api.url}/v1/peer", data=b"hello") as response:
         assert (response.status, (await response.json())["code"]) == (400, "truncated")
 
 
-async def test_a_page_of_another_site_may_not_call(api: Api) -> None:
+async def test_cross_site_requests_are_forbidden(api: Api) -> None:
     for headers in ({"Origin": "http://evil.example"}, {"Host": "rebound.example"}):
         answer = await api.call("POST", "/v1/counters/x", {"by": 1}, headers=headers)
         assert (answer.status, answer.code) == (403, "forbidden")

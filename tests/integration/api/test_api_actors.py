@@ -46,7 +46,7 @@ async def all_pages(api: Api, path: str, limit: int) -> list[str]:
         after = f"&cursor={quote(page['next'], safe='')}"
 
 
-async def test_a_like_is_one_however_often_and_can_be_taken_back(api: Api) -> None:
+async def test_like_and_unlike_are_idempotent(api: Api) -> None:
     await api.define("likes", rule="distinct")
     first = await put(api, "ann")
     assert (first["score"], first["present"], first["rounded"]) == ({"all": 1}, True, {"all": "1"})
@@ -64,7 +64,7 @@ async def test_a_like_is_one_however_often_and_can_be_taken_back(api: Api) -> No
     assert (listed.body["actors"], listed.body["next"]) == (["b/o b"], None)
 
 
-async def test_the_short_form_and_an_entry_are_the_same(api: Api) -> None:
+async def test_actor_route_shows_likes_written_as_entries(api: Api) -> None:
     await api.define("likes", rule="distinct")
     entry = {"member": "post", "actor": "ann"}
     await api.post("/v1/boards/likes/entries", entry)
@@ -81,7 +81,7 @@ async def test_thousands_are_shown_rounded(api: Api) -> None:
     assert (await put(api, "one more"))["rounded"] == {"all": "2.3K"}
 
 
-async def test_what_is_refused(api: Api) -> None:
+async def test_invalid_actor_requests_are_rejected(api: Api) -> None:
     await api.define("sums", rule="sum")
     await api.define("uniques", rule="unique")
     await api.define("likes", rule="distinct")
@@ -141,7 +141,7 @@ async def test_a_sliding_window_lists_the_actors_of_all_its_buckets_once(api: Ap
     assert (await api.get(f"{actor('a01')}?window=last:3d")).body["present"] is True
 
 
-async def test_a_page_looks_at_a_bounded_number_of_cells(
+async def test_page_scans_a_bounded_number_of_cells(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await api.define("likes", rule="distinct")
@@ -156,7 +156,7 @@ async def test_a_page_looks_at_a_bounded_number_of_cells(
     assert await all_pages(api, "/v1/boards/likes/actors/post?", 2) == ["a042", "z"]
 
 
-async def test_a_bounded_look_at_several_buckets_lists_each_actor_once(
+async def test_bounded_scan_of_several_buckets_lists_each_actor_once(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert api.clock is not None

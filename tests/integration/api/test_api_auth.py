@@ -163,7 +163,7 @@ async def _refuses(api: Api, route: Route, board: str) -> bool:
         return response.status == 403
 
 
-async def test_every_route_knows_what_a_token_for_some_boards_may_do(api: Api) -> None:
+async def test_every_route_enforces_board_restrictions(api: Api) -> None:
     for route in ROUTES:
         name, names_board = f"{route.method} {route.path}", "{board}" in route.path
         allowed = names_board or name in FOR_ANY_BOARD
@@ -184,7 +184,7 @@ async def test_every_route_knows_what_a_token_for_some_boards_may_do(api: Api) -
         ("/v1/ring/leave", None, "all boards"),
     ],
 )
-async def test_a_refusal_names_the_boards_and_what_to_do(
+async def test_forbidden_error_names_the_boards_and_has_a_hint(
     api: Api, path: str, body: object, says: str
 ) -> None:
     refused = await call(api, "eu", "POST", path, body)
@@ -193,7 +193,7 @@ async def test_a_refusal_names_the_boards_and_what_to_do(
     assert "use a token" in refused.body["hint"]
 
 
-async def test_several_reads_are_refused_one_by_one(api: Api) -> None:
+async def test_batched_reads_are_authorized_individually(api: Api) -> None:
     reads = {"reads": [{"board": "other"}, {"board": "season-1"}]}
     answer = await call(api, "season", "POST", "/v1/ranks", reads)
     assert answer.body["reads"][0]["code"] == "forbidden"
@@ -240,7 +240,7 @@ async def _head(api: Api, request: str) -> str:
         ("GET / HTTP/1.1\r\nno header", 400),
     ],
 )
-async def test_every_answer_has_the_headers_of_all(
+async def test_every_response_has_the_common_headers(
     api: Api, request_line: str, status: int
 ) -> None:
     if status == 304:
@@ -255,7 +255,7 @@ async def test_every_answer_has_the_headers_of_all(
     assert "access-control-allow-credentials" not in head
 
 
-async def test_a_page_may_ask_for_every_route(api: Api) -> None:
+async def test_cors_preflight_succeeds_for_every_route(api: Api) -> None:
     for route in ROUTES:
         path = api.url + re.sub(r"\{\w+\}", "x", route.path)
         asks = {"Origin": PAGE, "Access-Control-Request-Method": route.method}
@@ -267,7 +267,7 @@ async def test_a_page_may_ask_for_every_route(api: Api) -> None:
             assert {name for name, _ in route.headers} | {"Authorization"} <= set(headers)
 
 
-async def test_a_page_of_another_origin_is_told_to_nobody(api: Api) -> None:
+async def test_unlisted_origin_is_not_granted_cors_access(api: Api) -> None:
     for origin in ("https://evil.example", "https://play.example.evil.example", "null"):
         refused = await api.call("OPTIONS", "/v1/boards", headers={"Origin": origin})
         assert (refused.status, refused.code) == (403, "forbidden")
@@ -316,7 +316,7 @@ async def test_a_live_url_is_never_logged(api: Api) -> None:
     assert url.rpartition("token=")[2] not in str(lines)
 
 
-async def test_a_withdrawn_token_ends_its_streams_and_urls(
+async def test_revoking_a_token_ends_its_streams_and_urls(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("agent.service.tokens.CHECK_AGAIN_S", 0.0)
@@ -349,7 +349,7 @@ SCRIPT = """
 
 @pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
 @pytest.mark.slow
-async def test_a_page_of_another_origin_hears_a_top(api: Api, tmp_path: Path) -> None:
+async def test_browser_streams_a_top_page_across_origins(api: Api, tmp_path: Path) -> None:
     heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     async def serve(request: web.BaseRequest) -> web.Response:
@@ -398,7 +398,7 @@ async def test_the_manual_clock_moves_forward_only(api: Api) -> None:
     assert (wrong.status, wrong.code) == (400, "malformed")
 
 
-async def test_a_changed_file_counts_within_a_second(tmp_path: Path) -> None:
+async def test_tokens_file_is_reloaded_within_a_second_if_valid(tmp_path: Path) -> None:
     file = tmp_path / "tokens.toml"
     file.write_text(token("old", "read"))
     now_s = 100.0
@@ -424,7 +424,7 @@ async def test_a_changed_file_counts_within_a_second(tmp_path: Path) -> None:
     "text",
     ["token = 1", '[[token]]\nname = "x"', token("x", "root"), "token = []\nother = 1"],
 )
-async def test_a_file_that_can_not_be_used(tmp_path: Path, text: str) -> None:
+async def test_invalid_or_missing_tokens_file_is_a_config_error(tmp_path: Path, text: str) -> None:
     file = tmp_path / "tokens.toml"
     file.write_text(text)
     with pytest.raises(ConfigError, match=r"auth\.tokens_file"):

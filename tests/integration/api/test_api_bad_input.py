@@ -255,7 +255,7 @@ async def test_bad_bytes(
 @pytest.mark.parametrize(
     "data", [msgpack.Timestamp(0), msgpack.ExtType(5, b"x"), b"bytes", {7: 1}, float("inf")]
 )
-async def test_data_that_json_does_not_have(api: Api, data: Any) -> None:
+async def test_msgpack_data_without_a_json_equivalent_is_rejected(api: Api, data: Any) -> None:
     raw = msgpack.packb({"member": "m", "score": 1, "data": data})
     answer = await refused(api, "POST", BEST, raw=raw, headers=MSGPACK)
     assert (answer.status, answer.code) == (400, "malformed")
@@ -264,7 +264,7 @@ async def test_data_that_json_does_not_have(api: Api, data: Any) -> None:
 
 @pytest.mark.parametrize("encoding", ["gzip", "deflate"])
 @pytest.mark.parametrize("path", [ENTRIES, "/v1/peer"])
-async def test_a_bomb_is_refused_at_its_unpacked_size(api: Api, encoding: str, path: str) -> None:
+async def test_body_limit_applies_after_decompression(api: Api, encoding: str, path: str) -> None:
     plain = b'{"entries": [' + b" " * (64 * 2**20) + b"]}"
     packed = (gzip.compress if encoding == "gzip" else zlib.compress)(plain, 9)
     assert len(packed) < 2**20
@@ -274,7 +274,7 @@ async def test_a_bomb_is_refused_at_its_unpacked_size(api: Api, encoding: str, p
     assert (answer.status, answer.code) == (413, "too_large")
 
 
-async def test_a_compressed_body_within_the_limit_is_taken(api: Api) -> None:
+async def test_compressed_body_within_the_limit_is_accepted(api: Api) -> None:
     raw = gzip.compress(json.dumps(entry(member="zipped")).encode())
     answer = await api.call("POST", ENTRIES, raw=raw, headers={"Content-Encoding": "gzip"})
     assert answer.status == 200
@@ -353,7 +353,7 @@ async def test_unknown_routes(api: Api, method: str, path: str) -> None:
     assert (answer.status, answer.code) == (404, "unknown_route")
 
 
-async def test_other_methods(api: Api) -> None:
+async def test_unsupported_methods_are_rejected(api: Api) -> None:
     answer = await refused(api, "OPTIONS", "/v1/boards/s")
     assert (answer.status, answer.code) == (405, "method_not_allowed")
     assert answer.headers["Allow"] == "DELETE, GET, HEAD, PATCH, POST, PUT"
@@ -367,9 +367,7 @@ async def test_a_long_unknown_field_is_not_echoed_whole(api: Api) -> None:
 @pytest.mark.parametrize(
     ("method", "path"), [("DELETE", "/v1/members/m"), ("DELETE", "/v1/boards/s"), ("GET", ENTRIES)]
 )
-async def test_a_body_where_there_is_none_is_not_passed_over(
-    api: Api, method: str, path: str
-) -> None:
+async def test_unexpected_request_body_is_rejected(api: Api, method: str, path: str) -> None:
     answer = await refused(api, method, path, body={"dry_run": True})
     assert (answer.status, answer.code) == (400, "malformed")
     assert (await api.get("/v1/boards/s")).status == 200
@@ -379,7 +377,7 @@ def errors_alive() -> list[TallyringError]:
     return [each for each in gc.get_objects() if isinstance(each, TallyringError)]
 
 
-async def test_no_error_outlives_the_request_that_it_refused(api: Api) -> None:
+async def test_rejected_requests_leak_no_exceptions(api: Api) -> None:
     """An error that is stored, or part of a cycle, keeps its request's body in memory."""
     peers, closed = api.services.peers, api.queue.refusing_clients
     gc.collect()

@@ -66,7 +66,7 @@ async def test_a_ban_hides_until_it_is_lifted_and_keeps_its_history(api: Api) ->
     assert (again["changed"], len(again["history"])) == (False, 3)
 
 
-async def test_a_ban_on_all_boards_is_another_one(api: Api) -> None:
+async def test_global_and_board_bans_are_independent(api: Api) -> None:
     await add(api, "bob", board="b")
     await add(api, "bob", board="c")
     all_boards = (await api.call("PUT", "/v1/bans/bob", {"reason": "spam"})).body
@@ -116,7 +116,7 @@ async def test_the_list_is_paged_by_member(api: Api, monkeypatch: pytest.MonkeyP
     }
 
 
-async def test_what_is_refused(api: Api) -> None:
+async def test_invalid_ban_requests_are_rejected(api: Api) -> None:
     for method, path, body, status, code in (
         ("PUT", "/v1/boards/nowhere/bans/m", {}, 404, "unknown_board"),
         ("GET", "/v1/boards/nowhere/bans/m", None, 404, "unknown_board"),
@@ -150,7 +150,7 @@ async def with_us(api: Api) -> None:
     await merge(api, [row_of(RING_SPACE, b"us-1", slot_of_one(Kind.AGENT), value, 11)])
 
 
-async def test_a_rehearsed_erasure_counts_and_changes_nothing(api: Api) -> None:
+async def test_erasure_dry_run_counts_cells_and_changes_nothing(api: Api) -> None:
     await add(api, "ann")
     await add(api, "ann", -2)
     await add(api, "ann", board="c")
@@ -195,7 +195,7 @@ async def test_the_receipt_says_who_has_confirmed(api: Api) -> None:
     assert (rehearsed["changed"], rehearsed["complete"]) == (False, True)
 
 
-async def test_an_erased_name_is_closed(api: Api) -> None:
+async def test_requests_for_an_erased_member_are_rejected(api: Api) -> None:
     await api.define("likes", rule="distinct")
     windows = [{"name": "day"}]
     await api.define("runs", rule="best", results="keep", windows=windows)

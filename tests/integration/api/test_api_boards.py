@@ -131,7 +131,7 @@ async def test_an_overruled_definition_is_listed_with_its_members(api: Api) -> N
     assert (lost["agent"], lost["definition"]["rule"], lost["members"]) == ("eu-1", "sum", 1)
 
 
-async def test_a_change_of_what_was_seen_is_refused_once_somebody_else_changed_it(
+async def test_change_with_an_outdated_etag_is_rejected(
     api: Api,
 ) -> None:
     where = "/v1/boards/careful"
@@ -163,7 +163,7 @@ async def test_a_change_of_what_was_seen_is_refused_once_somebody_else_changed_i
     assert (await api.call("DELETE", where, headers={"If-Match": "*"})).status == 200
 
 
-async def test_of_two_operators_who_change_at_once_one_is_refused(api: Api) -> None:
+async def test_only_one_concurrent_conditional_change_succeeds(api: Api) -> None:
     where = "/v1/boards/race"
     await api.define("race", rule="sum")
     seen = {"If-Match": (await api.get(where)).headers["Etag"]}
@@ -187,7 +187,7 @@ async def lost_of(api: Api, board: str, query: str = "") -> Any:
     return (await api.get(f"/v1/boards/{board}/overruled/eu-1/entries?{query}")).body
 
 
-async def test_what_a_sliding_window_alone_had_counted_can_be_read(api: Api) -> None:
+async def test_overruled_entries_of_a_sliding_window_are_readable(api: Api) -> None:
     await api.define("lost-last", rule="best", windows=[{"name": "last:7d"}])
     await api.post("/v1/boards/lost-last/entries", {"member": "m", "score": 5})
     await overrule(api, "lost-last")
@@ -200,7 +200,7 @@ async def test_what_a_sliding_window_alone_had_counted_can_be_read(api: Api) -> 
     assert (await lost_of(api, "lost-last", "window=hour"))["code"] == "unknown_window"
 
 
-async def test_what_a_season_that_is_over_had_counted_can_be_read(api: Api) -> None:
+async def test_overruled_entries_of_a_past_season_are_readable(api: Api) -> None:
     season = {"name": "season:s1", "start": "2026-01-01T00:00:00Z", "end": "2026-02-01T00:00:00Z"}
     await api.define("lost-season", rule="best", windows=[season, {"name": "all"}])
     await overrule(api, "lost-season")
@@ -209,7 +209,7 @@ async def test_what_a_season_that_is_over_had_counted_can_be_read(api: Api) -> N
         assert (page_["window"], page_["entries"], page_["next"]) == ("season:s1", [], None)
 
 
-async def test_what_was_counted_after_a_reset_that_the_loser_had_heard_of_is_shown(
+async def test_overruled_entries_are_readable_before_and_after_a_reset(
     api: Api,
 ) -> None:
     await api.define("lost-reset", rule="best", ties="member")

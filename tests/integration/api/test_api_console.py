@@ -38,18 +38,18 @@ async def test_every_file_of_the_page_is_served(api: Api) -> None:
         assert (status, body) == (304, b"")
 
 
-async def test_files_are_compressed_for_those_who_take_it(api: Api) -> None:
+async def test_files_are_compressed_if_the_client_accepts_gzip(api: Api) -> None:
     _, packed, headers = await fetch(api, "/console/pico.css", **{"Accept-Encoding": "gzip"})
     assert headers["Content-Encoding"] == "gzip"
     assert gzip.decompress(packed) == (FOLDER / "pico.css").read_bytes()
 
 
-async def test_a_caller_learns_what_it_may_do(api: Api) -> None:
+async def test_token_route_returns_the_callers_permissions(api: Api) -> None:
     answer = await api.get("/v1/token")
     assert answer.body == {"name": "loopback", "scopes": ["admin", "read", "write"], "boards": "*"}
 
 
-async def test_the_history_has_what_was_written_and_read(
+async def test_history_reports_read_and_write_rates(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_api(tmp_path, stopped=["samples"]) as api:
@@ -71,7 +71,7 @@ async def test_the_history_has_what_was_written_and_read(
     assert shown["memory_bytes"][-1] is None or shown["memory_bytes"][-1] > 10**7
 
 
-async def test_the_slowest_in_a_hundred_are_left_out_of_request_times() -> None:
+async def test_request_latency_is_the_99th_percentile() -> None:
     durations = Durations("read")
     assert answered_within_ms(durations.counts) is None
     for _ in range(99):

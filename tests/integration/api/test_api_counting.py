@@ -35,7 +35,7 @@ async def test_a_key_counts_once(api: Api) -> None:
     assert (await page(api, "once"))["entries"][0]["score"] == 6
 
 
-async def test_a_batch_sent_again_is_nothing(api: Api) -> None:
+async def test_resent_batch_entries_are_duplicates(api: Api) -> None:
     await api.define("batch", rule="sum")
     at = now_ms()
     entries = [{"member": f"m{i}", "add": 1, "key": f"k{i}", "at": at} for i in range(20)]
@@ -48,7 +48,7 @@ async def test_a_batch_sent_again_is_nothing(api: Api) -> None:
     assert [entry.get("duplicate", False) for entry in twice] == [False, True]
 
 
-async def test_the_same_key_with_other_content(api: Api) -> None:
+async def test_key_reused_with_different_content_conflicts(api: Api) -> None:
     await api.define("other", rule="sum")
     at = now_ms()
     entry = {"member": "m", "add": 5, "key": "k", "at": at}
@@ -62,7 +62,7 @@ async def test_the_same_key_with_other_content(api: Api) -> None:
     assert (await page(api, "other"))["total"] == 1
 
 
-async def test_keys_that_hold_their_time_and_old_ones(api: Api) -> None:
+async def test_uuid7_keys_supply_their_time_and_old_keys_expire(api: Api) -> None:
     await api.define("timed", rule="sum", key_retention="1m")
     stamp = f"{now_ms():012x}"
     key = f"{stamp[:8]}-{stamp[8:]}-7000-8000-000000000000"  # a UUIDv7
@@ -74,7 +74,7 @@ async def test_keys_that_hold_their_time_and_old_ones(api: Api) -> None:
     assert (answer.status, answer.code, answer.body["definite"]) == (410, "key_expired", True)
 
 
-async def test_the_header_is_the_key(api: Api) -> None:
+async def test_idempotency_key_header_deduplicates_entries(api: Api) -> None:
     await api.define("header", rule="sum")
     entry = {"member": "m", "add": 5, "at": now_ms()}
     header = {"Idempotency-Key": "k"}
@@ -133,7 +133,7 @@ async def test_kept_results_need_a_key(api: Api) -> None:
 # --- likes, uniques, trends ------------------------------------------------------------------
 
 
-async def test_likes_are_records(api: Api) -> None:
+async def test_likes_count_each_actor_once(api: Api) -> None:
     await api.define("likes", rule="distinct")
     fans = [{"member": "post", "actor": f"fan{i}"} for i in range(1_234)]
     answer = await post(api, "likes", {"entries": fans})
@@ -159,7 +159,7 @@ async def test_uniques_are_estimates(api: Api) -> None:
     assert (await api.get("/v1/boards/visits/entries/page")).body["exact"] is False
 
 
-async def test_trends_show_the_heaviest(api: Api) -> None:
+async def test_trends_rank_the_highest_counts_first(api: Api) -> None:
     await api.define("songs", rule="trend")
     plays = [{"member": f"song{i}", "add": 1_000 * (i + 1)} for i in range(5)]
     answer = await post(api, "songs", {"entries": plays})
@@ -174,7 +174,7 @@ async def test_trends_show_the_heaviest(api: Api) -> None:
     assert (await api.get("/v1/boards/songs/entries/song4")).body["exact"] is False
 
 
-async def test_scores_that_are_no_counts_are_not_rounded(api: Api) -> None:
+async def test_sum_scores_have_no_rounded_field(api: Api) -> None:
     await api.define("plain", rule="sum")
     (answer,) = await post(api, "plain", {"member": "m", "add": 12_345})
     assert "rounded" not in answer
@@ -185,7 +185,7 @@ async def test_scores_that_are_no_counts_are_not_rounded(api: Api) -> None:
 # --- rates and bans --------------------------------------------------------------------------
 
 
-async def test_a_rate_refuses_whole_requests(api: Api) -> None:
+async def test_rate_limit_rejects_the_whole_request(api: Api) -> None:
     await api.define("rated", rule="sum", rate={"per_member": 3, "per_s": 3600})
     refused_before = api.services.counts.rate_limited
     three = {"entries": [{"member": "m", "add": 1}] * 3}
@@ -214,7 +214,7 @@ async def test_a_rate_refuses_whole_requests(api: Api) -> None:
     assert "tallyring_rate_limited_total 6.0" in text
 
 
-async def test_a_duplicate_takes_from_the_rate_too(api: Api) -> None:
+async def test_duplicates_count_toward_the_rate_limit(api: Api) -> None:
     await api.define("rated2", rule="sum", rate={"per_member": 2, "per_s": 3600})
     entry = {"member": "m", "add": 1, "key": "k", "at": now_ms()}
     await post(api, "rated2", entry)
@@ -238,7 +238,7 @@ async def test_a_banned_member_is_not_ranked(api: Api) -> None:
     assert [(entry["rank"], entry["member"]) for entry in found["entries"]] == [(1, "x"), (2, "y")]
 
 
-async def test_records_are_measured(api: Api) -> None:
+async def test_metrics_report_idempotency_keys(api: Api) -> None:
     await api.define("measured", rule="sum")
     before, at = api.queue.state.records, now_ms()
     entries = [{"member": "m", "add": 1, "key": f"k{i}", "at": at} for i in range(21)]

@@ -42,7 +42,7 @@ async def api(tmp_path: Path) -> AsyncIterator[Api]:
         yield running
 
 
-async def test_an_export_can_be_checked_by_anybody(api: Api, tmp_path: Path) -> None:
+async def test_export_is_verifiable_with_the_public_key(api: Api, tmp_path: Path) -> None:
     shown = await certified(api, ann=5, **{"bób": 4, 'cy\n"': 4})
     header, rows, end = await exported(api)
     said = shown["certificate"]
@@ -85,7 +85,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("what", CHANGES)
-async def test_a_changed_export_is_noticed(api: Api, tmp_path: Path, what: str) -> None:
+async def test_modified_export_fails_verification(api: Api, tmp_path: Path, what: str) -> None:
     await certified(api, ann=5, bob=4)
     content = (await raw_export(api))[1]
     file = tmp_path / "final.jsonl"
@@ -101,7 +101,7 @@ async def test_a_changed_export_is_noticed(api: Api, tmp_path: Path, what: str) 
         verify(file)
 
 
-async def test_the_pages_own_check_says_true_and_false(api: Api, tmp_path: Path) -> None:
+async def test_documented_verification_script_detects_changes(api: Api, tmp_path: Path) -> None:
     snippet = next(
         each.body
         for each in fences(page("docs/reference/final-standings.md"))
@@ -119,7 +119,7 @@ async def test_the_pages_own_check_says_true_and_false(api: Api, tmp_path: Path)
         assert done.stdout.strip() == said, done.stderr
 
 
-async def test_an_export_goes_on_where_it_was_cut(api: Api, tmp_path: Path) -> None:
+async def test_interrupted_export_can_be_resumed(api: Api, tmp_path: Path) -> None:
     members = {f"m{number:05}": number + 1 for number in range(CHUNK_ROWS + 200)}
     tag = f'"{(await certified(api, **members))["certificate"]["hash"]}"'
     whole = (await raw_export(api))[1]
@@ -152,7 +152,7 @@ async def test_an_export_goes_on_where_it_was_cut(api: Api, tmp_path: Path) -> N
     assert (status, rest) == (200, lines[-1])
 
 
-async def test_an_export_whose_rows_are_lost_ends_without_an_end(api: Api, tmp_path: Path) -> None:
+async def test_export_is_aborted_if_its_rows_are_lost(api: Api, tmp_path: Path) -> None:
     members = {f"m{number:05}": 1 for number in range(CHUNK_ROWS + 200)}
     await certified(api, **members)
     assert edit_lists(tmp_path, "DELETE FROM chunks WHERE number = 1") == 1
@@ -162,7 +162,7 @@ async def test_an_export_whose_rows_are_lost_ends_without_an_end(api: Api, tmp_p
     assert (await api.get("/healthz")).status == 200
 
 
-async def test_exports_at_once_are_bounded(api: Api) -> None:
+async def test_concurrent_exports_are_limited(api: Api) -> None:
     await certified(api, ann=1)
     api.frontend.exports.take("127.0.0.1", EXPORTS_MAX // 2)
     status, problem, headers = await raw_export(api)

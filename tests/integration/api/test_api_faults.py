@@ -50,7 +50,7 @@ async def found(api: Api, path: str, status: int) -> bool:
 
 
 @pytest.mark.usefixtures("production_deadlines")
-async def test_without_a_rank_store_writes_and_counters_go_on(tmp_path: Path) -> None:
+async def test_writes_and_counters_work_without_a_rank_store(tmp_path: Path) -> None:
     unused = "redis://127.0.0.1:1/0"
     async with running_api(tmp_path, unused) as api:
         await api.define("b", rule="sum")
@@ -82,7 +82,7 @@ async def test_without_a_rank_store_writes_and_counters_go_on(tmp_path: Path) ->
         assert "cannot write to Redis" in alarm
 
 
-async def test_a_stopping_queue_refuses_definitely(api: Api) -> None:
+async def test_stopping_queue_rejects_writes_with_a_definite_error(api: Api) -> None:
     assert (await api.get("/readyz")).status == 200
     await api.queue.stop()
     ready = await api.get("/readyz")
@@ -93,7 +93,7 @@ async def test_a_stopping_queue_refuses_definitely(api: Api) -> None:
     assert (await api.get("/v1/counters/x")).body["value"] == 0
 
 
-async def test_a_route_that_fails_answers_internal(api: Api) -> None:
+async def test_unexpected_error_returns_500_and_logs_the_request_id(api: Api) -> None:
     api.links["x"] = cast("PeerConnection", object())
     with capture_logs() as events:
         answer = await api.get("/v1/ring")
@@ -117,7 +117,7 @@ async def test_an_alarm_about_another_agent_is_raised_in_metrics(api: Api) -> No
     assert 'tallyring_alarm_raised{alarm="restarts"} 1.0' in str(metrics.body)
 
 
-async def test_clients_that_leave_early_store_nothing(api: Api) -> None:
+async def test_clients_that_disconnect_early_store_nothing(api: Api) -> None:
     before = api.queue.state.lsn
     host, port = api.url.removeprefix("http://").split(":")
     for body in (b"", b'{"by"', b'{"by": 1}'):
@@ -133,7 +133,7 @@ async def test_clients_that_leave_early_store_nothing(api: Api) -> None:
     assert api.queue.state.lsn == before
 
 
-async def test_a_starting_agent_is_alive_and_answers_others_as_soon_as_it_can(
+async def test_starting_agent_serves_probes_and_delays_other_requests(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = AgentServer(())
@@ -160,7 +160,7 @@ async def test_a_starting_agent_is_alive_and_answers_others_as_soon_as_it_can(
     await runner.cleanup()
 
 
-async def test_a_start_that_fails_refuses_what_waits_for_it(
+async def test_failed_start_rejects_waiting_requests(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("agent.api.server.START_S", None)  # without a limit

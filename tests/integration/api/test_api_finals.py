@@ -83,7 +83,7 @@ async def test_one_agent_certifies_a_closed_window(api: Api) -> None:
     assert "waits_for" not in days[1]
 
 
-async def test_a_final_is_read_in_pages_that_lie_across_chunks(api: Api) -> None:
+async def test_pages_of_final_standings_can_span_chunks(api: Api) -> None:
     members = {f"m{number:05}": number + 1 for number in range(CHUNK_ROWS + 1_200)}
     await certified(api, **members)
     want = [
@@ -126,7 +126,7 @@ async def test_an_etag_is_the_hash(api: Api) -> None:
         (f"{LATE}?limit=0", 400, "malformed", "limit"),
     ],
 )
-async def test_what_is_not_there_says_why(
+async def test_missing_final_standings_errors_give_the_reason(
     api: Api, path: str, status: int, code: str, says: str
 ) -> None:
     await certified(api, ann=1)
@@ -182,7 +182,7 @@ async def test_a_ban_and_an_erasure_change_no_rank_and_no_hash(api: Api) -> None
     assert hash_of(header, rows) == before["certificate"]["hash"]
 
 
-async def test_what_came_late_is_listed_and_a_revision_takes_it_in(api: Api) -> None:
+async def test_late_entries_are_listed_and_included_by_a_revision(api: Api) -> None:
     first = await certified(api, ann=5, bob=4)
     await late_row(api, "bob", 3)
     await late_row(api, "dan", 1)
@@ -216,7 +216,7 @@ async def test_what_came_late_is_listed_and_a_revision_takes_it_in(api: Api) -> 
     await listed_late(api, 0)
 
 
-async def test_a_retracted_result_is_a_lower_live_score(api: Api) -> None:
+async def test_retraction_after_certification_is_a_late_change(api: Api) -> None:
     await api.define("b", rule="best", ties="member", results="keep", windows=DAYS[:1])
     for key, score in (("one", 7), ("two", 9)):
         body = {"member": "ann", "score": score, "key": key, "at": NOON}
@@ -268,7 +268,7 @@ async def test_a_final_outlives_its_window(api: Api) -> None:
 # --- an operator's word ---------------------------------------------------------------------
 
 
-async def test_what_an_operator_may_not_do(api: Api) -> None:
+async def test_invalid_certify_requests_are_rejected(api: Api) -> None:
     await api.define("b", rule="sum", ties="member", windows=DAYS)
     await add(api, ann=1)
 
@@ -306,7 +306,7 @@ async def test_rows_that_cannot_be_read_are_a_503(api: Api) -> None:
 
 
 @pytest.mark.parametrize("greater", [False, True])
-async def test_two_finals_of_one_version_are_an_alarm(api: Api, greater: bool) -> None:
+async def test_conflicting_certificates_raise_an_alarm(api: Api, greater: bool) -> None:
     """What operators do that override at once in two halves of a ring."""
     mine = (await certified(api, ann=1))["certificate"]["hash"]
     other = (b"\xff" if greater else b"\0") * 32
@@ -360,7 +360,7 @@ async def test_metrics(api: Api) -> None:
     assert status.body["alarms"] == []
 
 
-def test_the_routes_of_finals_are_there() -> None:
+def test_final_standings_routes_are_registered() -> None:
     assert {f"{route.method} {route.path}" for route in ROUTES} >= {
         "GET /v1/boards/{board}/windows/{window}/final",
         "GET /v1/boards/{board}/windows/{window}/late",

@@ -106,7 +106,7 @@ async def write(api: Api, **scores: int) -> None:
     assert answer.status == 200, answer
 
 
-async def test_the_top_is_told_and_told_again_when_it_changes(api: Api) -> None:
+async def test_stream_sends_the_top_page_and_its_changes(api: Api) -> None:
     async with listening(api, "limit=2") as ear:
         first = await ear.next()
         assert (first.name, shown(first), first.data["total"]) == ("top", [], 0)
@@ -126,7 +126,7 @@ async def test_the_top_is_told_and_told_again_when_it_changes(api: Api) -> None:
         assert len({*ear.ids}) == len(ear.ids)
 
 
-async def test_whoever_comes_back_with_the_newest_id_is_told_nothing(api: Api) -> None:
+async def test_reconnect_with_the_newest_event_id_repeats_no_event(api: Api) -> None:
     await write(api, a=5)
     async with listening(api) as ear:
         event = await ear.until("a")
@@ -139,7 +139,7 @@ async def test_whoever_comes_back_with_the_newest_id_is_told_nothing(api: Api) -
         assert shown(await other.next()) == ["b", "a"]
 
 
-async def test_a_window_by_its_name_goes_on_with_the_next_one(
+async def test_stream_by_window_name_follows_the_next_period(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(channels, "IDLE_READ_EVERY_S", 0.1)
@@ -171,7 +171,7 @@ async def test_a_retired_board_ends_the_stream_and_a_reset_does_not(api: Api) ->
     assert (api.frontend.live.streams.held, api.frontend.live.tops.held) == (0, 0)
 
 
-async def test_ranks_that_can_t_be_read_are_told_once_and_then_it_goes_on(
+async def test_stream_reports_unavailable_ranks_once_and_recovers(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(channels, "POLL_EVERY_S", 0.05)
@@ -185,7 +185,7 @@ async def test_ranks_that_can_t_be_read_are_told_once_and_then_it_goes_on(
         await ear.until("b", "a")
 
 
-async def test_a_sign_of_life_is_given_where_nothing_changes(
+async def test_idle_stream_sends_keep_alive_comments(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live, "KEEP_ALIVE_S", 0.05)
@@ -195,7 +195,7 @@ async def test_a_sign_of_life_is_given_where_nothing_changes(
             assert await ear.response.content.readuntil(b"\n\n") == b": current\n\n"
 
 
-async def test_one_reader_serves_all_who_listen_to_the_same(
+async def test_identical_streams_share_one_reader(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live, "KEEP_ALIVE_S", 0.1)  # the agent notices closed streams as often
@@ -217,7 +217,7 @@ async def test_one_reader_serves_all_who_listen_to_the_same(
     await eventually(alone)
 
 
-async def test_one_caller_has_half_of_all_live_streams(
+async def test_one_caller_is_limited_to_half_of_the_live_streams(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live, "KEEP_ALIVE_S", 0.1)  # the agent notices closed streams as often
@@ -242,14 +242,12 @@ async def test_one_caller_has_half_of_all_live_streams(
 
 
 @pytest.mark.parametrize("query", ["limit=0", "limit=101", "window=hour", "top=3"])
-async def test_what_can_t_be_listened_to_is_refused_before_anything_is_sent(
-    api: Api, query: str
-) -> None:
+async def test_invalid_stream_request_is_rejected_before_streaming(api: Api, query: str) -> None:
     answer = await api.get(f"/v1/boards/cup/live?{query}")
     assert answer.code in ("malformed", "unknown_window")
 
 
-async def test_a_listener_that_takes_nothing_is_dropped_and_disturbs_nobody(
+async def test_stalled_client_is_dropped_without_affecting_others(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(live, "DRAIN_S", 0.2)
@@ -298,12 +296,12 @@ async def test_an_agent_that_stops_ends_its_streams(tmp_path: Path) -> None:
         response.close()
 
 
-async def test_head_tells_the_type_and_ends(api: Api) -> None:
+async def test_head_returns_the_content_type_without_streaming(api: Api) -> None:
     async with api.session.head(f"{api.url}/v1/boards/cup/live") as response:
         assert (response.status, response.content_type) == (200, "text/event-stream")
 
 
-async def test_a_thousand_listeners_cost_their_sockets(api: Api) -> None:
+async def test_a_thousand_streams_share_one_channel(api: Api) -> None:
     host, port = urlparse(api.url).hostname, urlparse(api.url).port
     asked = b"GET /v1/boards/cup/live HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
     ears = []

@@ -83,7 +83,7 @@ async def test_the_rule_is_the_documented_one(
         assert entry["beyond"] > 3
 
 
-async def test_cases_flag_some_and_not_others() -> None:
+async def test_cases_include_boards_with_and_without_outliers() -> None:
     counts = [len(by_hand(scores, low="order" in its)[1]) for _, its, scores in CASES]
     assert counts[:4] == [2, 2, 3, 1]
     assert 0 in counts
@@ -99,7 +99,7 @@ async def test_pages(api: Api) -> None:
     assert (await api.get(f"{path}?offset=3")).body["entries"] == []
 
 
-async def test_few_members_are_not_judged(api: Api) -> None:
+async def test_small_windows_have_no_outliers(api: Api) -> None:
     await filled(api, "few", [1] * (MEMBERS_MIN - 2) + [10_000], **SHARED)
     answer = (await api.get("/v1/boards/few/outliers")).body
     assert (answer["flagged"], answer["entries"]) == (0, [])
@@ -109,7 +109,7 @@ async def test_few_members_are_not_judged(api: Api) -> None:
     assert (await api.get("/v1/boards/nobody/outliers")).body["rule"]["members"] == 0
 
 
-async def test_what_is_refused(api: Api) -> None:
+async def test_invalid_outlier_requests_are_rejected(api: Api) -> None:
     await api.define("some", rule="sum")
     for path, status, code in (
         ("/v1/boards/nowhere/outliers", 404, "unknown_board"),
@@ -120,7 +120,7 @@ async def test_what_is_refused(api: Api) -> None:
         assert (refused.status, refused.code) == (status, code), path
 
 
-async def test_a_window_that_is_being_filled_is_not_judged(api: Api) -> None:
+async def test_outliers_are_unavailable_during_a_rebuild(api: Api) -> None:
     await filled(api, "gone", [*range(30)], **SHARED)
     board = api.queue.state.catalog.board("gone")
     placed = board.place(board.resolve(None, api.services.board_now_ms()))

@@ -41,7 +41,7 @@ def refused(body: Any) -> list[tuple[int, str]]:
     return found
 
 
-async def test_an_erased_member_takes_nobody_elses_result_away(api: Api) -> None:
+async def test_erased_member_does_not_fail_a_partial_batch(api: Api) -> None:
     await api.define("match", rule="sum")
     path, match = "/v1/boards/match/entries", [add("ann", 3), add("gone", 2), add("bob", 1)]
     whole = await api.post(path, {"entries": match})
@@ -52,7 +52,7 @@ async def test_an_erased_member_takes_nobody_elses_result_away(api: Api) -> None
     assert {its["member"] for its in body["entries"] if its} == {"ann", "bob"}
 
 
-async def test_each_reason_refuses_its_own_entry_alone(api: Api) -> None:
+async def test_each_error_rejects_only_its_own_entry(api: Api) -> None:
     old, now = "2020-01-01T00:00:00Z", now_ms()
     windows = [{"name": "hour"}]
     await api.define("strict", rule="sum", grow_only=True, score={"min": 0, "max": 9})
@@ -86,7 +86,7 @@ async def test_each_reason_refuses_its_own_entry_alone(api: Api) -> None:
     assert refused(body) == [(1, "rate_limited")]
 
 
-async def test_names_that_clients_take_out_of_paths_are_nobodys(api: Api) -> None:
+async def test_dot_segments_are_rejected_as_names(api: Api) -> None:
     at = now_ms()
     await api.define("liked", rule="distinct")
     await api.define("kept", rule="best", results="keep", windows=[{"name": "day"}])
@@ -102,7 +102,7 @@ async def test_names_that_clients_take_out_of_paths_are_nobodys(api: Api) -> Non
     assert "URL paths" in answer.body["detail"]
 
 
-async def test_several_boards_are_refused_each_for_itself(api: Api) -> None:
+async def test_entries_for_several_boards_are_rejected_individually(api: Api) -> None:
     await api.define("one", rule="sum")
     await api.define("two", rule="best")
     entries = [
@@ -123,7 +123,7 @@ async def test_several_boards_are_refused_each_for_itself(api: Api) -> None:
     assert [its["score"]["all"] for its in body["entries"] if its] == [1, 5]
 
 
-async def test_counters_are_named_in_what_is_refused(api: Api) -> None:
+async def test_errors_name_the_rejected_counters(api: Api) -> None:
     body = {"visits": 1, "gone": 1, "likes": 0.5, "": 1, "hits": 2**53 - 1}
     answer = await api.post("/v1/counters?partial=true", body)
     assert answer.status == 200, answer
@@ -139,7 +139,7 @@ async def test_counters_are_named_in_what_is_refused(api: Api) -> None:
     assert answer.body["refused"][0]["detail"].startswith("'gone': ")
 
 
-async def test_a_batch_sent_again_counts_what_is_new_and_nothing_twice(api: Api) -> None:
+async def test_resent_batch_counts_only_new_entries(api: Api) -> None:
     await api.define("again", rule="sum", score={"min": 0, "max": 5})
     at = now_ms()
     batch = [add(name, 3, key=f"k-{name}", at=at) for name in ("a", "gone", "b")]
@@ -153,7 +153,7 @@ async def test_a_batch_sent_again_counts_what_is_new_and_nothing_twice(api: Api)
     assert told == [(3, True), None, (3, True), (6, False)]
 
 
-async def test_where_all_are_refused_the_answer_is_of_the_same_form(api: Api) -> None:
+async def test_fully_rejected_batch_has_the_same_response_format(api: Api) -> None:
     await api.define("none", rule="sum")
     before = api.queue.state.lsn
     body = await send(api, "/v1/boards/none/entries", add("gone"), add("gone"))
@@ -169,7 +169,7 @@ async def test_where_all_are_refused_the_answer_is_of_the_same_form(api: Api) ->
     assert refused(await send(api, "/v1/boards/none/entries", add("m"))) == []
 
 
-async def test_what_the_request_itself_lacks_is_refused_as_ever(api: Api) -> None:
+async def test_request_level_errors_still_reject_the_whole_batch(api: Api) -> None:
     for path, body, code in (
         ("/v1/boards/unheard-of/entries", {"entries": [add("m")]}, "unknown_board"),
         ("/v1/boards/counters/entries", {"entries": [add("m"), {"add": 1}]}, "malformed"),

@@ -61,7 +61,7 @@ async def read(api: Api, path: str) -> Any:
 @pytest.mark.real_time  # the writer never sleeps
 @pytest.mark.parametrize("order", ["high", "low"])
 @pytest.mark.parametrize("ties", ["first", "last", "shared", "member"])
-async def test_250_members_with_10_scores_are_each_met_once_while_others_write(
+async def test_paging_returns_each_tied_member_once_during_writes(
     api: Api, order: str, ties: str
 ) -> None:
     random = Random(f"{order} {ties}")
@@ -108,7 +108,7 @@ async def go(api: Api, way: str, page: Any = None) -> list[Any]:
     return pages
 
 
-async def test_a_row_that_is_gone_is_still_a_place(api: Api) -> None:
+async def test_cursor_stays_valid_after_its_row_is_removed(api: Api) -> None:
     await api.define("cup", rule="best", ties="member")
     await write(api, "cup", {"a": 5, "b": 5, "c": 5, "d": 5})
     after = await write(api, "cup", {"e": 1})
@@ -132,7 +132,7 @@ async def hidden(api: Api, member: str) -> bool:
     ("query", "field"),
     [("cursor=!", "cursor"), ("cursor=AAAA", "cursor"), ("cursor=k&offset=3", "offset")],
 )
-async def test_cursors_that_are_none_are_refused(api: Api, query: str, field: str) -> None:
+async def test_malformed_cursors_are_rejected(api: Api, query: str, field: str) -> None:
     await api.define("cup", rule="best")
     answer = await api.get(f"/v1/boards/cup/entries?{query}")
     assert (answer.status, answer.code) == (400, "malformed")
@@ -176,7 +176,7 @@ async def test_friends_are_ranked_among_themselves(api: Api, order: str, ties: s
 
 
 @pytest.mark.real_time  # TCP flow control uses the kernel's timers
-async def test_5000_friends_and_no_more(api: Api) -> None:
+async def test_friends_list_is_limited_to_5000_members(api: Api) -> None:
     await api.define("cup", rule="best")
     names = [f"m{number}" for number in range(5_001)]
     after = await write(api, "cup", {name: number for number, name in enumerate(names)})
@@ -191,7 +191,7 @@ async def test_5000_friends_and_no_more(api: Api) -> None:
         assert (refused.status, refused.code) == (400, "malformed"), members
 
 
-async def test_the_rank_in_the_window_before(api: Api) -> None:
+async def test_rank_in_the_previous_window(api: Api) -> None:
     await api.define("cup", rule="best", windows=[{"name": "day", "grace": "0s"}, {"name": "all"}])
     after = await write(api, "cup", {"a": 5, "b": 7})
     await read(api, f"/v1/boards/cup/entries?after={after}")
@@ -230,7 +230,7 @@ async def test_the_rank_in_the_window_before(api: Api) -> None:
 
 
 @pytest.mark.real_time  # a command blocks its thread until the agent responds
-async def test_who_is_not_ranked_learns_in_which_window(api: Api) -> None:
+async def test_not_ranked_error_names_the_window(api: Api) -> None:
     await api.define("cup", rule="best", windows=[{"name": "day"}, {"name": "all"}])
     after = await write(api, "cup", {"a": 5})
     await read(api, f"/v1/boards/cup/entries?after={after}")
@@ -279,7 +279,7 @@ async def shows(api: Api, board: str, total: int) -> bool:
     return bool((await api.get(f"/v1/boards/{board}/entries")).body.get("total") == total)
 
 
-async def test_pages_have_tags_and_a_top_page_is_kept_for_a_second(api: Api) -> None:
+async def test_pages_have_etags_and_top_pages_are_cached_for_a_second(api: Api) -> None:
     await api.define("cup", rule="best")
     after = await write(api, "cup", {"a": 5, "b": 7})
     await read(api, f"/v1/boards/cup/entries?after={after}")
@@ -303,7 +303,7 @@ async def test_pages_have_tags_and_a_top_page_is_kept_for_a_second(api: Api) -> 
     assert (changed.status, changed.body["entries"][0]["member"]) == (200, "c")
 
 
-async def test_a_page_that_is_kept_tells_its_age_and_is_not_too_stale_for_anybody(
+async def test_cached_page_reports_its_lag_and_respects_max_lag(
     api: Api,
 ) -> None:
     await api.define("cup", rule="best")
@@ -326,7 +326,7 @@ async def test_a_page_that_is_kept_tells_its_age_and_is_not_too_stale_for_anybod
     assert next(iter(api.frontend.top._pages.values())).made_ms == now[0]
 
 
-async def test_a_ban_or_a_definition_made_here_is_seen_at_once(api: Api) -> None:
+async def test_local_ban_or_redefinition_invalidates_cached_pages(api: Api) -> None:
     await api.define("cup", rule="best")
     after = await write(api, "cup", {"a": 5, "b": 7})
     await read(api, f"/v1/boards/cup/entries?after={after}")
@@ -352,7 +352,7 @@ async def test_the_ranks_of_a_batch_are_those_of_the_page(api: Api) -> None:
     assert len(want) == 100
 
 
-async def test_a_page_from_before_a_ban_is_not_kept(api: Api) -> None:
+async def test_page_read_before_a_ban_is_not_cached(api: Api) -> None:
     """One that was read after the ban, but before Redis had followed, would stay for a second."""
     overload = Overload(400)
     pages = TopPages(overload)

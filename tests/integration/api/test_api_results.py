@@ -47,7 +47,7 @@ async def score_of(api: Api, board: str, window: str) -> int | None:
     return None if key not in totals else totals[key].score
 
 
-async def test_results_are_listed_as_they_came_in(api: Api) -> None:
+async def test_results_are_listed_as_submitted(api: Api) -> None:
     await api.define("runs", rule="best", results="keep", windows=WINDOWS)
     await submit(api, "runs", "r/1", score=700, data={"track": 4})
     await submit(api, "runs", "r2", score=900)
@@ -69,7 +69,7 @@ async def test_results_are_listed_as_they_came_in(api: Api) -> None:
     assert (await api.get("/v1/boards/runs/results/zoe")).body["results"] == []
 
 
-async def test_a_best_falls_back_to_the_next_best_and_stays(api: Api) -> None:
+async def test_retracting_the_best_result_permanently_restores_the_next_best(api: Api) -> None:
     await api.define("runs", rule="best", results="keep", windows=WINDOWS)
     await submit(api, "runs", "low", score=700)
     await submit(api, "runs", "high", score=900)
@@ -93,7 +93,7 @@ async def test_a_best_falls_back_to_the_next_best_and_stays(api: Api) -> None:
     assert last.body["score"] == dict.fromkeys(windows)
 
 
-async def test_a_sum_falls_by_it(api: Api) -> None:
+async def test_retraction_subtracts_the_result_from_a_sum(api: Api) -> None:
     await api.define("cups", rule="sum", results="keep", windows=[{"name": "day"}])
     await submit(api, "cups", "a", add=5)
     await submit(api, "cups", "b", add=-2)
@@ -124,7 +124,7 @@ async def test_a_result_is_found_in_the_one_window_that_has_it(api: Api) -> None
     )
 
 
-async def test_a_result_is_taken_back_where_it_stands_whatever_its_time_says(api: Api) -> None:
+async def test_result_is_retracted_in_its_stored_window_regardless_of_its_time(api: Api) -> None:
     """A window that its time does not lead to by this definition, as after a change of windows."""
     await api.define("runs", rule="best", results="keep", windows=[{"name": "day"}])
     day = api.queue.state.catalog.board("runs").counted[0]
@@ -136,7 +136,7 @@ async def test_a_result_is_taken_back_where_it_stands_whatever_its_time_says(api
     assert (done.body["windows"], done.body["score"]) == ([yesterday.id], {yesterday.id: None})
 
 
-async def test_what_is_refused(api: Api) -> None:
+async def test_invalid_result_requests_are_rejected(api: Api) -> None:
     await api.define("runs", rule="best", results="keep", windows=WINDOWS)
     await api.define("plain", rule="best")
     await submit(api, "runs", "r1", score=1)

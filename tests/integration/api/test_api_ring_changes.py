@@ -35,7 +35,7 @@ def status_of(api: Api, name: str) -> Status:
     return api.queue.state.ring.agents[name].status
 
 
-async def test_the_only_agent_does_not_leave(api: Api) -> None:
+async def test_the_only_agent_cannot_leave(api: Api) -> None:
     for body in ({}, {"dry_run": True}):
         answer = await api.post("/v1/ring/leave", body)
         assert (answer.status, answer.code) == (409, "ring_conflict")
@@ -65,7 +65,7 @@ async def test_leaving_refuses_writes_and_serves_reads(api: Api) -> None:
     assert again.status == 200
 
 
-async def test_a_removal_is_final_and_its_rehearsal_changes_nothing(api: Api) -> None:
+async def test_removal_is_permanent_and_its_dry_run_changes_nothing(api: Api) -> None:
     await with_us(api)
     path = "/v1/ring/members/us-1/remove"
     before = api.queue.state
@@ -82,7 +82,7 @@ async def test_a_removal_is_final_and_its_rehearsal_changes_nothing(api: Api) ->
     assert (moved.status, moved.code) == (403, "removed")
 
 
-async def test_an_agent_that_was_heard_from_is_removed_by_force_alone(api: Api) -> None:
+async def test_removing_a_recently_seen_agent_requires_force(api: Api) -> None:
     await with_us(api)
     heard_ms = api.services.now_ms() - 2_000
     api.links[US] = PeerConnection(US, "us-1", last_success_ms=heard_ms)
@@ -95,7 +95,7 @@ async def test_an_agent_that_was_heard_from_is_removed_by_force_alone(api: Api) 
     assert (await api.post(path, {})).body["status"] == "removed"
 
 
-async def test_members_that_are_not_there_and_urls_that_are_none(api: Api) -> None:
+async def test_unknown_agents_and_invalid_urls_are_rejected(api: Api) -> None:
     await with_us(api)
     for method, path, body, code in (
         ("POST", "/v1/ring/members/nobody/remove", {}, "unknown_agent"),
@@ -115,7 +115,7 @@ async def test_members_that_are_not_there_and_urls_that_are_none(api: Api) -> No
         assert api.queue.state is before
 
 
-async def test_a_removed_agent_says_so(api: Api) -> None:
+async def test_removed_agent_rejects_writes_and_raises_an_alarm(api: Api) -> None:
     value = (2**32 + 1, int(Status.REMOVED), pack_agent("eu", "http://127.0.0.1:1"))
     await with_us(api)
     await merge(api, [row_of(RING_SPACE, b"eu-1", slot_of_one(Kind.AGENT), value, 12)])
@@ -140,7 +140,7 @@ async def test_a_removed_agent_imports_nothing(api: Api) -> None:
     assert (refused.status, refused.code) == (403, "removed")
 
 
-async def test_what_a_faulty_agent_wrote_is_named_dismissed_and_taken_out(api: Api) -> None:
+async def test_faulty_agents_writes_are_reported_dismissed_and_discounted(api: Api) -> None:
     await with_us(api)
     space = api.queue.state.catalog.board("counters").space
     writer = slot_of_replica(Kind.INCARNATION, 99)

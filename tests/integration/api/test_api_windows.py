@@ -109,7 +109,7 @@ async def test_a_time_in_seconds_is_refused(api: Api, at: float) -> None:
         assert "milliseconds" in refused.body["detail"]
 
 
-async def test_grace_and_what_comes_after_it(api: Api) -> None:
+async def test_late_entries_are_accepted_only_during_the_grace_period(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS[:1])
     await written(api, "b", add=1)
     await set_clock(api, "2026-11-30T23:09:59Z")  # Tuesday, 00:09:59 in Berlin
@@ -127,7 +127,7 @@ async def test_grace_and_what_comes_after_it(api: Api) -> None:
     assert await scores(api, "b", "day") == {}
 
 
-async def test_a_window_that_is_kept_no_longer(api: Api) -> None:
+async def test_expired_window_is_not_found(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS[:1])
     await written(api, "b", add=1)
     shown = (await api.get("/v1/boards/b/windows")).body
@@ -151,7 +151,7 @@ async def test_a_window_that_is_kept_no_longer(api: Api) -> None:
     assert await windows(api, "b") == [("day:2026-12-03", "open")]
 
 
-async def test_a_collected_window_is_gone_whatever_the_clock_says(api: Api) -> None:
+async def test_collected_window_is_not_found_regardless_of_the_clock(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS[:1])
     await written(api, "b", add=1)
     await set_clock(api, "2026-12-01T12:00:00Z")
@@ -192,7 +192,7 @@ async def test_unknown_windows(api: Api) -> None:
     assert await scores(api, "b", "all") == {}
 
 
-async def test_ranks_of_a_write_are_those_of_a_window(api: Api) -> None:
+async def test_write_returns_ranks_in_the_selected_window(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS)
     await written(api, "b", member="old", add=100, at="2026-11-01T00:00:00Z")
     for query, rank in (("", 1), ("&window=week", 1), ("&window=all", 2)):
@@ -212,7 +212,7 @@ async def test_the_board_shows_its_windows(api: Api) -> None:
     assert listed["windows"][0]["window"] == "day:2026-12-07"
 
 
-async def test_an_added_window_opens_at_its_next_beginning(api: Api) -> None:
+async def test_added_window_opens_with_its_next_period(api: Api) -> None:
     await api.define("b", rule="sum")
     await written(api, "b", add=1)
     more = [{"name": "all"}, {"name": "day"}]
@@ -274,7 +274,7 @@ async def test_data_and_times_are_those_of_the_window(api: Api) -> None:
         assert entry["reached_at"].startswith(day)
 
 
-async def test_a_window_that_was_removed_and_added_again_begins_with_the_next_one(
+async def test_removed_and_restored_window_opens_with_its_next_period(
     api: Api,
 ) -> None:
     all_alone, day = [{"name": "all"}], {"name": "day"}

@@ -77,7 +77,7 @@ async def test_a_best_score_with_its_tie(regions: Regions) -> None:
         assert said["redis"]["composite"] == tie["composite"]
 
 
-async def test_whoever_is_not_ranked_is_told_why(regions: Regions) -> None:
+async def test_explanation_says_why_a_member_is_not_ranked(regions: Regions) -> None:
     await regions.define("why", rule="sum", windows=WINDOWS)
     await regions.write("a", "why", member="cheat", add=9)
     await regions.holds({"why": {"all": {"cheat": 9}}})
@@ -122,7 +122,7 @@ async def test_likes_results_and_uniques(regions: Regions) -> None:
         assert all(part["kind"] == "registers" for part in seen["parts"])
 
 
-async def test_redis_that_lost_everything_says_so(regions: Regions) -> None:
+async def test_explanation_has_the_rank_after_redis_is_flushed(regions: Regions) -> None:
     await regions.define("lost", rule="sum", windows=WINDOWS)
     await regions.write("a", "lost", member="m", add=1)
     await regions.holds({"lost": {"all": {"m": 1}}})

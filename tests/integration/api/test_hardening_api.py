@@ -91,7 +91,7 @@ async def serve(server: BoundedServer, callers: AsyncExitStack) -> str:
     ],
     ids=["long header", "many headers", "long path", "TLS", "negative length", "two lengths"],
 )
-async def test_what_is_no_http_is_answered_with_a_problem(
+async def test_invalid_http_gets_a_problem_document(
     api: Api, sent: bytes, capfd: pytest.CaptureFixture[str]
 ) -> None:
     async with AsyncExitStack() as callers:
@@ -131,7 +131,7 @@ async def test_unfinished_bodies_hold_bounded_memory(
 
 
 @pytest.mark.parametrize("path", ["/v1/peer", "/v1/counters/slow"])
-async def test_a_body_that_does_not_arrive_is_given_up(
+async def test_incomplete_body_times_out(
     api: Api, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     monkeypatch.setattr(bodies, "BODY_TIME_S", 0.1)
@@ -159,7 +159,7 @@ async def test_a_body_that_does_not_arrive_is_given_up(
         ("counters", b'{"x":[', "'x': expected an integer"),
     ],
 )
-async def test_many_lists_in_a_small_body_are_refused_by_their_length(
+async def test_compressed_body_of_many_lists_is_rejected_before_decoding(
     api: Api, path: str, head: bytes, names: str
 ) -> None:
     """Decoded, 5 million lists would take 500 MB, and 6 s."""
@@ -181,7 +181,7 @@ async def test_many_lists_in_a_small_body_are_refused_by_their_length(
 @pytest.mark.parametrize(
     ("entries", "says"), [(60, "entries[0].data: 2702 bytes packed"), (300, "per request")]
 )
-async def test_many_lists_in_a_batch_are_refused_one_entry_after_the_other(
+async def test_batch_of_many_lists_is_rejected_with_bounded_memory(
     api: Api, entries: int, says: str
 ) -> None:
     """Each entry's `data` is short enough to be decoded; 2,000 together took 400 MB, and 5 s."""
@@ -208,7 +208,7 @@ async def test_many_lists_in_a_batch_are_refused_one_entry_after_the_other(
         ("PUT", "boards/best", b'{"rule":"best","windows":[', b'{"name":"all"}'),
     ],
 )
-async def test_a_long_list_is_refused_by_its_length_where_no_batch_belongs(
+async def test_non_batch_routes_reject_large_bodies_before_decoding(
     api: Api, method: str, path: str, head: bytes, item: bytes
 ) -> None:
     """Decoded, 16 MB would take 280 MB, and a second or more, in which nobody is served."""
@@ -227,7 +227,7 @@ async def test_a_long_list_is_refused_by_its_length_where_no_batch_belongs(
     assert peak < 10 * 2**20
 
 
-async def test_where_connections_are_too_many_the_silent_one_goes() -> None:
+async def test_connection_limit_closes_the_longest_idle_connection() -> None:
     async def hello(request: web.BaseRequest) -> Response:
         server.spoke(request.protocol)
         return Response(b"hello")
@@ -253,7 +253,7 @@ async def test_where_connections_are_too_many_the_silent_one_goes() -> None:
 
 
 @pytest.mark.real_time  # TCP flow control uses the kernel's timers
-async def test_answers_that_are_not_taken_hold_bounded_memory_for_a_bounded_time(
+async def test_unread_responses_hold_bounded_memory_for_a_bounded_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def much(_request: web.BaseRequest) -> Response:
@@ -278,7 +278,7 @@ async def test_answers_that_are_not_taken_hold_bounded_memory_for_a_bounded_time
         assert server.unread.held_bytes > 0, "of those that may take longer"
 
 
-async def test_of_large_pages_only_a_few_are_made_at_once(
+async def test_concurrent_reads_of_large_pages_are_limited(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """800 clients that ask for 1,000 entries with data took 1.4 GB."""
@@ -305,7 +305,7 @@ async def test_of_large_pages_only_a_few_are_made_at_once(
 
 
 @pytest.mark.real_time  # TCP flow control uses the kernel's timers
-async def test_an_answer_of_a_megabyte_is_counted_until_it_is_taken_and_then_dropped() -> None:
+async def test_large_response_is_counted_until_read_and_then_freed() -> None:
     """The system would take megabytes for each connection, and aiohttp keeps the last answer."""
     answer = Response(bytes(KIB * KIB))
 
@@ -329,7 +329,7 @@ async def test_an_answer_of_a_megabyte_is_counted_until_it_is_taken_and_then_dro
 
 
 @pytest.mark.parametrize("origin", ["http://[", "null", "http://evil.example", ""])
-async def test_a_page_of_another_site_is_refused_whatever_it_calls_itself(
+async def test_cross_site_request_is_forbidden_for_any_foreign_origin(
     api: Api, origin: str
 ) -> None:
     answer = await api.call("POST", "/v1/boards/counters/reset", headers={"Origin": origin})
@@ -368,7 +368,7 @@ NOTHING = gzip.compress(b"", mtime=0)
         ("gzip, gzip", ZIPPED, 415),
     ],
 )
-async def test_a_packed_body_counts_whole_or_not_at_all(
+async def test_compressed_body_is_applied_entirely_or_not_at_all(
     api: Api, encoding: str, sent: bytes, status: int
 ) -> None:
     before = api.queue.state.lsn

@@ -20,7 +20,7 @@ MEMBERS = [f"m{number:03}" for number in range(200)]
 FRIENDS = "/v1/boards/b/among"
 
 
-def test_a_burst_is_no_overload_and_a_queue_that_stays_is_one() -> None:
+def test_overload_requires_sustained_queueing_delay() -> None:
     overload = Overload(400)
     for late_s in [9.0] * (SAMPLES - 1) + [0.01]:
         overload.add(late_s)
@@ -48,7 +48,7 @@ async def _board(folder: Path, late_ms_max: int) -> AsyncIterator[Api]:
         yield api
 
 
-async def test_each_read_gives_way_in_its_order_and_writes_never(tmp_path: Path) -> None:
+async def test_reads_are_shed_in_priority_order_and_writes_never(tmp_path: Path) -> None:
     async with _board(tmp_path, 1_000) as api:
         reads: dict[str, Callable[[], Awaitable[Answer]]] = {
             "friends": lambda: api.post(FRIENDS, {"members": MEMBERS[:9]}),
@@ -116,7 +116,7 @@ async def _ask(api: Api) -> None:
 
 
 @pytest.mark.parametrize("load", [_work, _ask], ids=["from inside", "from outside"])
-async def test_results_are_taken_while_there_is_too_much_to_do(
+async def test_writes_are_accepted_during_overload(
     tmp_path: Path, load: Callable[[Api], Coroutine[None, None, None]]
 ) -> None:
     async def friends() -> int:

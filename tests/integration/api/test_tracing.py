@@ -92,7 +92,7 @@ def test_without_a_collector_there_are_no_traces(monkeypatch: pytest.MonkeyPatch
     assert logs == []
 
 
-def test_without_the_extra_there_are_none_and_the_log_says_why(
+def test_missing_tracing_extra_disables_traces_and_is_logged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv(TRACES_TO[0], "http://127.0.0.1:9")
