@@ -19,7 +19,7 @@ import psutil
 import zstandard
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Part
+from agent.backups.catalog import ShardBackup
 from agent.backups.kept_times import REPLAY_BYTES_MAX
 from agent.backups.lineage import History
 from agent.backups.piece_format import read_piece
@@ -59,7 +59,7 @@ class Stored:
         stored_bytes = sum(each.size_bytes for each in pieces.values())
         return keys[copy.data_key].size_bytes, stored_bytes, journal_bytes
 
-    def _read_size(self, piece: Part) -> int:
+    def _read_size(self, piece: ShardBackup) -> int:
         return zstandard.frame_content_size(read_piece(self._bucket, piece.data_key).commits)
 
 

@@ -62,14 +62,14 @@ class Chain(NamedTuple):
         name = f"{self.shard}-of-{self.shards}.{self.started_ms}.{self.agent}"
         return f"{chains_folder(self.ring, self.region)}/{name}"
 
-    def piece(self, number: int, scheduled_ms: int, taken_ms: int, copy_ms: int) -> Part:
+    def piece(self, number: int, scheduled_ms: int, taken_ms: int, copy_ms: int) -> ShardBackup:
         """One of its pieces."""
         ring, region, shards, shard, agent, started_ms = self
         own = started_ms, number, copy_ms
-        return Part(ring, region, scheduled_ms, shard, shards, taken_ms, agent, *own)
+        return ShardBackup(ring, region, scheduled_ms, shard, shards, taken_ms, agent, *own)
 
 
-class Part(NamedTuple):
+class ShardBackup(NamedTuple):
     """One agent's backup of one shard: a full copy, or a piece with all that precedes it.
 
     It has every write that its agent had at `scheduled_ms`, and none from after `taken_ms`. The
@@ -183,7 +183,7 @@ class Manifest(msgspec.Struct, frozen=True):
 class Scheduled(NamedTuple):
     """A complete backup of one region: one part per shard, in their order."""
 
-    parts: tuple[Part, ...]
+    parts: tuple[ShardBackup, ...]
 
     @property
     def region(self) -> str:
@@ -206,7 +206,7 @@ class Scheduled(NamedTuple):
         return max(part.taken_ms for part in self.parts)
 
 
-def part_of(key: str) -> Part | None:
+def part_of(key: str) -> ShardBackup | None:
     """The part to which a database or a manifest belongs; None for any other object."""
     if (match := _PART_KEY.fullmatch(key)) is None:
         return None
@@ -215,10 +215,10 @@ def part_of(key: str) -> Part | None:
         scheduled_ms = int(datetime.fromisoformat(scheduled).timestamp()) * 1_000
     except ValueError:
         return None
-    return Part(ring, region, scheduled_ms, int(shard), int(shards), int(taken), agent)
+    return ShardBackup(ring, region, scheduled_ms, int(shard), int(shards), int(taken), agent)
 
 
-def finished_parts(keys: Collection[str]) -> list[Part]:
+def finished_parts(keys: Collection[str]) -> list[ShardBackup]:
     """The parts that have a database and a manifest, oldest first."""
     parts = {part for part in map(part_of, keys) if part is not None}
     finished = (part for part in parts if part.data_key in keys and part.manifest_key in keys)
@@ -227,7 +227,7 @@ def finished_parts(keys: Collection[str]) -> list[Part]:
 
 def complete_backups(keys: Collection[str]) -> list[Scheduled]:
     """The backups that cover all shards, oldest first. Of two parts for a shard the older wins."""
-    groups: dict[tuple[str, int], dict[int, Part]] = defaultdict(dict)
+    groups: dict[tuple[str, int], dict[int, ShardBackup]] = defaultdict(dict)
     for part in finished_parts(keys):
         groups[part.folder, part.shards].setdefault(part.shard, part)
     backups = (
@@ -261,21 +261,21 @@ def list_chains(bucket: Bucket, ring: str, region: str) -> list[Chain]:
     return [Chain(ring, region, int(it[2]), int(it[1]), it[4], int(it[3])) for it in names]
 
 
-def list_pieces(bucket: Bucket, chain: Chain) -> list[Part]:
+def list_pieces(bucket: Bucket, chain: Chain) -> list[ShardBackup]:
     """A chain's pieces, in their order."""
     names = (key.rpartition("/")[2] for key in bucket.objects(chain.folder))
     numbers = (tuple(map(int, it.groups())) for it in map(_PIECE_NAME.fullmatch, names) if it)
     return [chain.piece(*each) for each in sorted(numbers) if each[0]]
 
 
-def read_manifest(bucket: Bucket, part: Part) -> Manifest:
+def read_manifest(bucket: Bucket, part: ShardBackup) -> Manifest:
     """A part's manifest; StoreError if it is missing, corrupt or from a newer version."""
     key = part.manifest_key
     content = read_piece(bucket, key).manifest if part.number else b"".join(bucket.read(key))
     return parse_manifest(bucket, part, content)
 
 
-def lineage_of(bucket: Bucket, part: Part) -> Lineage | None:
+def lineage_of(bucket: Bucket, part: ShardBackup) -> Lineage | None:
     """None if an older version wrote the manifest, or it cannot be read."""
     try:
         return read_manifest(bucket, part).lineage
@@ -283,7 +283,7 @@ def lineage_of(bucket: Bucket, part: Part) -> Lineage | None:
         return None
 
 
-def parse_manifest(bucket: Bucket, part: Part, content: bytes) -> Manifest:
+def parse_manifest(bucket: Bucket, part: ShardBackup, content: bytes) -> Manifest:
     """As `read_manifest`, given its JSON."""
     where = f"{bucket.url}: {part.manifest_key}"
     try:

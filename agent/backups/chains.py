@@ -19,8 +19,8 @@ from typing import NamedTuple, TypeVar
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
     Chain,
-    Part,
     Scheduled,
+    ShardBackup,
     finished_parts,
     lineage_of,
     list_chains,
@@ -92,13 +92,13 @@ class Chains:
                 warnings.append(f"{error}; any continuous backups there are ignored")
         return warnings
 
-    def copy_of(self, point: Part) -> Part | None:
+    def copy_of(self, point: ShardBackup) -> ShardBackup | None:
         """The full copy that a point continues; None if it is missing."""
         return next(
             (it for it in self.copies_since(point.chain) if it.taken_ms == point.copy_ms), None
         )
 
-    def copies_since(self, chain: Chain) -> list[Part]:
+    def copies_since(self, chain: Chain) -> list[ShardBackup]:
         """The full copies that the agent of a chain has made of that shard since it began."""
         return [
             it
@@ -106,13 +106,13 @@ class Chains:
             if it.series == chain.series and it.taken_ms >= chain.started_ms
         ]
 
-    def reachable(self, chain: Chain) -> list[Part]:
+    def reachable(self, chain: Chain) -> list[ShardBackup]:
         """The points of a chain that have their full copy and all earlier pieces."""
         pieces = enumerate(self.pieces(chain), 1)
         points = [piece for number, piece in pieces if piece.number == number and piece.copy_ms]
         return points if points and self.copy_of(points[0]) else []
 
-    def newest(self, parts: Sequence[Part]) -> Part:
+    def newest(self, parts: Sequence[ShardBackup]) -> ShardBackup:
         """The last of a shard's parts, unless an earlier one has all its writes and more.
 
         Their order thus decides only between diverged histories, and between equal parts that can
@@ -126,7 +126,7 @@ class Chains:
                 best = part if is_sounder or not its.is_within(own.writes) else best
         return best
 
-    def ends(self, at_ms: int, copies: Iterable[Part] | None = None) -> list[Part]:
+    def ends(self, at_ms: int, copies: Iterable[ShardBackup] | None = None) -> list[ShardBackup]:
         """The newest point or full copy of each agent's shards up to a time, ordered by date.
 
         Args:
@@ -142,12 +142,12 @@ class Chains:
         if at_ms == TIME_MS_MAX:
             self._prefetch(self.lineage, parts)
 
-        def date(part: Part) -> tuple[int, bool, int, Part]:
+        def date(part: ShardBackup) -> tuple[int, bool, int, ShardBackup]:
             """A point stays the nearest for as long as its chain continues."""
             last = (self._end(part.chain)[0] if part.number else None) or part
             return min(at_ms, last.latest_ms), part.number > 0, part.taken_ms, part
 
-        def slot(part: Part) -> object:
+        def slot(part: ShardBackup) -> object:
             return date(part)[:2] if part.number else part.scheduled_ms
 
         ends = []
@@ -211,35 +211,37 @@ class Chains:
                 list(pool.map(cached, new))
             self._fetched |= new
 
-    def _is_broken(self, part: Part) -> bool:
+    def _is_broken(self, part: ShardBackup) -> bool:
         return part.number > 0 and part.number > self._end(part.chain)[1]
 
-    def _find_end(self, chain: Chain) -> tuple[Part | None, int]:
+    def _find_end(self, chain: Chain) -> tuple[ShardBackup | None, int]:
         """The last point of a chain, and the number of the last one that can be restored."""
         last = next((it for it in reversed(self.pieces(chain)) if it.copy_ms), None)
         return last, max((it.number for it in self.reachable(chain)), default=0)
 
-    def _last_point(self, at_ms: int, chain: Chain) -> Part | None:
+    def _last_point(self, at_ms: int, chain: Chain) -> ShardBackup | None:
         last = self._end(chain)[0] if chain.started_ms <= at_ms else None
         if last is None or last.taken_ms <= at_ms:
             return last
         pieces = reversed(self.pieces(chain))
         return next((it for it in pieces if it.copy_ms and it.taken_ms <= at_ms), None)
 
-    def _first_point(self, at_ms: int, chain: Chain) -> Part | None:
+    def _first_point(self, at_ms: int, chain: Chain) -> ShardBackup | None:
         last = self._end(chain)[0]
         pieces = self.pieces(chain) if last and last.scheduled_ms >= at_ms else ()
         return next((it for it in pieces if it.copy_ms and it.scheduled_ms >= at_ms), None)
 
 
-def _grouped(parts: Iterable[Part], key: Callable[[Part], object]) -> Iterable[list[Part]]:
-    groups = defaultdict[object, list[Part]](list)
+def _grouped(
+    parts: Iterable[ShardBackup], key: Callable[[ShardBackup], object]
+) -> Iterable[list[ShardBackup]]:
+    groups = defaultdict[object, list[ShardBackup]](list)
     for part in parts:
         groups[key(part)].append(part)
     return groups.values()
 
 
-def _starts_chain(bucket: Bucket, copy: Part) -> bool | None:
+def _starts_chain(bucket: Bucket, copy: ShardBackup) -> bool | None:
     """None if the manifest is unreadable, or from 0.7.0, which had chains but did not note them."""
     try:
         manifest = read_manifest(bucket, copy)
@@ -248,9 +250,9 @@ def _starts_chain(bucket: Bucket, copy: Part) -> bool | None:
     return None if manifest.version == "0.7.0" else manifest.starts_chain
 
 
-def combine(parts: Iterable[Part]) -> list[Scheduled]:
+def combine(parts: Iterable[ShardBackup]) -> list[Scheduled]:
     """Per region and shard count, the last of some parts for each shard, if none is missing."""
-    groups = defaultdict[tuple[str, str, int], dict[int, Part]](dict)
+    groups = defaultdict[tuple[str, str, int], dict[int, ShardBackup]](dict)
     for part in parts:
         groups[part.ring, part.region, part.shards][part.shard] = part
     return [

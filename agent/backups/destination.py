@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from agent.backups.catalog import ListFile, Part
+from agent.backups.catalog import ListFile, ShardBackup
 from agent.backups.task_process import bucket_at
 from agent.errors import StoreError
 from agent.store.disk_reserve import missing_bytes
@@ -33,7 +33,7 @@ class Destination:
         self.bucket.write(key, content)
 
     def write_lists(
-        self, part: Part, paths: Iterable[Path], keys: Container[str]
+        self, part: ShardBackup, paths: Iterable[Path], keys: Container[str]
     ) -> Iterator[ListFile]:
         """Store the lists that are not among `keys`."""
         for path in paths:

@@ -15,8 +15,8 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
     ListFile,
     Manifest,
-    Part,
     Scheduled,
+    ShardBackup,
     newest_lists,
     parse_manifest,
     read_manifest,
@@ -48,7 +48,7 @@ def parse_when(when: str) -> int | None:
 
 def download_part(
     bucket: Bucket,
-    part: Part,
+    part: ShardBackup,
     target: Path,
     *,
     with_lists: bool = True,
@@ -104,7 +104,10 @@ def verify_backup(bucket: Bucket, backup: Scheduled, intact: set[str]) -> None:
 
 
 def _read_lists(
-    bucket: Bucket, part: Part, lists: Sequence[ListFile], read: Callable[[str, ListFile], Result]
+    bucket: Bucket,
+    part: ShardBackup,
+    lists: Sequence[ListFile],
+    read: Callable[[str, ListFile], Result],
 ) -> list[Result]:
     """Read each list by its key. A newer version may replace it, even during this call."""
     results: list[Result] = []
@@ -122,8 +125,8 @@ def _read_lists(
 
 
 def _read_chain(
-    bucket: Bucket, part: Part, folder: Path | None, progress: Progress
-) -> tuple[Part, Manifest, Sequence[ListFile]]:
+    bucket: Bucket, part: ShardBackup, folder: Path | None, progress: Progress
+) -> tuple[ShardBackup, Manifest, Sequence[ListFile]]:
     """Check the pieces up to a part, and save their commits in `folder`, named by number.
 
     Returns the full copy, its manifest, and the part's lists. A full copy is a chain by itself.
@@ -143,7 +146,7 @@ def _read_chain(
             remedy = f"the last time before it that can be restored is {rfc3339(earlier.taken_ms)}"
         raise StoreError(f"{problem}; {remedy}") from None
 
-    def read(piece: Part) -> list[ListFile]:
+    def read(piece: ShardBackup) -> list[ListFile]:
         content = read_piece(bucket, piece.data_key)
         if folder is not None:
             (folder / f"{piece.number}").write_bytes(content.commits)

@@ -12,7 +12,14 @@ from collections.abc import Collection, Iterable, Sequence
 from functools import cache, cached_property
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part, Scheduled, complete_backups, lineage_of, part_of
+from agent.backups.catalog import (
+    Lineage,
+    Scheduled,
+    ShardBackup,
+    complete_backups,
+    lineage_of,
+    part_of,
+)
 from agent.backups.chains import Chains, combine
 from agent.backups.timelines import Restore, Timeline, read_timelines, restores_in
 from agent.crdt.incarnation import began_ms
@@ -20,14 +27,14 @@ from agent.limits import TIME_MS_MAX
 from agent.shards import ShardId
 
 
-def is_related(bucket: Bucket, part: Part, lineage: Lineage) -> bool:
+def is_related(bucket: Bucket, part: ShardBackup, lineage: Lineage) -> bool:
     """Whether a database shares its history with a part. That of a new ring does not."""
     if (stored := lineage_of(bucket, part)) is not None:
         return not stored.writes.keys().isdisjoint(lineage.writes)
     return any(began_ms(inc) <= part.taken_ms for inc in lineage.writes)
 
 
-def related_parts(backup: Scheduled, part: Part) -> list[Part]:
+def related_parts(backup: Scheduled, part: ShardBackup) -> list[ShardBackup]:
     """The parts of a backup that have members of another part's shard."""
     return [backup.parts[k] for k in ShardId(part.shard, part.shards).relatives(len(backup.parts))]
 
@@ -85,7 +92,7 @@ class History:
             for head in combine([*ends, *(part for part in ends if part.agent == agent)])
         }
 
-    def newest_parts(self, *, with_abandoned: bool = False) -> list[Part]:
+    def newest_parts(self, *, with_abandoned: bool = False) -> list[ShardBackup]:
         """The newest part of each agent's shards that is not abandoned, newest first.
 
         Args:
@@ -122,7 +129,7 @@ class History:
         points = self.chains.before(at_ms) if self._restores else ()
         return any(self.abandoned_by(it) for it in points if it.parts[0][:2] == (ring, region))
 
-    def database_abandoned_by(self, part: Part, lineage: Lineage) -> Restore | None:
+    def database_abandoned_by(self, part: ShardBackup, lineage: Lineage) -> Restore | None:
         """As `abandoned_by`, for a running shard that would back up as `part`."""
         restore = self._judge(part, lineage, None)
         if restore and not any(
@@ -158,7 +165,7 @@ class History:
             self._bucket, {*self._keys} - later, min(until_ms, self._until_ms), self.chains
         )
 
-    def _includes_part(self, later: Scheduled, part: Part, lineage: Lineage | None) -> bool:
+    def _includes_part(self, later: Scheduled, part: ShardBackup, lineage: Lineage | None) -> bool:
         """After a split, each shard continues the history of its parent."""
         return lineage is not None and all(
             own is not None and lineage.is_within(own.writes)
@@ -206,7 +213,9 @@ class History:
             return self._judge_by_time(backup, restores)
         return next(filter(None, (self._judge(*each, backup) for each in parts)), None)
 
-    def _judge(self, part: Part, lineage: Lineage, backup: Scheduled | None) -> Restore | None:
+    def _judge(
+        self, part: ShardBackup, lineage: Lineage, backup: Scheduled | None
+    ) -> Restore | None:
         """The restore that discarded writes of a database; preferably one of its own region."""
         older, timelines = self._rules(part.ring)
         for timeline in reversed(timelines):
@@ -248,7 +257,7 @@ class History:
             self._met_ms(part, restore.agent) >= restore.restored_ms for part in backup.parts
         )
 
-    def _met_ms(self, part: Part, agent: str) -> int:
+    def _met_ms(self, part: ShardBackup, agent: str) -> int:
         """When the newest incarnation of an agent that a part knows began."""
         lineage = self.lineage(part)
         return part.taken_ms if lineage is None else lineage.started_ms.get(agent, 0)

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from functools import cached_property
 from pathlib import Path
 
-from agent.backups.catalog import ListFile, Manifest, Part, newest_lists
+from agent.backups.catalog import ListFile, Manifest, ShardBackup, newest_lists
 from agent.backups.destination import Destination, sha256_of
 from agent.backups.erasure_list import erasures_in
 from agent.backups.kept_times import LIST_REFRESH_MS
@@ -30,7 +30,7 @@ class ListUpload:
         self,
         destination: Destination,
         database: Path,
-        part: Part,
+        part: ShardBackup,
         objects: Mapping[str, Stored],
         keep_ms: int,
     ) -> None:

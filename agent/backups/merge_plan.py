@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part, Scheduled
+from agent.backups.catalog import Lineage, Scheduled, ShardBackup
 from agent.backups.lineage import History, is_related, related_parts
 from agent.replica.exchange import vv_join
 from agent.shards import ShardId
@@ -21,12 +21,12 @@ class Step(NamedTuple):
     is_abandoned: its writes were discarded on purpose, so they are not missing.
     """
 
-    part: Part
+    part: ShardBackup
     reason: str
     is_abandoned: bool
 
 
-def lacking_parts(history: History, backup: Scheduled) -> list[Part]:
+def lacking_parts(history: History, backup: Scheduled) -> list[ShardBackup]:
     """The agents' newest parts that may have writes which a backup lacks, newest first."""
     others = (part for part in history.newest_parts() if part not in backup.parts)
     return [part for part in others if not history.includes(backup, Scheduled((part,)))]
@@ -38,7 +38,7 @@ def lacks_own_region(history: History, backup: Scheduled) -> bool:
     return any(own.agent != it.agent for it in parts for own in related_parts(backup, it))
 
 
-def age_problem(history: History, part: Part, keep_ms: int) -> str:
+def age_problem(history: History, part: ShardBackup, keep_ms: int) -> str:
     """Why a backup is too old to merge, if so: the record of a restore may have expired.
 
     A region that still backs up deletes its old backups, so there an old date means a wrong clock.
@@ -54,7 +54,7 @@ def age_problem(history: History, part: Part, keep_ms: int) -> str:
 def plan_merges(
     bucket: Bucket,
     history: History,
-    own: Part,
+    own: ShardBackup,
     *,
     lineage: Callable[[], Lineage],
     was_removed: Callable[[str], bool],

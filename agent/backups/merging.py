@@ -19,7 +19,7 @@ from sqlite3 import Error as SqliteError
 import structlog
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part
+from agent.backups.catalog import Lineage, ShardBackup
 from agent.backups.download import download_part
 from agent.backups.lineage import History
 from agent.backups.merge_plan import plan_merges
@@ -49,10 +49,10 @@ REST_TIMES_MAX = 1.0  # writes are missing until the merge ends, so it yields li
 STEPS_PER_REST = 10_000  # of SQLite's virtual machine
 
 
-def own_part(config: Config, scheduled_ms: int, now_ms: int) -> Part:
+def own_part(config: Config, scheduled_ms: int, now_ms: int) -> ShardBackup:
     """The part that this shard's backup would be."""
     ring, shard, shards = ring_name(config.ring.name), config.served[0], config.ring.shards
-    return Part(ring, config.agent.region, scheduled_ms, shard, shards, now_ms, config.name)
+    return ShardBackup(ring, config.agent.region, scheduled_ms, shard, shards, now_ms, config.name)
 
 
 def own_lineage(state: State) -> Lineage:
@@ -77,7 +77,7 @@ class BackupMerge:
     ) -> None:
         self._config, self._queue, self._lists, self._now_ms = config, queue, lists, now_ms
         self._scratch = config.agent.data_dir / SCHEDULED_FOLDER
-        self._done: set[tuple[Part, str]] = set()
+        self._done: set[tuple[ShardBackup, str]] = set()
         self.skipped: list[str] = []
 
     @property
@@ -144,7 +144,7 @@ class BackupMerge:
         newest_ms = max([now_ms, *(each.taken_ms for each in history.backups)])
         return sorted({*skipped}), min(self._until_ms(), newest_ms)
 
-    def _merge(self, bucket: Bucket, part: Part, job: Job) -> int:
+    def _merge(self, bucket: Bucket, part: ShardBackup, job: Job) -> int:
         """Merge one shard's backup; returns the number of changed cells."""
 
         def progress(_stage: str, _done: int, _total: int) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from agent.backups.catalog import FORMAT, Lineage, ListFile, Manifest, Part
+from agent.backups.catalog import FORMAT, Lineage, ListFile, Manifest, ShardBackup
 from agent.backups.destination import Destination
 from agent.backups.piece_format import pack_piece
 from agent.backups.task_process import serve_task
@@ -28,7 +28,7 @@ class PieceTask(msgspec.Struct, frozen=True):
     """
 
     url: str
-    part: Part
+    part: ShardBackup
     database: str
     free_min_bytes: int
     local_shards: int

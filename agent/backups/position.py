@@ -7,14 +7,14 @@ from typing import NamedTuple
 import msgspec
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Part, list_name, list_pieces, newest_lists, read_manifest
+from agent.backups.catalog import ShardBackup, list_name, list_pieces, newest_lists, read_manifest
 
 
 class Position(NamedTuple):
     """A full copy, the last point of its chain, and the keys of the lists that its pieces added."""
 
-    copy: Part
-    point: Part | None = None
+    copy: ShardBackup
+    point: ShardBackup | None = None
     list_keys: tuple[str, ...] = ()
 
 

@@ -14,7 +14,7 @@ import structlog
 from msgspec.structs import replace
 
 from agent.background_loop import BackgroundLoop
-from agent.backups.catalog import Lineage, Part
+from agent.backups.catalog import Lineage, ShardBackup
 from agent.backups.erasure_list import ErasureTask
 from agent.backups.merging import BackupMerge, own_lineage, own_part
 from agent.backups.position import CheckTask, Position
@@ -81,8 +81,8 @@ class BackupSchedule:
         self._merge = BackupMerge(config, queue, async_store.store.lists, now_ms)
         self._began_s = time.monotonic()
         self._done_ms: int | None = None
-        self._copy: Part | None = None
-        self._newest: tuple[Part, Lineage | None] | None = None  # as `latest` selects it
+        self._copy: ShardBackup | None = None
+        self._newest: tuple[ShardBackup, Lineage | None] | None = None  # as `latest` selects it
         self._missing: list[str] = []
         self._checks = count()
         self._stored_erasures = Erasures()
@@ -229,7 +229,7 @@ class BackupSchedule:
     def _position(self) -> Position | None:
         return self._shipper.position if self._shipper else self._copy and Position(self._copy)
 
-    def _rival(self) -> Part | None:
+    def _rival(self) -> ShardBackup | None:
         """The backup that `latest` selects, if this database does not descend from it."""
         part, lineage = self._newest or (None, None)
         state = self._queue.state

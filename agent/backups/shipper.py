@@ -19,7 +19,7 @@ import structlog
 from msgspec.structs import replace
 
 from agent.background_loop import BackgroundLoop
-from agent.backups.catalog import Chain, ListFile, Part
+from agent.backups.catalog import Chain, ListFile, ShardBackup
 from agent.backups.kept_times import REPLAY_BYTES_MAX
 from agent.backups.merging import own_lineage
 from agent.backups.piece_format import compress
@@ -57,8 +57,8 @@ class OpenChain:
     list_keys: of the lists that its pieces have stored.
     """
 
-    last: Part
-    copy: Part | None = None
+    last: ShardBackup
+    copy: ShardBackup | None = None
     has_point: bool = False
     size_bytes: int = 0
     list_keys: tuple[str, ...] = ()
@@ -99,7 +99,7 @@ class Shipper:
         self._chains: list[OpenChain] = []  # oldest first
         self._uploads = deque[_Upload]()
         self.position: Position | None = None
-        self._attempted: Part | None = None
+        self._attempted: ShardBackup | None = None
         self._scheduled_ms = 0
         self._new_lists = deque[str]()
         store.lists.on_added = self._new_lists.append
@@ -235,7 +235,7 @@ class Shipper:
         finish(commits)
 
     def _task(
-        self, part: Part, state: State, as_of: AsOf, lists: list[str], commits: bytes
+        self, part: ShardBackup, state: State, as_of: AsOf, lists: list[str], commits: bytes
     ) -> PieceTask:
         return PieceTask(
             url=self._config.backup.to,

@@ -8,7 +8,7 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import (
     LIST_KEY,
     Chain,
-    Part,
+    ShardBackup,
     chains_folder,
     complete_backups,
     finished_parts,
@@ -100,7 +100,7 @@ def _last_folders(
     return folders
 
 
-def _copy_of(chains: Chains, chain: Chain) -> Part | None:
+def _copy_of(chains: Chains, chain: Chain) -> ShardBackup | None:
     """The full copy that a chain continues or, before its first point, is about to."""
     copies = (chains.copy_of(piece) for piece in chains.pieces(chain) if piece.copy_ms)
     return next(copies, None) or next(iter(chains.copies_since(chain)), None)
@@ -108,7 +108,7 @@ def _copy_of(chains: Chains, chain: Chain) -> Part | None:
 
 def _extra_copies(keys: Collection[str], before_ms: int) -> Iterator[str]:
     """The keys of the old full copies that an agent made only to start another chain."""
-    first: dict[object, Part] = {}
+    first: dict[object, ShardBackup] = {}
     for part in finished_parts(keys):
         is_first = first.setdefault((part.folder, part.series), part) == part
         if not is_first and part.taken_ms < before_ms:

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part
+from agent.backups.catalog import Lineage, ShardBackup
 from agent.crdt.incarnation import began_ms
 from agent.entry import rfc3339
 from agent.errors import StoreError
@@ -108,11 +108,11 @@ class Timeline:
             )
         )
 
-    def restores_of(self, part: Part) -> list[Restore]:
+    def restores_of(self, part: ShardBackup) -> list[Restore]:
         """Those of a part's shard, oldest first."""
         return [restore for restore, its in self.restores if its.covers(part.shard, part.shards)]
 
-    def is_joined(self, part: Part, lineage: Lineage) -> bool:
+    def is_joined(self, part: ShardBackup, lineage: Lineage) -> bool:
         """Whether a database has met the agent that was restored last."""
         return any(
             lineage.started_ms.get(restore.agent, 0) >= restore.restored_ms

@@ -20,7 +20,7 @@ from agent.backups.catalog import (
     Lineage,
     ListFile,
     Manifest,
-    Part,
+    ShardBackup,
     complete_backups,
     finished_parts,
     read_manifest,
@@ -54,7 +54,7 @@ class Task(msgspec.Struct, frozen=True, tag=True):
     """
 
     url: str
-    part: Part
+    part: ShardBackup
     started_s: float
     database: str
     every_ms: int
@@ -78,8 +78,8 @@ class Report(msgspec.Struct, frozen=True):
     """
 
     taken_ms: int | None = None
-    copy: Part | None = None
-    newest: tuple[Part, Lineage | None] | None = None
+    copy: ShardBackup | None = None
+    newest: tuple[ShardBackup, Lineage | None] | None = None
     missing: list[str] = []
 
 
@@ -117,13 +117,13 @@ class Upload:
             raise
         self._thin()
 
-    def _own_copies(self, keys: Collection[str]) -> list[Part]:
+    def _own_copies(self, keys: Collection[str]) -> list[ShardBackup]:
         """Those of this shard that may be its newest. Each costs a request to compare."""
         own = [it for it in finished_parts(keys) if it.series == self._part.series]
         since_ms = min(self._task.outdated_ms, self._part.taken_ms)
         return [each for each in own if each.taken_ms >= since_ms] or own[-1:]
 
-    def _ensure_copy(self, keys: Collection[str]) -> Part:
+    def _ensure_copy(self, keys: Collection[str]) -> ShardBackup:
         own = self._own_copies(keys)
         last = Chains(self._bucket, keys).newest(own) if own else None
         if last and self._task.copies == "once" and last.scheduled_ms == self._part.scheduled_ms:
@@ -175,7 +175,7 @@ class Upload:
             time.sleep(min(pause_s, left_s))
             pause_s = min(2 * pause_s, POLL_MAX_S)
 
-    def _upload(self, previous: Part | None) -> Part:
+    def _upload(self, previous: ShardBackup | None) -> ShardBackup:
         shutil.rmtree(self._scratch, ignore_errors=True)
         self._destination.require_room(ROOM_FACTOR * self._database.stat().st_size)
         self._scratch.mkdir()
@@ -207,7 +207,9 @@ class Upload:
         self._bucket.write(part.manifest_key, msgspec.json.encode(manifest))
         return part
 
-    def _upload_lists(self, part: Part, previous: Part | None) -> tuple[list[ListFile], list[str]]:
+    def _upload_lists(
+        self, part: ShardBackup, previous: ShardBackup | None
+    ) -> tuple[list[ListFile], list[str]]:
         objects, manifest = self._bucket.objects(self._prefix), None
         others = (each for each in reversed(finished_parts(objects)) if each.shard == 0)
         for each in chain([previous] if previous else (), others):

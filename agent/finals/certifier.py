@@ -35,7 +35,7 @@ from agent.finals.certified import CertifiedWindows, omission_marks
 from agent.finals.changes import final_marks_in
 from agent.finals.deadline import deadline_ms, with_deadline
 from agent.finals.kept_windows import KeptWindows
-from agent.finals.parts import Part
+from agent.finals.parts import WindowShare
 from agent.finals.progress import CertificationProgress, Progresses
 from agent.finals.removed import scope_of
 from agent.finals.shard_calls import BoardReport, LateCount, PartQuery, Report
@@ -220,7 +220,7 @@ class Host(Protocol):
     ) -> dict[str, Result]:
         """Run a function over one snapshot for each board."""
 
-    async def parts(self, queries: list[PartQuery]) -> list[Sequence[Part]]:
+    async def parts(self, queries: list[PartQuery]) -> list[Sequence[WindowShare]]:
         """For each query, the part of every other shard."""
 
     async def sum(self, space: bytes, window: PendingWindow, state: State) -> None:

@@ -16,7 +16,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from agent.boards.finals.protocol import HASH_BYTES, Certificate, Final, vote_in
-from agent.finals.parts import Part, stranded
+from agent.finals.parts import WindowShare, stranded
 from agent.replica.state import State
 
 
@@ -52,7 +52,7 @@ def left_out(
     state: State,
     now_ms: int | None,
     unreachable: Collection[str],
-    others: Sequence[Part] = (),
+    others: Sequence[WindowShare] = (),
 ) -> tuple[str, ...]:
     """The agents that a majority no longer waits for.
 
@@ -79,7 +79,7 @@ def with_deadline(
     state: State,
     now_ms: int | None,
     unreachable: Collection[str],
-    others: Sequence[Part] = (),
+    others: Sequence[WindowShare] = (),
 ) -> Final:
     """The final without the agents that are `left_out`. An operator's override takes precedence."""
     if not final.allows_majority or deadline_ms(space, state) is None:

@@ -22,7 +22,7 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.finals.rows import Ranked
 from agent.boards.windows.retention_marks import window_fields
 from agent.errors import StoreError, TallyringError, Unavailable
-from agent.finals.parts import SUM_BYTES, Part, basis_of, part_of
+from agent.finals.parts import SUM_BYTES, WindowShare, basis_of, part_of
 from agent.finals.progress import CertificationProgress, Progresses
 from agent.finals.scans import Lanes, Scans, is_large, portable
 from agent.finals.shard_calls import (
@@ -144,7 +144,7 @@ class OwnPart:
                 del self._windows[space], self._queried_s[space]
                 self._cutoff.finished(space)
 
-    async def parts(self, queries: Sequence[PartQuery]) -> list[Part]:
+    async def parts(self, queries: Sequence[PartQuery]) -> list[WindowShare]:
         """Describe some windows, and start reading the sums that are needed."""
         for query in queries:
             self._windows.setdefault(query.space, PendingWindow())

@@ -2,8 +2,8 @@
 
 A window's digest is a sum over its members, so the sums of the shards add up. Shard 0 runs the
 protocol of agent/boards/finals/protocol.py with that total, and makes one list from the rows of all
-shards. An empty shard reports 0. A shard that has not responded has no `Part`, and blocks the
-digest.
+shards. An empty shard reports 0. A shard that has not responded has no `WindowShare`, and blocks
+the digest.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from agent.replica.state import State
 SUM_BYTES = 32
 
 
-class Part(NamedTuple):
+class WindowShare(NamedTuple):
     """One shard's share of a window.
 
     regions: by name, the region of each of the shard's agents.
@@ -66,10 +66,10 @@ def part_of(
     has_entries: bool,
     unreachable: Collection[str] = (),
     seeds: Sequence[str] = (),
-) -> Part:
+) -> WindowShare:
     """Describe a window in this shard. `total` and `has_entries` must be as new as `state`."""
     place, names = series_window_of(space), state.ring.names()
-    return Part(
+    return WindowShare(
         regions={agent.name: agent.region for agent in state.ring.active()},
         unsettled=tuple(
             name for name in names if not (place and state.marks.settled(*place, [name], state.vv))
@@ -86,7 +86,7 @@ def part_of(
     )
 
 
-def are_settled(ring: Ring, parts: Sequence[Part], final: Final) -> bool:
+def are_settled(ring: Ring, parts: Sequence[WindowShare], final: Final) -> bool:
     """Whether every shard has all entries of the agents that the pending version requires.
 
     A seed that has not responded, or a region that only another shard has met, may have entries
@@ -102,25 +102,25 @@ def are_settled(ring: Ring, parts: Sequence[Part], final: Final) -> bool:
     )
 
 
-def total_of(parts: Sequence[Part], board_window: BoardWindow) -> int | None:
+def total_of(parts: Sequence[WindowShare], board_window: BoardWindow) -> int | None:
     """The sum of the shards' sums; None unless all have one, under the same definition."""
     basis = basis_of(board_window)
     totals = [part.total for part in parts if part.total is not None and part.basis == basis]
     return sum(map(int.from_bytes, totals)) if len(totals) == len(parts) else None
 
 
-def all_agents(ring: Ring, parts: Sequence[Part]) -> set[str]:
+def all_agents(ring: Ring, parts: Sequence[WindowShare]) -> set[str]:
     """The agents of shard 0 and of the other shards."""
     return {*ring.names()}.union(*(part.regions for part in parts))
 
 
-def outdated_agents(state: State, parts: Sequence[Part]) -> list[str]:
+def outdated_agents(state: State, parts: Sequence[WindowShare]) -> list[str]:
     """The agents that pause the certification of a sharded ring until they are upgraded."""
     own = () if state.shard is None else state.ring.agents_lacking(ONE_LIST)
     return sorted({*own}.union(*(part.outdated for part in parts)))
 
 
-def stranded(ring: Ring, parts: Sequence[Part], excluded: Collection[str]) -> set[str]:
+def stranded(ring: Ring, parts: Sequence[WindowShare], excluded: Collection[str]) -> set[str]:
     """The agents of shard 0 whose region has only excluded agents in another shard.
 
     They cannot add up the standings, so they must be excluded too.

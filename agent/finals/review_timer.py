@@ -23,7 +23,7 @@ from agent.agenda import Schedule
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.finals.deadline import deadline_ms, left_out, waits_until_ms
-from agent.finals.parts import Part
+from agent.finals.parts import WindowShare
 from agent.finals.reviews import Review, Reviews
 from agent.finals.shard_calls import PartQuery, Progress
 from agent.replica.final_marks import AddMarks, OverrideFinal, approval_cell
@@ -53,7 +53,7 @@ class Host(Protocol):
     def unreachable(self) -> Collection[str]:
         """The peers that this shard cannot reach."""
 
-    async def parts(self, queries: list[PartQuery]) -> list[Sequence[Part]]:
+    async def parts(self, queries: list[PartQuery]) -> list[Sequence[WindowShare]]:
         """For each query, the part of every other shard."""
 
     async def read(self, function: Callable[[Snapshot], Result]) -> Result:

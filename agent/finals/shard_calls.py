@@ -10,7 +10,7 @@ import msgspec
 
 from agent.agenda import Revision
 from agent.boards.finals.rows import Ranked
-from agent.finals.parts import Part
+from agent.finals.parts import WindowShare
 from agent.finals.standings import Late
 from agent.region.shard_client import ShardCall, Shards
 from agent.store.lists.list_file import StoredList
@@ -126,8 +126,8 @@ SHARD_PROGRESS: ShardCall[list[bytes], Progress]
 SHARD_PROGRESS = ShardCall("final_progress", list[bytes], Progress)
 SHARD_SURVEY: ShardCall[Revision | None, Report]
 SHARD_SURVEY = ShardCall("final_boards", Revision | None, Report)
-SHARD_PARTS: ShardCall[list[PartQuery], list[Part]]
-SHARD_PARTS = ShardCall("final_parts", list[PartQuery], list[Part])
+SHARD_PARTS: ShardCall[list[PartQuery], list[WindowShare]]
+SHARD_PARTS = ShardCall("final_parts", list[PartQuery], list[WindowShare])
 SHARD_SORT: ShardCall[Sorting, Sorted | None] = ShardCall("final_sort", Sorting, Sorted | None)
 SHARD_PAGE: ShardCall[tuple[Sorting, int], list[Ranked]]
 SHARD_PAGE = ShardCall("final_page", tuple[Sorting, int], list[Ranked])
@@ -139,7 +139,7 @@ SHARD_LATE: ShardCall[StoredList, tuple[int, list[Late]]]
 SHARD_LATE = ShardCall("final_late", StoredList, tuple[int, list[Late]])
 
 
-async def other_parts(shards: Shards, queries: list[PartQuery]) -> list[Sequence[Part]]:
+async def other_parts(shards: Shards, queries: list[PartQuery]) -> list[Sequence[WindowShare]]:
     """For each query, the part of every other shard. Raises `busy` if one does not respond."""
     others = shards.others if queries else []
     by_shard = await asyncio.gather(

@@ -38,7 +38,7 @@ from agent.boards.finals.rows import SUM_MODULUS
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
 from agent.finals.deadline import deadline_ms, elected, vote_to_join
-from agent.finals.parts import Part, all_agents, are_settled, total_of
+from agent.finals.parts import WindowShare, all_agents, are_settled, total_of
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.final_marks import SetFinalMark, is_seated
 from agent.replica.state import State
@@ -122,7 +122,7 @@ class PendingWindow:
     error: str = ""
     obstacle: str = ""
     copy_after_s: float = 0.0
-    others: Sequence[Part] | None = ()
+    others: Sequence[WindowShare] | None = ()
 
     def begin_sum(self, state: State, board_window: BoardWindow | None = None) -> DigestSum:
         """Start collecting commits for a new sum. The caller must then call its `read`."""
@@ -207,7 +207,7 @@ class CopyStandings(NamedTuple):
     state: State
     key: bytes
     digest: bytes
-    others: Sequence[Part] = ()
+    others: Sequence[WindowShare] = ()
     base: Certificate | None = None
 
     def fits(self, total: int) -> bool:
@@ -471,7 +471,9 @@ def is_closed(space: bytes, agent: str, state: State) -> bool:
     return place is not None and state.marks.closed_by(agent, *place)
 
 
-def waits(space: bytes, final: Final, state: State, others: Sequence[Part] | None = ()) -> Waits:
+def waits(
+    space: bytes, final: Final, state: State, others: Sequence[WindowShare] | None = ()
+) -> Waits:
     """The agents that a window's certification waits for."""
     unsettled = [name for part in others or () for name in part.unsettled]
     return waits_of(
@@ -513,7 +515,7 @@ def digest_now(
     state: State,
     key: bytes,
     total: int,
-    others: Sequence[Part] = (),
+    others: Sequence[WindowShare] = (),
     base: Certificate | None = None,
 ) -> bytes:
     """The digest of a window's standings. `total` is the sum of its members' digests."""

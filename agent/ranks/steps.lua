@@ -1,4 +1,4 @@
--- Names the fields of Step, Part and Slice in steps.py, which are packed as arrays.
+-- Names the fields of Step, StepResult and Slice in steps.py, which are packed as arrays.
 local OWN_KEY, SLICES = 1, 3 -- of a part
 local SHARD, POSITION, BETTER, ROWS = 1, 2, 3, 4 -- of a slice
 

@@ -47,7 +47,7 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 
     The anchor is the row of the member `subject`, or else the one given by `score` and `tie`.
 
-    The first six kinds return one `Part` per script call, or none for an unranked member.
+    The first six kinds return one `StepResult` per script call, or none for an unranked member.
     """
 
     kind: str
@@ -90,7 +90,7 @@ class Slice(msgspec.Struct, gc=False):
     rows: Sequence[bytes]
 
 
-class Part(msgspec.Struct, gc=False):
+class StepResult(msgspec.Struct, gc=False):
     """One script call's result for a step. The last three fields are set within a group.
 
     own_key: the sort key of the member, if this call looked it up.
@@ -125,12 +125,12 @@ class Reading(msgspec.Struct):
     lsn: int
     as_of: Mapping[str, int | None]
 
-    def parts(self, index: int) -> list[Part]:
+    def parts(self, index: int) -> list[StepResult]:
         """Decode the result of the step at an index. Raises NoIndex."""
         if not all(self.results[index]):
             raise NoIndex
         return [
-            Part(own_key, ahead, [*starmap(Slice, slices)], *group)
+            StepResult(own_key, ahead, [*starmap(Slice, slices)], *group)
             for own_key, ahead, slices, *group in self.results[index]
         ]
 

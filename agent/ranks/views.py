@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from agent.ranks.shard_set import rebuilding
-from agent.ranks.steps import Part, Reading, Row, Slice, Step
+from agent.ranks.steps import Reading, Row, Slice, Step, StepResult
 
 
 class Ranked(NamedTuple):
@@ -67,7 +67,7 @@ class View(msgspec.Struct):
         return None if self.member_at is None else self.entries[self.member_at]
 
 
-def view_of(reading: Reading, step: Step, parts: Sequence[Part]) -> View:
+def view_of(reading: Reading, step: Step, parts: Sequence[StepResult]) -> View:
     """The view that a `range`, `around` or `rank` step requested, or a local one."""
     view = View(reading, reading.total)
     if step.group is not None:

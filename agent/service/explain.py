@@ -16,7 +16,7 @@ import msgspec
 
 from agent.boards.bans import Ban, board_in, scopes_over
 from agent.boards.catalog import Board, BoardWindow
-from agent.boards.rules.base import Part, Standing
+from agent.boards.rules.base import ExplainedCell, Standing
 from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import Keyed, keyed_of, keys_series
 from agent.boards.windows.series import KEYS
@@ -173,7 +173,7 @@ class _Read(NamedTuple):
 
     lsn: int
     standing: Standing | None
-    parts: list[Part]
+    parts: list[ExplainedCell]
     keys: list[Keyed]
     windows: list[tuple[str, int | None]]
     cells: int
@@ -327,7 +327,7 @@ def _why(
     return None if view is None else "the score has not reached Redis yet"
 
 
-def _sums(parts: Sequence[Part], amounts: ScoreFormat) -> dict[str, Score]:
+def _sums(parts: Sequence[ExplainedCell], amounts: ScoreFormat) -> dict[str, Score]:
     sums: dict[str, int] = {}
     for part in parts:
         if part.amount is not None:
@@ -346,7 +346,7 @@ def _writer(state: State, inc: int | None) -> tuple[str | None, str | None]:
     return None if member is None else member.region, agent
 
 
-def _part(state: State, part: Part, amounts: ScoreFormat) -> WriterPart:
+def _part(state: State, part: ExplainedCell, amounts: ScoreFormat) -> WriterPart:
     return WriterPart(
         part.kind,
         *_writer(state, part.inc),

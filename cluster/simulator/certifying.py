@@ -40,7 +40,7 @@ from agent.finals.certifier import Certifier
 from agent.finals.changes import FinalChanges
 from agent.finals.drafting import draft_of, merged_list
 from agent.finals.expired_bans import expired_bans_in
-from agent.finals.parts import Part, basis_of, part_of
+from agent.finals.parts import WindowShare, basis_of, part_of
 from agent.finals.progress import Progresses
 from agent.finals.removed import changes_prizes
 from agent.finals.review_timer import ReviewTimer
@@ -220,7 +220,7 @@ class Certifying:
             with suppress(TallyringError):
                 finish(shard.certifier.survey())
 
-    def part(self, unreachable: Collection[str], query: PartQuery) -> Part:
+    def part(self, unreachable: Collection[str], query: PartQuery) -> WindowShare:
         """This shard's response to a query of shard 0."""
         space, snapshot = query.space, self._disk.snapshot()
         if query.cutoff_s is not None:
@@ -347,11 +347,11 @@ class Certifying:
             self._disk.problems.append(f"the reports of shard {shard} differ from a full scan")
         return report
 
-    async def parts(self, queries: list[PartQuery]) -> list[Sequence[Part]]:
+    async def parts(self, queries: list[PartQuery]) -> list[Sequence[WindowShare]]:
         self._seen["window waits for an unknown shard"] += (
             bool(queries) and None in self.around.shards
         )
-        parts: list[Sequence[Part]] = [
+        parts: list[Sequence[WindowShare]] = [
             [shard.part(cut, query) for shard, cut in self._other_shards()] for query in queries
         ]
         self._seen["empty shard"] += not all(part.has_entries for each in parts for part in each)

@@ -17,7 +17,7 @@ import msgspec
 import pytest
 
 from agent.backups import restoring
-from agent.backups.catalog import Chain, Lineage, Manifest, Part
+from agent.backups.catalog import Chain, Lineage, Manifest, ShardBackup
 from agent.backups.chains import Chains
 from agent.backups.lineage import History
 from agent.backups.merge_plan import lacks_own_region, plan_merges
@@ -131,7 +131,7 @@ class World:
     def back_up(self, name):
         now_ms, databases = self.tick(), self.running[name]
         for shard, database in enumerate(databases):
-            part = Part(
+            part = ShardBackup(
                 "ring", self.regions[name], now_ms, shard, len(databases), now_ms + shard, name
             )
             manifest = msgspec.json.encode(Manifest(1, "", [], database.lineage()))
@@ -171,7 +171,7 @@ class World:
             for step in plan_merges(
                 self.bucket,
                 History(self.bucket, self.bucket).at(until_ms),
-                Part("ring", self.regions[name], now_ms, shard, shards, now_ms, name),
+                ShardBackup("ring", self.regions[name], now_ms, shard, shards, now_ms, name),
                 lineage=database.lineage,
                 was_removed=lambda _agent: False,
                 keep_ms=KEEP_MS,

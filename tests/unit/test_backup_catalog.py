@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.backups.catalog import Part, choose, complete_backups, part_of, select
+from agent.backups.catalog import ShardBackup, choose, complete_backups, part_of, select
 from agent.backups.thinning import expired_keys
 from agent.errors import StoreError
 
@@ -11,7 +11,7 @@ MIDNIGHT = 20_000 * DAY
 
 
 def keys(at_ms, shard=0, shards=1, agent="eu.1", region="eu", ring="game", took_ms=500):
-    part = Part(ring, region, at_ms, shard, shards, at_ms + took_ms, agent)
+    part = ShardBackup(ring, region, at_ms, shard, shards, at_ms + took_ms, agent)
     assert part_of(part.data_key) == part_of(part.manifest_key) == part
     return {part.data_key, part.manifest_key}
 

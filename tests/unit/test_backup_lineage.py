@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Manifest, Part, complete_backups
+from agent.backups.catalog import Lineage, Manifest, ShardBackup, complete_backups
 from agent.backups.erasure_list import download_erasures
 from agent.backups.lineage import History, is_related
 from agent.backups.merge_plan import age_problem
@@ -29,7 +29,7 @@ class Store:
         at_ms = NOON + minute * MINUTE
         lineage = writes and Lineage(writes, {name: NOON + it * MINUTE for name, it in met.items()})
         for shard in range(shards):
-            part = Part("ring", agent, at_ms, shard, shards, at_ms + 1, agent)
+            part = ShardBackup("ring", agent, at_ms, shard, shards, at_ms + 1, agent)
             self.bucket.write(part.data_key, b"")
             self.bucket.write(part.manifest_key, msgspec.json.encode(Manifest(1, "", [], lineage)))
         return part

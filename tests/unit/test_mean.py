@@ -9,7 +9,7 @@ import pytest
 
 from agent.boards.definition import Definition, ScoreRange, changeable, check
 from agent.boards.rules import mean
-from agent.boards.rules.base import Note, Part, Standing
+from agent.boards.rules.base import ExplainedCell, Note, Standing
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.entry import Entry
@@ -124,7 +124,7 @@ def test_an_explanation_has_the_sum_and_the_number_of_entries() -> None:
     meet(a, b)
     rows = [row for row in a.rows() if row.member == b"m" and row.slot[0] != Kind.RECORD]
     sums: dict[str, int] = {}
-    parts: list[Part] = PLAIN.scoring.parts(rows)
+    parts: list[ExplainedCell] = PLAIN.scoring.parts(rows)
     for part in parts:
         sums[part.kind] = sums.get(part.kind, 0) + (part.amount or 0)
     assert sums == {"added": 14, "taken away": -1, "counted twice": -5, "entries": 3}

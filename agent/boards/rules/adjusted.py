@@ -13,7 +13,7 @@ Entries always write their usual cells as well, so sliding windows never see an 
 
 from __future__ import annotations
 
-from agent.boards.rules.base import Counting, Part, Standing
+from agent.boards.rules.base import Counting, ExplainedCell, Standing
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, Adjustment, adjustment_in
 from agent.crdt.cell import Row
 from agent.crdt.own_counter import (
@@ -32,7 +32,7 @@ def standing_set_by(adjustment: Adjustment) -> Standing | None:
     return Standing(adjustment.score, adjustment.reached_ms, adjustment.data)
 
 
-def adjustment_parts(row: Row, *, additive: bool) -> list[Part]:
+def adjustment_parts(row: Row, *, additive: bool) -> list[ExplainedCell]:
     """Explain an adjustment. On additive boards its amount is the offset."""
     adjustment = adjustment_in(row.value)
     if adjustment is None:
@@ -43,8 +43,10 @@ def adjustment_parts(row: Row, *, additive: bool) -> list[Part]:
     key = adjustment.key.decode(errors="replace")
     reason, by = adjustment.reason or None, adjustment.by or None
     if adjustment.is_merge:  # it holds the offset of the correction or import that it replaced
-        return [Part("adjusted", row.inc, amount, None, None, reason, by)] if amount else []
-    return [Part(kind, row.inc, amount, at_ms, key or None, reason, by)]
+        return (
+            [ExplainedCell("adjusted", row.inc, amount, None, None, reason, by)] if amount else []
+        )
+    return [ExplainedCell(kind, row.inc, amount, at_ms, key or None, reason, by)]
 
 
 def restore_removed(counting: Counting, slot: bytes) -> None:

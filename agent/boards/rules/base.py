@@ -370,7 +370,7 @@ class Standing(NamedTuple):
 _standing_of: Callable[[tuple[int, int, bytes]], Standing] = partial(tuple.__new__, Standing)
 
 
-class Part(NamedTuple):
+class ExplainedCell(NamedTuple):
     """One cell behind a score, as `explain` shows it.
 
     kind: what it is, in words.
@@ -535,11 +535,11 @@ class ScoringRule:
 
     # --- explaining a score ----------------------------------------------------------------
 
-    def parts(self, rows: Iterable[Row]) -> list[Part]:
+    def parts(self, rows: Iterable[Row]) -> list[ExplainedCell]:
         """What each cell of a member adds to the score, for people."""
         return [part for row in rows if row.slot[0] in self.kinds for part in self.part(row)]
 
-    def part(self, row: Row) -> Sequence[Part]:  # noqa: ARG002
+    def part(self, row: Row) -> Sequence[ExplainedCell]:  # noqa: ARG002
         """What one of the cells that count adds."""
         return ()
 

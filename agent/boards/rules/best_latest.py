@@ -13,7 +13,7 @@ from agent.boards.rules.base import (
     NOT_NEGATIVE,
     CountedBoard,
     Counting,
-    Part,
+    ExplainedCell,
     ReadSet,
     ScoringRule,
     Settings,
@@ -138,30 +138,30 @@ class Register(ScoringRule):
         ]
         return [max(cells)] if cells else []
 
-    def parts(self, rows: Iterable[Row]) -> list[Part]:
+    def parts(self, rows: Iterable[Row]) -> list[ExplainedCell]:
         """The registers and the adjustment; entries that a correction overrode are marked."""
         cells, merges = [], []
         for row in rows:
             if row.slot[0] in self.kinds:
                 cells.append(row)
             elif kind := MERGE_PARTS.get(flags_of(row.slot)):
-                merges.append(Part(kind, row.inc, *self.standing_in(row.value)[:2]))
+                merges.append(ExplainedCell(kind, row.inc, *self.standing_in(row.value)[:2]))
         values = {row.slot: row.value for row in cells}
         known = adjustment_in(values.get(OVERLAY_SLOT))
         if known is None or not known.is_correction:
             return super().parts(cells) + merges
-        standing, parts = self.standing_from(values.get), list[Part]()
+        standing, parts = self.standing_from(values.get), list[ExplainedCell]()
         for row in {row.value: row for row in cells}.values():  # an entry may be in two registers
             counts = row.slot == OVERLAY_SLOT or self.standing_in(row.value) == standing
             parts += [p if counts else p._replace(kind="overridden") for p in self.part(row)]
         return parts + merges
 
-    def part(self, row: Row) -> Sequence[Part]:
+    def part(self, row: Row) -> Sequence[ExplainedCell]:
         """The score in a register, and who wrote it."""
         if row.slot == OVERLAY_SLOT:
             return adjustment_parts(row, additive=False)
         score, reached_ms, _ = self.standing_in(row.value)
-        return [Part(self.name, row.inc, score, reached_ms)]
+        return [ExplainedCell(self.name, row.inc, score, reached_ms)]
 
 
 class KeptBest(KeptResults):

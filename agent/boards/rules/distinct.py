@@ -15,7 +15,7 @@ from itertools import groupby, islice
 from agent.boards.rules.base import (
     CountedBoard,
     Counting,
-    Part,
+    ExplainedCell,
     ScoringRule,
     Slots,
     Writer,
@@ -78,18 +78,18 @@ class Distinct(ScoringRule):
             flags.update(cell for cell in bucket if cell[0][0] == Kind.FLAG)
         return [*flags.items()]
 
-    def parts(self, rows: Iterable[Row]) -> list[Part]:
+    def parts(self, rows: Iterable[Row]) -> list[ExplainedCell]:
         """One part per actor. The rows of a sliding window come by bucket, newest first."""
         buckets = [[*group] for _, group in groupby(rows, lambda row: row.space)][::-1]
         newest = {row.slot: row for bucket in buckets for row in bucket}
         flags = self.pooled([(row.slot, row.value) for row in bucket] for bucket in buckets)
         return super().parts(newest[slot]._replace(major=value[0]) for slot, value in flags)
 
-    def part(self, row: Row) -> Sequence[Part]:
+    def part(self, row: Row) -> Sequence[ExplainedCell]:
         """One actor: 1 if it is present."""
         on = flag.is_on(row.value)
         name = "~erased" if is_erased(row.slot[1:]) else name_of(row.slot)
-        return [Part("actor" if on else "actor, gone", row.inc, int(on), None, name)]
+        return [ExplainedCell("actor" if on else "actor, gone", row.inc, int(on), None, name)]
 
 
 def _is_pooled(board: CountedBoard, space: bytes) -> bool:

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Sequence
 from agent.boards.rules.base import (
     CountedBoard,
     Counting,
+    ExplainedCell,
     Note,
-    Part,
     ReadSet,
     ScoringRule,
     Slots,
@@ -137,7 +137,7 @@ class KeptResults(ScoringRule):
         """The results of each bucket that are not taken back in it."""
         return [cell for bucket in buckets for cell in _standing(bucket)]
 
-    def parts(self, rows: Iterable[Row]) -> list[Part]:
+    def parts(self, rows: Iterable[Row]) -> list[ExplainedCell]:
         """Each result and each retraction; a result that was taken back adds nothing."""
         cells = [row for row in rows if row.slot[0] in self.kinds]
         retracted = {row.slot[1:] for row in cells if row.slot[0] == Kind.RETRACTION}
@@ -148,15 +148,15 @@ class KeptResults(ScoringRule):
         for row in cells:
             name = name_of(row.slot)
             if row.slot[0] == Kind.RETRACTION:
-                parts.append(Part("taking back", row.inc, None, row.minor, name))
+                parts.append(ExplainedCell("taking back", row.inc, None, row.minor, name))
                 continue
             at_ms = result.unpack(row.value).at_ms
             if row.slot[1:] in retracted:
-                parts.append(Part("result, taken back", row.inc, None, at_ms, name))
+                parts.append(ExplainedCell("result, taken back", row.inc, None, at_ms, name))
             elif best is not None and row.slot not in best:
-                parts.append(Part("result, dropped", row.inc, None, at_ms, name))
+                parts.append(ExplainedCell("result, dropped", row.inc, None, at_ms, name))
             else:
-                parts.append(Part("result", row.inc, self.amount(row.minor), at_ms, name))
+                parts.append(ExplainedCell("result", row.inc, self.amount(row.minor), at_ms, name))
         return parts
 
 

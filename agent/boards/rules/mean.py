@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from agent.boards.rules.base import (
     Counting,
-    Part,
+    ExplainedCell,
     ScoringRule,
     Settings,
     Standing,
@@ -134,13 +134,13 @@ class Mean(_Average, Sum):
         """Add up one board's entries, and how many they are."""
         MeanCounting(self, counting).run()
 
-    def merge_parts(self, side: int, stored: int) -> list[Part]:
+    def merge_parts(self, side: int, stored: int) -> list[ExplainedCell]:
         """The sum and the number of the entries that have left or arrived."""
         sign = -1 if side == DEBIT else 1
         sum_, entries = unpacked(sign * stored)
         return [
             *super().merge_parts(side, sign * sum_),
-            Part("entries", None, sign * entries, None),
+            ExplainedCell("entries", None, sign * entries, None),
         ]
 
     def check_merge(self, total: int, amount: int, window: str) -> None:
@@ -148,10 +148,10 @@ class Mean(_Average, Sum):
         if unpacked(total + amount)[1] > ENTRIES_MAX:
             check_room(total + amount, window)
 
-    def part(self, row: Row) -> Sequence[Part]:
+    def part(self, row: Row) -> Sequence[ExplainedCell]:
         """What one incarnation added or took away, and in how many entries."""
         sign = -1 if row.slot[0] == Kind.COMPENSATION else 1
-        parts: list[Part] = []
+        parts: list[ExplainedCell] = []
         for part in super().part(row):
             sum_, entries = unpacked(sign * (part.amount or 0))
             parts.append(part._replace(amount=sign * sum_))

@@ -17,8 +17,8 @@ from agent.boards.rules.adjusted import MERGE_PARTS, adjustment_parts, restore_r
 from agent.boards.rules.base import (
     CountedBoard,
     Counting,
+    ExplainedCell,
     Note,
-    Part,
     ReadSet,
     ScoringRule,
     Settings,
@@ -152,7 +152,7 @@ class Sum(ScoringRule):
         """Add up one board's entries."""
         SumCounting(self, counting).run()
 
-    def parts(self, rows: Iterable[Row]) -> list[Part]:
+    def parts(self, rows: Iterable[Row]) -> list[ExplainedCell]:
         """With columns, one net amount per incarnation: an entry's columns differ in sign."""
         sides = defaultdict[int, list[Row]](list)
         for row in rows:
@@ -162,7 +162,7 @@ class Sum(ScoringRule):
             parts += self.merge_parts(side, score_of((row.slot, row.value) for row in transfers))
         if not self.format.columns:
             return parts
-        net: dict[int | None, Part] = {}
+        net: dict[int | None, ExplainedCell] = {}
         others = []
         for part in parts:
             if part.kind not in ("added", "taken away"):
@@ -170,18 +170,20 @@ class Sum(ScoringRule):
                 continue
             known = net.get(part.inc, part._replace(amount=0))
             amount = (known.amount or 0) + (part.amount or 0)
-            net[part.inc] = Part("added", part.inc, amount, max(known.at_ms or 0, part.at_ms or 0))
+            net[part.inc] = ExplainedCell(
+                "added", part.inc, amount, max(known.at_ms or 0, part.at_ms or 0)
+            )
         return [*net.values(), *others]
 
-    def merge_parts(self, side: int, stored: int) -> list[Part]:
+    def merge_parts(self, side: int, stored: int) -> list[ExplainedCell]:
         """The net amount of all debits or of all credits."""
-        return [Part(MERGE_PARTS[side], None, stored, None)]
+        return [ExplainedCell(MERGE_PARTS[side], None, stored, None)]
 
     def check_merge(self, total: int, amount: int, window: str) -> None:
         """Reject (OutOfRange) an amount from another member that does not fit a total."""
         _check_increment(self.settings, total, amount, window)
 
-    def part(self, row: Row) -> Sequence[Part]:
+    def part(self, row: Row) -> Sequence[ExplainedCell]:
         """What one incarnation added or took away, or what was taken out of it."""
         slot, (major, minor, _) = row.slot, row.value
         if slot[0] == Kind.ADJUSTMENT:
@@ -189,12 +191,12 @@ class Sum(ScoringRule):
         if slot[0] != Kind.COMPENSATION:
             up = slot[0] == Kind.UP
             word, amount = ("added", major) if up else ("taken away", -major)
-            return [Part(word, incarnation_of(slot), amount, minor)]
+            return [ExplainedCell(word, incarnation_of(slot), amount, minor)]
         if not major and not minor and compensation.is_archive(slot):
             return []
         key, inc = key_and_incarnation(slot)
         word = "counted twice" if key else "discounted by an operator"  # no entry has an empty key
-        return [Part(word, inc, minor - major, None, key or None)]
+        return [ExplainedCell(word, inc, minor - major, None, key or None)]
 
 
 def _with_resolved_discounts(rows: Iterable[Row]) -> Iterator[Row]:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from agent.boards.rules.base import (
     Counting,
-    Part,
+    ExplainedCell,
     ScoringRule,
     Standing,
     Writer,
@@ -72,9 +72,9 @@ class Unique(ScoringRule):
             return None
         return Standing(hyperloglog.estimate(total.score, total.reached_ms), NEVER_MS)
 
-    def part(self, row: Row) -> Sequence[Part]:
+    def part(self, row: Row) -> Sequence[ExplainedCell]:
         """One segment of an incarnation's sketch, which adds up with no other."""
-        return [Part("registers", incarnation_of(row.slot), None, None)]
+        return [ExplainedCell("registers", incarnation_of(row.slot), None, None)]
 
 
 def _slots(segment: bytes, writer: Writer) -> list[bytes]:

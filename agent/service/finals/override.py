@@ -19,7 +19,7 @@ from agent.crdt.slot import Kind
 from agent.entry import rfc3339
 from agent.errors import Changed, Conflict, NotFound, OutOfRange, Refused, Unavailable
 from agent.finals.obstacles import of_catching_up
-from agent.finals.parts import Part, outdated_agents, stranded
+from agent.finals.parts import WindowShare, outdated_agents, stranded
 from agent.finals.shard_calls import PartQuery, other_parts
 from agent.finals.steps import is_closed, waits
 from agent.gossip.peer_connection import PeerConnection
@@ -241,7 +241,7 @@ def _named(regions: Mapping[str, str], without: list[str]) -> set[str]:
 def _check(
     services: Services,
     requested: RequestedFinal,
-    others: Sequence[Part],
+    others: Sequence[WindowShare],
     without: tuple[str, ...],
     members: Collection[str],
     options: OverrideRequest,
@@ -327,7 +327,7 @@ def _conflict(detail: str, hint: str = "") -> Conflict:
 def _answer(
     services: Services,
     requested: RequestedFinal,
-    others: Sequence[Part],
+    others: Sequence[WindowShare],
     override: OverrideFinal,
     members: Mapping[str, str],
     *,

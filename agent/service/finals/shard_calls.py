@@ -8,7 +8,7 @@ from agent.finals import shard_calls as calls
 from agent.finals.conversion import converter
 from agent.finals.conversion.certificates import OldWindow
 from agent.finals.conversion.rows import OldRows
-from agent.finals.parts import Part
+from agent.finals.parts import WindowShare
 from agent.finals.reviews import progress_of
 from agent.finals.standings import Late
 from agent.finals.unrevisable import moderated_after
@@ -32,7 +32,7 @@ async def _moderated(services: Services, page: tuple[bytes, bytes]) -> calls.Mod
 
 
 @calls.SHARD_PARTS
-async def _parts(services: Services, queries: list[calls.PartQuery]) -> list[Part]:
+async def _parts(services: Services, queries: list[calls.PartQuery]) -> list[WindowShare]:
     return await services.own_part.parts(queries)
 
 

@@ -11,7 +11,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Part, Scheduled, choose, read_manifest, ring_objects, select
+from agent.backups.catalog import (
+    Scheduled,
+    ShardBackup,
+    choose,
+    read_manifest,
+    ring_objects,
+    select,
+)
 from agent.backups.chains import Chains
 from agent.backups.download import download_part
 from agent.backups.lineage import History
@@ -195,7 +202,7 @@ class Backups:
         raise CommandError(detail, hint, document)
 
 
-def _period(chains: Chains, part: Part) -> tuple[int, int]:
+def _period(chains: Chains, part: ShardBackup) -> tuple[int, int]:
     """The first and last time for which a part stands. They differ while its shard is idle."""
     if not part.number:
         return part.taken_ms, part.taken_ms
@@ -203,7 +210,7 @@ def _period(chains: Chains, part: Part) -> tuple[int, int]:
     return first.scheduled_ms, part.scheduled_ms
 
 
-def _is_late_copy(bucket: Bucket, part: Part) -> bool:
+def _is_late_copy(bucket: Bucket, part: ShardBackup) -> bool:
     """Whether a part is a full copy that did not begin at its scheduled time, as after a start."""
     if part.number or (as_of := (manifest := read_manifest(bucket, part)).as_of) is None:
         return False

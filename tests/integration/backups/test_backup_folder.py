@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import Lineage, Part, complete_backups, read_manifest
+from agent.backups.catalog import Lineage, ShardBackup, complete_backups, read_manifest
 from agent.backups.download import download_part
 from agent.backups.erasure_list import ErasureTask
 from agent.backups.upload import Task, Upload
@@ -51,7 +51,7 @@ class Machine:
 
     def back_up(self, minutes_ago=0, *, shards=1, agent="eu-1", free_min_bytes=0):
         at_ms, reports = self.now_ms - minutes_ago * MINUTE, []
-        part = Part("ring", "eu", at_ms, 0, shards, at_ms, agent)
+        part = ShardBackup("ring", "eu", at_ms, 0, shards, at_ms, agent)
         database = str(self.data / DATABASE)
         state = Lineage({1: 1}, {}), {}, 0
         task = Task(str(self.store), part, time.time(), database, 1, DAY, free_min_bytes, 1, *state)
