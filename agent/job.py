@@ -52,32 +52,36 @@ class Job:
             times = self._times_max if is_serving else pace.REST_TIMES_MIN
             time.sleep(min(pace.REST_S_MAX, times * step_s))
             self._step_began_s = time.monotonic()
+        self.check()
+
+    def check(self) -> None:
+        """Raise CancelledError if the task has left the context."""
         if self._has_ended:
             raise CancelledError
 
     def wait(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Run a coroutine function on the event loop, and return its result."""
-        if self._has_ended:
-            raise CancelledError
+        self.check()
         future = asyncio.run_coroutine_threadsafe(call(), self._loop)
         self._awaited = future
-        if self._has_ended:
-            future.cancel()  # type: ignore[unreachable]  # set by another thread
+        if self._has_ended:  # set by another thread
+            future.cancel()
         result = future.result()
         self._step_began_s = time.monotonic()
         return result
+
+    async def run(self, function: Callable[[Job], Result]) -> Result:
+        """Run a function on a new thread: jobs would fill the shared pool that their calls need."""
+        thread = ThreadPoolExecutor(1, "tallyring-job")
+        try:
+            return await self._loop.run_in_executor(thread, function, self)
+        finally:
+            thread.shutdown(wait=False)
 
 
 async def run_job(
     function: Callable[[Job], Result], times_max: float = pace.REST_TIMES_MAX
 ) -> Result:
-    """Run a function as a job of the current task.
-
-    It gets its own thread, because jobs would fill the shared pool that their calls also need.
-    """
-    thread = ThreadPoolExecutor(1, "tallyring-job")
-    try:
-        with Job(times_max) as job:
-            return await asyncio.get_running_loop().run_in_executor(thread, function, job)
-    finally:
-        thread.shutdown(wait=False)
+    """Run a function as a job of the current task."""
+    with Job(times_max) as job:
+        return await job.run(function)

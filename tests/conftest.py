@@ -17,7 +17,7 @@ from tests.delays import inject_delays
 from tests.virtual_time import use_virtual_time
 
 # Tests in any other folder are slow, unless they are marked `smoke`.
-QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store"}
+QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store", "workers"}
 DURATIONS = Path(__file__).with_name("durations.txt")  # seconds and module, longest first
 LONG_MODULES = 40  # these start early, so that no worker runs one alone at the end
 

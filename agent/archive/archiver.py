@@ -5,25 +5,27 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 import structlog
 from msgspec.structs import replace
 
-from agent.archive.coverage import Coverage, Run
+from agent.archive.coverage import Run
 from agent.archive.objects import HOUR_MS
 from agent.archive.spool import Accepted, Spool
-from agent.archive.upload import ExpiryTask, UploadTask
+from agent.archive.upload import UploadTask, expire_results, upload
 from agent.background_loop import BackgroundLoop
-from agent.backups.task_process import run_task
 from agent.config import Config
 from agent.errors import StoreError, words_of
 from agent.replica.entries import CountedWrite, Write
 from agent.replica.membership import Ring
 from agent.replica.operation import Answer, Operation, Written
 from agent.shards import ring_name
+from agent.workers.runner import run_task
 
 log = structlog.get_logger("tallyring.archive")
 
+UPLOADER = "agent.archive.upload"
 RETRY_S = 60.0
 LAST_UPLOAD_S = 10.0
 IDLE_TURNS, IDLE_MS_MAX = 10, 600_000  # between an idle shard's uploads, whichever is reached first
@@ -130,20 +132,19 @@ class Archiver:
             self._uploaded, self._idle_turns = None, 0
             sealed_s = time.monotonic()
             sealed = await asyncio.to_thread(self.spool.seal)
-            await self._run_process(
-                UploadTask(
-                    url=config.backup.to,
-                    ring=self._ring,
-                    region=config.agent.region,
-                    agent=config.name,
-                    shard=config.served[0],
-                    sealed=sealed,
-                    has_left=is_last,
-                    free_min_bytes=config.agent.disk_free_min_bytes,
-                    local_shards=self._local_shards,
-                    sealed_s=sealed_s if config.agent.clock == "system" else None,
-                )
+            task = UploadTask(
+                url=config.backup.to,
+                ring=self._ring,
+                region=config.agent.region,
+                agent=config.name,
+                shard=config.served[0],
+                sealed=sealed,
+                has_left=is_last,
+                free_min_bytes=config.agent.disk_free_min_bytes,
+                local_shards=self._local_shards,
+                sealed_s=sealed_s if config.agent.clock == "system" else None,
             )
+            self._gaps = (await run_task(UPLOADER, partial(upload, task))).gaps
             self._uploaded = sealed.run, sealed.at_ms
             was_interrupted = bool(self.spool.problem)
             await asyncio.to_thread(self.spool.resume)
@@ -161,18 +162,12 @@ class Archiver:
         if (work := ((now_ms - keep_ms) // HOUR_MS, removed)) != self._expired:
             self._expiry_due_s = self._expiry_due_s or time.monotonic()
             if confirmed_ms is not None:
-                task = ExpiryTask(config.backup.to, self._ring, now_ms, keep_ms, removed, active)
-                await self._run_process(task)
+                arguments = config.backup.to, self._ring, now_ms, keep_ms, removed, active
+                await run_task(UPLOADER, partial(expire_results, *arguments))
                 self._expired = work
         if work == self._expired:
             self._expiry_due_s = None
         return min(RETRY_S, self._every_s)
-
-    async def _run_process(self, task: UploadTask | ExpiryTask) -> None:
-        await run_task("agent.archive.upload", task, Coverage, self._note_gaps)
-
-    def _note_gaps(self, coverage: Coverage) -> None:
-        self._gaps = coverage.gaps
 
 
 def _accepted(write: Write, written: Written) -> Iterator[Accepted]:

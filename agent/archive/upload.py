@@ -5,10 +5,9 @@ Unlike a backup it runs at normal priority, because it must keep up with the hig
 
 from __future__ import annotations
 
-import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -17,15 +16,15 @@ from agent.archive.coverage import FORMAT, Coverage, coverage_key, read_coverage
 from agent.archive.expiry import expire, record_removals
 from agent.archive.objects import HOUR_MS, Result, object_key, pack
 from agent.archive.spool import Accepted, Sealed, read_segment, sequence_of
-from agent.backups.bucket import Bucket
-from agent.backups.task_process import bucket_at, serve_task
+from agent.backups.bucket import Bucket, bucket_at
+from agent.child_process import CODE_CHANGED, reject_older_agent
 from agent.entry import Entry, given_time, load_time_ms, rfc3339
 from agent.errors import StoreError
 from agent.store.disk_reserve import missing_bytes
 
 
-class UploadTask(msgspec.Struct, frozen=True, tag=True):
-    """Move segments into the store. The process reports the shard's new `Coverage`.
+class UploadTask(msgspec.Struct, frozen=True):
+    """Move segments into the store.
 
     sealed_s: the system's monotonic time at `sealed.at_ms`; None with a manual clock.
     """
@@ -42,24 +41,13 @@ class UploadTask(msgspec.Struct, frozen=True, tag=True):
     sealed_s: float | None = None
 
 
-class ExpiryTask(msgspec.Struct, frozen=True, tag=True):
-    """Delete a ring's old results, and record its removed agents."""
-
-    url: str
-    ring: str
-    now_ms: int
-    keep_ms: int
-    removed: list[str]
-    active: list[str]
-
-
-def upload(bucket: Bucket, task: UploadTask) -> Coverage:
-    """Carry out a task, or raise StoreError or OSError.
+def upload(task: UploadTask) -> Coverage:
+    """Carry out a task and return the shard's new coverage, or raise StoreError or OSError.
 
     A segment is deleted only after its objects, and then the coverage with its gaps, are stored.
     """
     key, sealed = coverage_key(task.ring, task.agent, task.shard), task.sealed
-    now_ms = sealed.at_ms
+    bucket, now_ms = bucket_at(task.url), sealed.at_ms
     stored = read_coverages(bucket, task.ring, now_ms, only=key)
     coverage = stored[0] if stored else Coverage(FORMAT, task.agent, task.shard)
     coverage.has_left = False
@@ -130,14 +118,13 @@ def _require_room(bucket: Bucket, task: UploadTask, spool: Path, size_bytes: int
         raise StoreError(f"{bucket.url}: the archive would use the data disk's reserve")
 
 
-def _run(task: UploadTask | ExpiryTask, report: Callable[[Coverage], None]) -> None:
-    bucket = bucket_at(task.url)
-    if isinstance(task, UploadTask):
-        report(upload(bucket, task))
-    else:
-        record_removals(bucket, task.ring, task.removed, task.active, task.now_ms)
-        expire(bucket, task.ring, task.now_ms, task.keep_ms)
+def expire_results(
+    url: str, ring: str, now_ms: int, keep_ms: int, removed: list[str], active: list[str]
+) -> None:
+    """Record a ring's removed agents, and delete its old results."""
+    record_removals(bucket := bucket_at(url), ring, removed, active, now_ms)
+    expire(bucket, ring, now_ms, keep_ms)
 
 
 if __name__ == "__main__":
-    sys.exit(serve_task(UploadTask | ExpiryTask, _run))
+    reject_older_agent("agent.archive.upload", CODE_CHANGED)

@@ -13,6 +13,7 @@ from agent.backups.folder_store import FolderStore
 from agent.backups.object_store import ObjectStore, Stored
 from agent.config import S3, backup_location
 from agent.errors import AccessDenied, StoreError
+from agent.store.lock import make_folder
 
 DELETES_AT_ONCE = 32
 
@@ -74,6 +75,13 @@ class Bucket:
         except OSError as error:
             kind = AccessDenied if isinstance(error, PermissionError) else StoreError
             raise kind(f"{self.url}: cannot {action}: {error.strerror or error}") from None
+
+
+def bucket_at(url: str) -> Bucket:
+    """Open the store, creating it if it is a folder."""
+    if Path(url).is_absolute():
+        make_folder(Path(url))
+    return Bucket(url)
 
 
 def _s3_store(url: str) -> ObjectStore:

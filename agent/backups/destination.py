@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
+from agent.backups.bucket import bucket_at
 from agent.backups.catalog import ListFile, ShardBackup
-from agent.backups.task_process import bucket_at
 from agent.errors import StoreError
 from agent.store.disk_reserve import missing_bytes
 from agent.store.list_changes import open_unchanging

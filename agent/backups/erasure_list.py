@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from agent.backups.bucket import Bucket
+from agent.backups.bucket import Bucket, bucket_at
 from agent.boards.erasures import (
     HASH_BYTES,
     KEY_BYTES,
@@ -68,25 +68,15 @@ class ErasureList(msgspec.Struct, frozen=True):
         return _list_of({*self.keys, *other.keys}, (next(group) for _, group in groups))
 
 
-class ErasureTask(msgspec.Struct, frozen=True, tag=True):
-    """Add the erasures in the tables of `database` to the object of an agent."""
-
-    url: str
-    ring: str
-    region: str
-    agent: str
-    database: str
-
-
-def upload_erasures(bucket: Bucket, task: ErasureTask) -> None:
-    """Carry out a task, or raise StoreError. A corrupt object is replaced."""
-    folder, stored = f"{task.ring}/{task.region}/erasures", ErasureList()
-    key = f"{folder}/{task.agent}"
+def upload_erasures(url: str, ring: str, region: str, agent: str, database: Path) -> None:
+    """Add the erasures in a database's tables to an agent's object. A corrupt one is replaced."""
+    bucket, folder, stored = bucket_at(url), f"{ring}/{region}/erasures", ErasureList()
+    key = f"{folder}/{agent}"
     if key in bucket.objects(folder):
         content = b"".join(bucket.read(key))
         with suppress(ValueError):
             stored = _decode(content, f"{bucket.url}: {key}")
-    if (erasures := stored.union(erasures_in(Path(task.database)))) != stored:
+    if (erasures := stored.union(erasures_in(database))) != stored:
         content = msgspec.msgpack.encode(erasures)
         bucket.write(key, hashlib.sha256(content).digest() + content)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable
 from functools import cache
 from io import BytesIO
 from pathlib import Path
@@ -13,7 +11,7 @@ import msgspec
 from agent.backups.catalog import FORMAT, Lineage, ListFile, Manifest, ShardBackup
 from agent.backups.destination import Destination
 from agent.backups.piece_format import pack_piece
-from agent.backups.task_process import serve_task
+from agent.child_process import CODE_CHANGED, reject_older_agent
 from agent.store.backup_format import AsOf
 from agent.store.lists.folder import lists_folder
 
@@ -39,8 +37,8 @@ class PieceTask(msgspec.Struct, frozen=True):
     is_retry: bool = False
 
 
-def upload_piece(task: PieceTask, report: Callable[[ListFile], object]) -> None:
-    """Store and report the new lists, then the piece that may certify them. It can be repeated."""
+def upload_piece(task: PieceTask) -> list[ListFile]:
+    """Store the new lists, then the piece that may certify them; returns the lists. Idempotent."""
     part, database, lists = task.part, Path(task.database), []
     destination = _destination(task.url, database, task.free_min_bytes, task.local_shards)
     if task.lists:
@@ -48,11 +46,10 @@ def upload_piece(task: PieceTask, report: Callable[[ListFile], object]) -> None:
         keys = destination.bucket.objects(folder) if task.is_retry else {}
         paths = (lists_folder(database) / name for name in task.lists)
         lists = [*destination.write_lists(part, paths, keys)]
-    for each in lists:
-        report(each)
     manifest = msgspec.json.encode(Manifest(FORMAT, "", lists, task.lineage, task.as_of))
     destination.write(part.data_key, BytesIO(pack_piece(part.data_key, manifest, task.commits)))
+    return lists
 
 
 if __name__ == "__main__":
-    sys.exit(serve_task(PieceTask, upload_piece, repeats=True))
+    reject_older_agent("agent.backups.piece_upload", CODE_CHANGED)

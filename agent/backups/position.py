@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-import msgspec
-
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import ShardBackup, list_name, list_pieces, newest_lists, read_manifest
 
@@ -16,14 +14,6 @@ class Position(NamedTuple):
     copy: ShardBackup
     point: ShardBackup | None = None
     list_keys: tuple[str, ...] = ()
-
-
-class CheckTask(msgspec.Struct, frozen=True, tag=True):
-    """Report `missing_objects`."""
-
-    url: str
-    position: Position
-    with_lists: bool
 
 
 def missing_objects(bucket: Bucket, position: Position, *, with_lists: bool = True) -> list[str]:

@@ -8,6 +8,7 @@ import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import count
 
 import structlog
@@ -15,16 +16,16 @@ from msgspec.structs import replace
 
 from agent.background_loop import BackgroundLoop
 from agent.backups.catalog import Lineage, ShardBackup
-from agent.backups.erasure_list import ErasureTask
+from agent.backups.erasure_list import upload_erasures
 from agent.backups.merging import BackupMerge, own_lineage, own_part
-from agent.backups.position import CheckTask, Position
+from agent.backups.position import Position
 from agent.backups.region_wait import wait_for_regions
 from agent.backups.shipper import OpenChain, Shipper
-from agent.backups.task_process import run_task
-from agent.backups.upload import Report, Task
+from agent.backups.upload import Report, Task, check_position, upload_copy
 from agent.boards.erasures import Erasures
 from agent.config import Config
 from agent.errors import StoreError
+from agent.job import Job
 from agent.replica.checkpoints import Checkpoint
 from agent.shards import ring_name
 from agent.store.async_store import AsyncStore
@@ -32,6 +33,8 @@ from agent.store.backup import SCHEDULED_FOLDER
 from agent.store.backup_format import AsOf
 from agent.store.commit_queue import CommitQueue
 from agent.store.lock import DATABASE
+from agent.workers.channel import Callback
+from agent.workers.runner import run_task
 
 log = structlog.get_logger("tallyring.backups")
 
@@ -214,14 +217,15 @@ class BackupSchedule:
         return await wait_for_regions(self._queue, self._now_ms, scheduled_ms, wait_s)
 
     async def _run_upload(self, task: Task, chain: OpenChain | None = None) -> None:
-        def note(report: Report) -> None:
+        async def note(report: Report) -> None:
             self.taken_ms = report.taken_ms or self.taken_ms
             self._copy, self._newest = report.copy or self._copy, report.newest or self._newest
             if report.copy and chain is not None:
                 chain.copy, self._done_ms = report.copy, task.part.scheduled_ms
 
         try:
-            await run_task(UPLOADER, task, Report, note)
+            with Job() as job:
+                await run_task(UPLOADER, partial(upload_copy, task, Callback(job, note)))
         finally:
             await self._remove_copy()
         self._checked_s = time.monotonic()
@@ -241,12 +245,12 @@ class BackupSchedule:
         pause_s = POSITION_UPLOADS * self._upload_every_s
         if (position := self._position()) is None:
             return pause_s
-        lists, missing = self._async_store.store.lists.count(), list[str]()
+        lists, url = self._async_store.store.lists.count(), self._config.backup.to
         with_lists = lists > 0 and next(self._checks) % math.ceil(lists / POSITION_OBJECTS) == 0
-        task = CheckTask(self._config.backup.to, position, with_lists)
-        await run_task(UPLOADER, task, Report, lambda report: missing.extend(report.missing))
+        task = partial(check_position, url, position, with_lists=with_lists)
+        missing = await run_task(UPLOADER, task)
         if missing and (current := self._position()) and current.copy == position.copy:
-            log.warning("backup_objects_lost", url=task.url, examples=missing)
+            log.warning("backup_objects_lost", url=url, examples=missing)
             self._missing, self._copy, self.taken_ms = missing, None, None
             self._stored_erasures = Erasures()
             if self._shipper is not None:
@@ -260,9 +264,9 @@ class BackupSchedule:
         if len(erasures) == len(self._stored_erasures):
             return ERASURES_POLL_S
         await self._async_store.flush()  # the process reads only the tables
-        ring, database = ring_name(config.ring.name), str(config.agent.data_dir / DATABASE)
-        task = ErasureTask(config.backup.to, ring, config.agent.region, config.name, database)
-        await run_task(UPLOADER, task, Report, lambda _: None)
+        place = config.backup.to, ring_name(config.ring.name), config.agent.region, config.name
+        # At the agent's priority: a restore would undo an erasure whose hash is not stored yet.
+        await run_task(UPLOADER, partial(upload_erasures, *place, config.agent.data_dir / DATABASE))
         self._stored_erasures = erasures
         pause_s = max(ERASURES_PAUSE_MIN_S, len(erasures) / ERASURES_PER_S)
         return min(pause_s, config.backup.every_ms / 1_000)

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -19,14 +20,13 @@ import structlog
 from msgspec.structs import replace
 
 from agent.background_loop import BackgroundLoop
-from agent.backups.catalog import Chain, ListFile, ShardBackup
+from agent.backups.catalog import Chain, ShardBackup
 from agent.backups.kept_times import REPLAY_BYTES_MAX
 from agent.backups.merging import own_lineage
 from agent.backups.piece_format import compress
-from agent.backups.piece_upload import PieceTask
+from agent.backups.piece_upload import PieceTask, upload_piece
 from agent.backups.position import Position
 from agent.backups.region_wait import wait_for_regions
-from agent.backups.task_process import TaskProcess
 from agent.config import Config
 from agent.entry import rfc3339
 from agent.errors import StoreError, words_of
@@ -37,6 +37,7 @@ from agent.store.backup_format import AsOf
 from agent.store.commit_queue import CommitQueue
 from agent.store.lock import DATABASE
 from agent.store.sqlite import SqliteStore
+from agent.workers.runner import Worker
 
 log = structlog.get_logger("tallyring.backups")
 
@@ -106,7 +107,7 @@ class Shipper:
         # For each piece whose writes are not restorable yet, when its first commit was synced.
         self._pending_s = deque([time.monotonic()])
         self._overflow = ""
-        self._process = TaskProcess("agent.backups.piece_upload")
+        self._worker = Worker("agent.backups.piece_upload")
         retry_s = config.backup.upload_every_ms / 1_000
         self._cutting = BackgroundLoop("backup_pieces", self._cut_if_due, retry_s=retry_s)
         self._uploading = BackgroundLoop(
@@ -162,7 +163,7 @@ class Shipper:
         except (StoreError, OSError) as error:
             reason = words_of(error)
         finally:
-            await self._process.aclose()
+            await self._worker.aclose()
         if pending_s := self.pending_s():
             since = rfc3339(self._now_ms() - round(1_000 * pending_s))
             earlier = "" if self.position else ", and any earlier ones that the store lacks"
@@ -261,10 +262,9 @@ class Shipper:
     async def _upload_all(self) -> None:
         while self._uploads:
             chain, task, sealed_s = upload = self._uploads[0]
-            lists: list[ListFile] = []
             attempt = msgspec.structs.replace(task, is_retry=task.part == self._attempted)
             self._attempted = task.part
-            await self._process.run(attempt, ListFile, lists.append)
+            lists = await self._worker.run_async(partial(upload_piece, attempt))
             if not (self._uploads and self._uploads[0] is upload):  # abandoned meanwhile
                 continue
             self._uploads.popleft()

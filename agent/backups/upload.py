@@ -1,10 +1,9 @@
-"""The process that uploads a shard's full copy or the erasure hashes, or checks a position."""
+"""Uploads a shard's full copy, or checks a position, in a worker process."""
 
 from __future__ import annotations
 
 import os
 import shutil
-import sys
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -15,6 +14,7 @@ from typing import Literal
 
 import msgspec
 
+from agent.backups.bucket import bucket_at
 from agent.backups.catalog import (
     FORMAT,
     Lineage,
@@ -27,12 +27,11 @@ from agent.backups.catalog import (
 )
 from agent.backups.chains import Chains
 from agent.backups.destination import Destination, sha256_of
-from agent.backups.erasure_list import ErasureTask, upload_erasures
 from agent.backups.lineage import is_related
 from agent.backups.list_upload import ListUpload
-from agent.backups.position import CheckTask, Position, missing_objects
-from agent.backups.task_process import bucket_at, serve_task
+from agent.backups.position import Position, missing_objects
 from agent.backups.thinning import thin
+from agent.child_process import CODE_CHANGED, reject_older_agent
 from agent.errors import StoreError
 from agent.limits import TIME_MS_MAX
 from agent.store.backup import SCHEDULED_FOLDER, write_backup
@@ -44,7 +43,7 @@ POLL_MIN_S, POLL_MAX_S = 0.1, 30.0
 MISSING_NAMES_MAX = 3
 
 
-class Task(msgspec.Struct, frozen=True, tag=True):
+class Task(msgspec.Struct, frozen=True):
     """One backup to make. `part.taken_ms` is the agent's time at the system time `started_s`.
 
     every_ms: it waits for the other shards until this long after the scheduled time.
@@ -74,13 +73,11 @@ class Report(msgspec.Struct, frozen=True):
     taken_ms: the time of the region's newest complete backup.
     copy: the shard's full copy for this task, which is stored.
     newest: the part that `latest` selects among this shard's, and its lineage.
-    missing: the first few objects that a check did not find.
     """
 
     taken_ms: int | None = None
     copy: ShardBackup | None = None
     newest: tuple[ShardBackup, Lineage | None] | None = None
-    missing: list[str] = []
 
 
 class Upload:
@@ -163,8 +160,7 @@ class Upload:
     def _report_newest(self, keys: Collection[str]) -> bool:
         """Report the newest complete backup among some objects; returns whether there is one."""
         backups = [each for each in complete_backups(keys) if each.scheduled_ms <= self._now_ms()]
-        if backups:
-            self._report(Report(backups[-1].taken_ms))
+        self._report(Report(backups[-1].taken_ms if backups else None))  # also shows progress
         return bool(backups)
 
     def _wait_for_other_shards(self) -> None:
@@ -220,16 +216,16 @@ class Upload:
         return upload.run(manifest)
 
 
-def _run(task: Task | CheckTask | ErasureTask, report: Callable[[Report], None]) -> None:
-    if isinstance(task, Task):
-        os.nice(19)  # not for erasures: a restore would undo one whose hash is not stored yet
-        Upload(task, report).run()
-    elif isinstance(task, CheckTask):
-        missing = missing_objects(bucket_at(task.url), task.position, with_lists=task.with_lists)
-        report(Report(missing=missing[:MISSING_NAMES_MAX]))
-    else:
-        upload_erasures(bucket_at(task.url), task)
+def upload_copy(task: Task, report: Callable[[Report], None]) -> None:
+    """Carry out a task at the lowest priority."""
+    os.nice(19)  # only now: on a busy machine, the imports would delay the copy considerably
+    Upload(task, report).run()
+
+
+def check_position(url: str, position: Position, *, with_lists: bool) -> list[str]:
+    """The first few of `missing_objects`."""
+    return missing_objects(bucket_at(url), position, with_lists=with_lists)[:MISSING_NAMES_MAX]
 
 
 if __name__ == "__main__":
-    sys.exit(serve_task(Task | CheckTask | ErasureTask, _run))
+    reject_older_agent("agent.backups.upload", CODE_CHANGED)

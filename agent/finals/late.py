@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -21,7 +21,7 @@ from agent.finals.shard_calls import SHARD_CHUNK, LateCount
 from agent.finals.standings import NOTHING_LATE, LateList, differences, entry_writers
 from agent.finals.steps import gets_final
 from agent.finals.supply import Supply
-from agent.finals.worker import Work
+from agent.job import Job
 from agent.region.shard_client import Shards
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.state import State
@@ -30,9 +30,10 @@ from agent.shards import shard_of
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
-from agent.store.lists.list_file import StoredList, chunk_count, rows_in
+from agent.store.lists.list_file import Paced, StoredList, chunk_count, rows_in
 from agent.store.lists.marks import possibly_late
 from agent.store.snapshot import SqliteSnapshot
+from agent.workers.channel import Callback
 
 EVERY_S = 1.0  # at most
 
@@ -146,8 +147,9 @@ class LateChanges:
             return
         scan = partial(_differences, stored, board_window, portable(state), self._shards.count)
         rows = max(stored.members, await self._scans.size_of(board_window))
-        calls = {"chunk": partial(self._chunk_of, stored)}
-        late = await self._scans.run(stored.space, rows, scan, calls)
+        with Job() as job:
+            chunk = Callback(job, partial(self._chunk_of, stored))
+            late = await self._scans.run(stored.space, rows, partial(scan, chunk), job)
         self.scans += 1
         if self._lists.get(stored.space) == stored and not self._state.marks.collects(stored.space):
             self._note(stored.space, late)
@@ -189,12 +191,13 @@ def _differences(
     board_window: BoardWindow,
     state: State,
     shards: int,
+    chunk: Callable[[int], bytes],
     snapshot: SqliteSnapshot,
-    work: Work,
+    rest: Paced,
 ) -> LateList:
-    header, rows = rows_in(work.call("chunk", each) for each in range(chunk_count(stored.members)))
+    header, rows = rows_in(map(chunk, range(chunk_count(stored.members))))
     own = state.shard or 0
     mine = (row for row in rows if row.member is not None and shard_of(row.member, shards) == own)
     writers_of = partial(entry_writers, snapshot, stored.space)
     groupings = () if header.rewards is None else header.rewards.groups
-    return differences(snapshot, board_window, state, mine, work.rest, writers_of, groupings)
+    return differences(snapshot, board_window, state, mine, rest, writers_of, groupings)

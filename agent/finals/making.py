@@ -15,7 +15,7 @@ from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import Ranked
 from agent.errors import TallyringError, Unavailable
 from agent.finals.drafting import draft_of
-from agent.finals.merging import DryRun, dry_run_merged, write_merged
+from agent.finals.merging import DryRun, Pages, dry_run_merged, write_merged
 from agent.finals.own_part import OwnPart
 from agent.finals.parts import basis_of
 from agent.finals.progress import CertificationProgress
@@ -30,13 +30,14 @@ from agent.finals.shard_calls import (
 )
 from agent.finals.steps import Copied, CopyStandings
 from agent.finals.supply import Supply
-from agent.finals.worker import Calls, run_work
+from agent.finals.worker import run_work
 from agent.job import Job, run_job
 from agent.region.shard_client import Shards
 from agent.replica.state import State
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import StoredList
+from agent.workers.channel import Callback
 
 Result = TypeVar("Result")
 
@@ -105,12 +106,12 @@ class ListMaker:
             if any(each.basis != basis_of(board_window) for each in sorts):
                 raise Unavailable("busy", "the board's definition is being changed")
             draft = partial(draft_of, board_window, current_rules=current_rules)
-            run = partial(
-                dry_run_merged, use, draft, {*expired}, self._lists.path(base), len(sorts)
-            )
-            calls: Calls = {"page": partial(self._page, sorting), "state": self._portable_state}
-            in_process = is_large(max(base.members, sum(each.members for each in sorts)))
-            return await run_job(partial(run_work, run, calls, in_process=in_process))
+            inputs = use, draft, {*expired}, self._lists.path(base)
+            in_child = is_large(max(base.members, sum(each.members for each in sorts)))
+            with Job() as job:
+                state = Callback(job, self._portable_state)
+                run = partial(dry_run_merged, *inputs, self._pages(job, sorting), state)
+                return await job.run(partial(run_work, run, in_child=in_child))
         finally:
             await self._release_all(Release(sorting, None, ""))
 
@@ -136,11 +137,11 @@ class ListMaker:
         base = copy.base and StoredList(sorting.space, copy.base.hash, copy.base.members)
         inputs = copy._replace(state=portable(copy.state)), base and self._lists.path(base)
         report = progress.begin("writing", 2 * members)
-        calls: Calls = {"page": partial(self._page, sorting), "progress": report}
 
         def write(job: Job, part: Path, erased: Erasures) -> StoredList:
-            run = partial(write_merged, *inputs, self._shards.count, part, erased)
-            return run_work(run, calls, job, in_process=is_large(members))
+            callbacks = self._pages(job, sorting), Callback(job, report)
+            run = partial(write_merged, *inputs, *callbacks, part, erased)
+            return run_work(run, job, in_child=is_large(members))
 
         def add(job: Job) -> StoredList:
             return self._lists.add_written(
@@ -153,6 +154,9 @@ class ListMaker:
             if base is None:
                 raise
             raise self._supply.unavailable(base) from None
+
+    def _pages(self, job: Job, sorting: Sorting) -> list[Pages]:
+        return [Callback(job, partial(self._page, sorting, n)) for n in range(self._shards.count)]
 
     async def _page(self, sorting: Sorting, shard: int, number: int) -> list[Ranked]:
         if shard:

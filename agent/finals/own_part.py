@@ -35,13 +35,14 @@ from agent.finals.shard_calls import (
 from agent.finals.sorted_pages import SortedPages, sort_members
 from agent.finals.standings import Summed
 from agent.finals.steps import PendingWindow, follow
-from agent.finals.worker import Calls
+from agent.job import Job
 from agent.replica.final_marks import MarkUnchanged, changed_since
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
+from agent.workers.channel import Callback
 
 logger = structlog.get_logger()
 
@@ -205,8 +206,10 @@ class OwnPart:
         try:
             async with self._lanes.of(rows):
                 self.scans += 1
-                calls: Calls = {"progress": progress.begin("sorting", rows), "add": pages.add}
-                summed = await self._scans.run(board_window.space, rows, scan, calls)
+                with Job() as job:
+                    report = Callback(job, progress.begin("sorting", rows))
+                    scan = partial(scan, report, Callback(job, pages.add))
+                    summed = await self._scans.run(board_window.space, rows, scan, job)
         except BaseException:
             pages.close()
             raise

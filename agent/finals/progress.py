@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Literal, TypeAlias
 
-from agent.finals.worker import Work
+from agent.store.lists.list_file import Paced
 
 REPORT_ROWS = 16_384  # between two reports
 
@@ -31,7 +31,7 @@ class CertificationProgress:
         return "queued" if self.stage == "queued" else f"{self.stage}, {self.percent}%"
 
     def begin(self, stage: Stage, rows: int) -> Callable[[int], Coroutine[None, None, None]]:
-        """Start a stage; returns the agent's side of the call that `counter` makes."""
+        """Start a stage; returns the function to which `counter` reports."""
         self.stage, self.percent = stage, 0
 
         async def report(done: int) -> None:
@@ -53,13 +53,13 @@ class Progresses(dict[bytes, CertificationProgress]):
             self.pop(space, None)
 
 
-def counter(work: Work, rows_per_step: int) -> Callable[[], None]:
+def counter(rest: Paced, report: Callable[[int], None], rows_per_step: int) -> Paced:
     """Return a function to call after each step, which rests and sometimes reports the progress."""
     done = count(rows_per_step, rows_per_step)
 
     def step() -> None:
-        work.rest()
+        rest()
         if (rows := next(done)) % REPORT_ROWS < rows_per_step:
-            work.call("progress", rows)
+            report(rows)
 
     return step

@@ -20,10 +20,11 @@ from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.total import NEVER_MS
 from agent.errors import StoreError
-from agent.finals.worker import Calls, Work, run_work, work_of
-from agent.job import Job, run_job
+from agent.finals.worker import run_work
+from agent.job import Job
 from agent.replica.state import State
 from agent.store.async_store import AsyncStore
+from agent.store.lists.list_file import Paced
 from agent.store.lock import file_ids
 from agent.store.memtable import View
 from agent.store.schema import open_reader
@@ -81,11 +82,7 @@ class Scans:
         )
 
     async def run(
-        self,
-        space: bytes,
-        rows: int,
-        function: Callable[[SqliteSnapshot, Work], Result],
-        calls: Calls,
+        self, space: bytes, rows: int, function: Callable[[SqliteSnapshot, Paced], Result], job: Job
     ) -> Result:
         """Run a function over a snapshot that is current for one space. It must be picklable.
 
@@ -94,16 +91,15 @@ class Scans:
         """
         try:
             if is_large(rows):
-                return await self._run_in_process(space, function, calls)
-            with Job() as job:
-                return await self._threads.read(lambda view: function(view, work_of(job, calls)))
+                return await self._run_in_child(space, function, job)
+            return await self._threads.read(lambda view: function(view, job.begin().rest))
         except sqlite3.Error as error:
             raise self._threads.error_of(error) from error
         except OSError as error:
             raise StoreError(f"cannot scan {self._path}: {error}") from error
 
-    async def _run_in_process(
-        self, space: bytes, function: Callable[[SqliteSnapshot, Work], Result], calls: Calls
+    async def _run_in_child(
+        self, space: bytes, function: Callable[[SqliteSnapshot, Paced], Result], job: Job
     ) -> Result:
         state, unflushed = await self._async_store.read(
             lambda view: (view.state, view.unflushed_members(space))
@@ -111,15 +107,15 @@ class Scans:
         if unflushed:
             await self._async_store.flush()
         scan = partial(_scan_tables, self._path, self._ids, portable(state), function)
-        return await run_job(partial(run_work, scan, calls, in_process=True))
+        return await job.run(partial(run_work, scan, in_child=True))
 
 
 def _scan_tables(
     path: Path,
     ids: str,
     state: State,
-    function: Callable[[SqliteSnapshot, Work], Result],
-    work: Work,
+    function: Callable[[SqliteSnapshot, Paced], Result],
+    rest: Paced,
 ) -> Result:
     """The tables have all of the window's changes up to `state`, and may have later ones."""
     with closing(open_reader(path)) as db:
@@ -128,4 +124,4 @@ def _scan_tables(
         if file_ids(path) != ids:
             raise OSError("it was removed or replaced")
         view = View(state.updated(lsn=max(lsn, state.lsn)), 0, cells)
-        return function(SqliteSnapshot(db, view), work)
+        return function(SqliteSnapshot(db, view), rest)

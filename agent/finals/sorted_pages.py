@@ -15,8 +15,8 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.finals.rows import Ranked
 from agent.finals.progress import counter
 from agent.finals.standings import PAGE_CELLS, Ordered, Summed
-from agent.finals.worker import Work
 from agent.replica.state import State
+from agent.store.lists.list_file import Paced
 from agent.store.reads import Snapshot
 from agent.store.scratch import temporary_file
 
@@ -28,14 +28,21 @@ _decode_page = msgspec.msgpack.Decoder(list[Ranked]).decode
 
 
 def sort_members(
-    board_window: BoardWindow, state: State, page_rows: int, snapshot: Snapshot, work: Work
+    board_window: BoardWindow,
+    state: State,
+    page_rows: int,
+    report: Callable[[int], None],
+    add: Callable[[list[bytes]], None],
+    snapshot: Snapshot,
+    rest: Paced,
 ) -> Summed:
-    """A scan that calls `progress`, and then `add` with the pages."""
-    with closing(Ordered(snapshot, board_window, state, counter(work, PAGE_CELLS))) as ordered:
+    """A scan that reports how many rows it has read, and then adds the pages."""
+    step = counter(rest, report, PAGE_CELLS)
+    with closing(Ordered(snapshot, board_window, state, step)) as ordered:
         pages = map(msgspec.msgpack.encode, iter(partial(ordered.page, page_rows), []))
         while some := [*islice(pages, PAGES_PER_CALL)]:
-            work.call("add", some)
-            work.rest()
+            add(some)
+            rest()
         return ordered.summed
 
 

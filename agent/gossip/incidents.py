@@ -61,6 +61,7 @@ AlarmName: TypeAlias = Literal[
     "archive",
     "archive_gap",
     "readers",
+    "worker_stalled",
 ]
 """Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 

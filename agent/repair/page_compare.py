@@ -3,7 +3,7 @@
 The calling agent sends the bounds of its page, and the XOR of the cells' fingerprints, recomputed
 from their values. A peer with a different XOR responds with its cells. A difference is often just a
 change in flight. It is an error, which no exchange would repair, if the side that lacks the value
-has read the other's log beyond it (I3 of docs/internals/protocol.md). Each side therefore reports
+has read the other's log beyond it (I3 of docs/internals/simulator.md). Each side therefore reports
 how far it has read the other's log, and whether each cell is below that position.
 
 A space that either side collects is ignored, because its cells are being deleted. So are the cells

@@ -3,43 +3,37 @@
 The tables always hold a consistent earlier state: the cells, vector, cursors and counters as of one
 commit. Only the newest value of each cell is written. An interrupted flush changes nothing, and a
 repeated one skips the commits already stored, so crash recovery is also a flush.
-
-An agent runs this module as a child process, and sends it one line per flush.
 """
 
 from __future__ import annotations
 
 import gc
-import json
 import os
 import sqlite3
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing, suppress
 from itertools import chain
 from pathlib import Path
 
 from msgspec.structs import astuple
 
 from agent.boards.bans import board_in
-from agent.child_process import CODE_CHANGED, has_older_parent
+from agent.child_process import reject_older_agent
 from agent.crdt.space import board_prefix
 from agent.errors import StoreError
 from agent.replica.exchange import NO_BOOT, Boot
 from agent.store.cell_writer import CellWriter
 from agent.store.journal import Changes, Numbers, Segment, opened, segments
-from agent.store.lock import file_ids
 from agent.store.memtable import Memtable
 from agent.store.runs import drop, sweep
-from agent.store.schema import force_sync, open_flusher, open_reader
+from agent.store.schema import force_sync
 from agent.store.tables import Tables
-from agent.store.writeback import SyncFailed, synced_gradually
+from agent.store.writeback import open_in_worker, synced_gradually
 
 # Each flush deletes this many rows of dropped runs, and four more for each cell that it adds. A
 # cell leaves at most two rows, so deletion outpaces writes at any load.
 SWEEP_ROWS = 20_000
 REPLAY_BYTES_MAX = 16 * 2**20  # a replay may run in a busy agent, for a snapshot
-DURABLE, SYNC_FAILED = b"durable\n", b"sync failed\n"
 
 
 class Merged:
@@ -211,46 +205,17 @@ def end_journal(journal: Iterable[Segment], *, is_needed: bool) -> None:
             segment.remove()
 
 
-def main(database: Path, ids: str) -> int:
-    """Flush the segments named on standard input, one line per flush.
-
-    The response to each is DURABLE, SYNC_FAILED, or an empty line after any other failure.
-
-    Args:
-        ids: identifies the files that the agent has open; see file_ids.
-    """
+def flush_in_worker(database: Path, ids: str, paths: Sequence[Path]) -> None:
+    """Flush some segments durably. After an error, the process must exit."""
     gc.disable()  # rows are numerous and have no reference cycles
-    if file_ids(database) != ids:  # the agent's files were removed or replaced
-        return 1
-    files = [os.open(name, os.O_RDONLY) for name in (database, f"{database}-wal")]  # until exit
-    with closing(open_flusher(database)) as db, closing(open_reader(database)) as reader:
-        reader.execute("SELECT commits FROM state").fetchone()
-        db.execute("SELECT commits FROM state").fetchone()
-        if file_ids(database) != ids:
-            return 1
-        for line in sys.stdin:
-            journal = [opened(Path(name)) for name in json.loads(line)]
-            commits = (changes for segment in journal for changes in segment.changes())
-            response = b"\n"
-            try:
-                with synced_gradually(db, reader, *files):
-                    flush(db, commits, journal[0].boot)
-                response = DURABLE
-                db.execute("PRAGMA shrink_memory")
-            except (sqlite3.Error, StoreError):
-                pass  # the agent checks the tables and retries
-            except SyncFailed:
-                with suppress(OSError):
-                    os.write(sys.stdout.fileno(), SYNC_FAILED)
-                os._exit(1)
-            for segment in journal:
-                os.close(segment.file)
-            with suppress(BrokenPipeError):  # the agent was killed
-                os.write(sys.stdout.fileno(), response)
-    return 0
+    db, reader, file, wal_file = open_in_worker(database, ids)
+    journal = [*map(opened, paths)]
+    with synced_gradually(db, reader, file, wal_file):
+        flush(db, chain.from_iterable(segment.changes() for segment in journal), journal[0].boot)
+    db.execute("PRAGMA shrink_memory")
+    for segment in journal:
+        os.close(segment.file)
 
 
 if __name__ == "__main__":
-    if has_older_parent():
-        sys.exit(f"cannot run agent.store.flush: {CODE_CHANGED}")
-    sys.exit(main(Path(sys.argv[1]), sys.argv[2]))
+    reject_older_agent("agent.store.flush")

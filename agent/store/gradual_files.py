@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -31,14 +30,13 @@ def sync_step(*paths: Path) -> None:
 def pace_own_writes(*paths: Path) -> None:
     """Until this process exits, have a fork stop it for a sync whenever it has changed these files.
 
-    This limits the unwritten data of code that cannot be called in steps. Call it before starting
-    a thread or opening SQLite. A failed sync is also reported to this process's own next one.
+    This limits the unwritten data of code that cannot be called in steps. Call it before opening
+    SQLite, while no thread holds a lock. A failed sync is also reported to this process's next one.
     """
     writer, modified = os.getpid(), list[int]()
     if os.fork():
         return
     try:
-        os.close(sys.stdout.fileno())
         while os.getppid() == writer:
             if modified != (modified := [path.stat().st_mtime_ns for path in paths]):
                 os.kill(writer, signal.SIGSTOP)

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from agent.errors import StoreError
-from agent.store.flush_priority import end_idle_flush
+from agent.workers.priority import end_idle_flush
 
 DATABASE = "tallyring.db"
 LOCK = "tallyring.lock"

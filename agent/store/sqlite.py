@@ -8,10 +8,8 @@ the tables' thread, runs every job that writes the tables, one at a time.
 
 from __future__ import annotations
 
-import json
 import os
 import sqlite3
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -21,13 +19,11 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from select import POLLIN, poll
 from typing import NamedTuple, NoReturn, TypeVar
 
 import structlog
 
 from agent.boards.rules.base import ReadSet
-from agent.child_process import child_command, exit_reason, import_environment
 from agent.crdt.cell import Key, Row
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE
 from agent.errors import StoreError
@@ -43,16 +39,14 @@ from agent.store.backup_format import Progress
 from agent.store.commit_tap import CommitTap
 from agent.store.disk_reserve import missing_bytes
 from agent.store.flush import (
-    DURABLE,
     SWEEP_ROWS,
-    SYNC_FAILED,
     Merged,
     end_journal,
     flush,
+    flush_in_worker,
     recover,
     write,
 )
-from agent.store.flush_priority import idle_limit_s, idle_priority, lower_priority
 from agent.store.identity import Identity, LastProcess
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
@@ -74,6 +68,7 @@ from agent.store.schema import (
 from agent.store.snapshot import SqliteSnapshot, TailSnapshot, view_of
 from agent.store.working_set import load
 from agent.store.writeback import SyncFailed, checked_sync, is_wal_full, try_checkpoint
+from agent.workers.runner import CannotStart, Worker
 
 log = structlog.get_logger("tallyring.store")
 
@@ -90,8 +85,10 @@ LOAD_CACHE_KIB = 16 * 1024  # for the writer's lookups: holds the inner pages of
 # which it shares the interpreter lock. The limit is lower while requests arrive.
 SMALL_BYTES_MAX = 2**20
 SERVING_DIVISOR = 16
-# The flush process is killed if a flush takes longer. A full memtable normally takes seconds.
-FLUSH_S = 300.0
+NICE = 5  # of the workers, relative to the agent
+# A flush may be idle for this share of the time that its memtable took to fill, up to a limit. Even
+# if it gets no CPU time meanwhile, the next memtable then fills only a little further.
+IDLE_SHARE, IDLE_S_MAX = 0.05, 12.0
 VACUUM_WAIT_S = 2.0  # after that, a reader of the feed is better served by another region
 RESERVED_S = 1.0  # time allowed for an operation to get from `tables_written` to the writer
 # After writes have interrupted a VACUUM, they are slowed down to give the next one this many times
@@ -136,8 +133,9 @@ class SqliteStore:
         # `_committing` serializes commits and sealing; `_viewing` briefly guards the view.
         self._committing, self._viewing = threading.RLock(), threading.Lock()
         self._tables = ThreadPoolExecutor(1, "tallyring-tables")
-        self._flusher: subprocess.Popen[bytes] | None = None
-        self._rewriter: subprocess.Popen[bytes] | None = None
+        errors, lock = (SyncFailed, sqlite3.Error), partial(flush_lock, path.parent)
+        self._flusher = Worker("agent.store.flush", NICE, errors, outlives_agent=True, lock=lock)
+        self._rewriter = Worker("agent.store.rewrite", NICE, errors, lock=lock)
         self._is_stopping = self._is_closed = self._is_vacuuming = self._is_interrupted = False
         with ExitStack() as on_failure:
             self._db = open_writer(path, _migration_log(path))
@@ -383,10 +381,12 @@ class SqliteStore:
                 raise
             self._journal = None  # the folder was removed; `copy_to` saves the data
         began_s, self._memtable_began_s = self._memtable_began_s, time.monotonic()
-        idle_s = idle_limit_s(self._memtable_began_s - began_s) if is_routine else 0.0
+        idle_s = min(IDLE_S_MAX, IDLE_SHARE * (self._memtable_began_s - began_s))
         with self._viewing:
             newest = View(*self.view[:3])
-            self._sealed.append(_Sealed(self._memtable, segment, newest, idle_s))
+            self._sealed.append(
+                _Sealed(self._memtable, segment, newest, idle_s if is_routine else 0)
+            )
             self._memtable = Memtable()
             self.view = self.view._replace(memtables=self._memtables())
 
@@ -448,52 +448,15 @@ class SqliteStore:
         Returns whether the commits up to `number` are durable in the tables. If not, the caller
         repeats the flush itself, which raises any persistent error.
         """
-        if self._flusher is not None and self._flusher.poll() is not None:
-            self._stop_flusher()
-        if self._flusher is None:
-            self._flusher = self._start_child("agent.store.flush")
-        if self._flusher is None:
-            return False
-        requests, responses = self._flusher.stdin, self._flusher.stdout
-        assert requests is not None
-        assert responses is not None
-        with suppress(OSError):  # it has exited
-            requests.write(json.dumps([str(segment.path) for segment in segments]).encode() + b"\n")
-            requests.flush()
-            poller = poll()  # `select` rejects descriptors above 1023
-            poller.register(responses, POLLIN)
-            if idle_s:
-                with idle_priority(self._flusher.pid):
-                    poller.poll(idle_s * 1_000)
-            if not poller.poll(FLUSH_S * 1_000):
-                self._flusher.kill()
-                return False
-            if (response := responses.readline()) == SYNC_FAILED:
-                self._exit_unsynced()
-            if response:
-                return response == DURABLE and self._flushed_to() >= number
-        self._flusher.kill()  # so that the wait is brief
-        reason = exit_reason("agent.store.flush", self._flusher.wait())
-        log.warning("no_flushing_process", error=reason)
-        return False
-
-    def _start_child(self, module: str, *arguments: str) -> subprocess.Popen[bytes] | None:
-        """Start a low-priority process that writes the tables; None if that is impossible."""
+        task = partial(flush_in_worker, self.path, self._ids, [each.path for each in segments])
         try:
-            with flush_lock(self.path.parent) as lock:
-                child = subprocess.Popen(  # noqa: S603 -- this program's module
-                    child_command(module, str(self.path), self._ids, *arguments),
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    process_group=0,  # in another session, Linux would ignore its priority
-                    pass_fds=[lock],
-                    env=os.environ | import_environment(),
-                )
-        except OSError as error:
+            self._flusher.run(task, idle_s=idle_s)
+        except SyncFailed:
+            self._exit_unsynced()
+        except (StoreError, sqlite3.Error) as error:
             log.warning("no_flushing_process", error=str(error))
-            return None
-        lower_priority(child.pid)
-        return child
+            return False
+        return self._flushed_to() >= number
 
     def _sync_unconfirmed(self) -> None:
         """Make a flush durable whose process did not report success."""
@@ -521,18 +484,9 @@ class SqliteStore:
         try:
             hint = "check whether the disk is full or faulty, then restart the agent"
             log.critical("sync_failed", path=str(self.path), hint=hint)
-            if self._flusher is not None:
-                self._flusher.kill()  # it would otherwise close SQLite last
-                self._flusher.wait()
+            self._flusher.close()  # it would otherwise close SQLite last
         finally:
             os._exit(STORE_FAILED)
-
-    def _stop_flusher(self) -> None:
-        """Close the flush process's input, and wait for it to exit."""
-        if self._flusher is not None:
-            with suppress(OSError):  # it was killed before it read its last request
-                self._flusher.communicate()
-            self._flusher = None
 
     def _on_tables(
         self, job: Callable[[sqlite3.Connection], Done], *, after_flush: bool = False
@@ -599,25 +553,22 @@ class SqliteStore:
         self._is_interrupted = False
         self._vacuum_began, self._is_vacuuming = time.monotonic(), True
         try:
-            if size > rewrite.LARGE_BYTES:
-                self._rewriter = self._start_child("agent.store.rewrite", task)
-            is_empty = self._rewrite_in_child(size) if self._rewriter else self._rewrite_here(task)
+            is_large = size > rewrite.LARGE_BYTES
+            is_empty = self._rewrite_in_child(task) if is_large else self._rewrite_here(task)
             if task == "rewrite":
                 self._vacuum_needs_s = 0.0
             return is_empty
         finally:
-            self._is_vacuuming, self._rewriter = False, None
+            self._is_vacuuming = False
 
-    def _rewrite_in_child(self, size_bytes: int) -> bool:
-        assert self._rewriter is not None
-        if self._is_interrupted or self._is_stopping:
-            self._rewriter.kill()
+    def _rewrite_in_child(self, task: rewrite.Task) -> bool:
+        function = partial(rewrite.rewrite_in_worker, self.path, self._ids, task)
         try:
-            with self._exit_if_sync_fails():
-                return rewrite.result_of(self._rewriter, size_bytes)
-        except sqlite3.Error:
-            self._check_interrupt()
-            raise
+            with self._exit_if_sync_fails(), closing(self._rewriter):
+                return self._rewriter.run(function, self._check_interrupt)
+        except CannotStart as error:
+            log.warning("no_flushing_process", error=str(error))
+            return self._rewrite_here(task)
 
     def _rewrite_here(self, task: rewrite.Task) -> bool:
         if task == "rewrite":
@@ -628,14 +579,13 @@ class SqliteStore:
         return self._truncate_wal()
 
     def _check_interrupt(self, *_progress: object) -> None:
-        if self._is_interrupted:  # SQLite forgets an interrupt between two statements
+        """SQLite forgets an interrupt between two statements."""
+        if self._is_interrupted or self._is_stopping:
             raise sqlite3.OperationalError("interrupted")
 
     def _interrupt_vacuum(self) -> None:
         self._is_interrupted = True
-        if (rewriter := self._rewriter) is not None:
-            rewriter.kill()
-        else:
+        if self._rewriter.process is None:
             self._db.interrupt()
 
     def _truncate_wal(self) -> bool:
@@ -740,10 +690,8 @@ class SqliteStore:
             os.close(segment.file)
         own = [segment for segment in journal if segment.boot == boot]
         if sum(segment.size for segment in own) > SMALL_BYTES_MAX and own:
-            try:
+            with closing(self._flusher):
                 self._flush_in_child(own, own[-1].first)
-            finally:
-                self._stop_flusher()
 
     @property
     def life(self) -> LastProcess:
@@ -820,7 +768,7 @@ class SqliteStore:
         self._tables.shutdown()
         for segment in (*self._old_journal, *([self._journal.segment] if self._journal else [])):
             os.close(segment.file)
-        self._stop_flusher()
+        self._flusher.close()
         self.lists.close()
         self._reader.close()
         with self._exit_if_sync_fails():

@@ -10,14 +10,18 @@ which then have little left to do.
 
 from __future__ import annotations
 
+import atexit
 import errno
 import os
 import sqlite3
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
 
-from agent.store.schema import WAL_PAGES, checkpoint, force_sync
+from agent.store.lock import file_ids
+from agent.store.schema import WAL_PAGES, checkpoint, force_sync, open_flusher, open_reader
 
 SLICE_BYTES = 256 * 1024
 KEPT_WAL_BYTES = 512 * 2**20  # for the next flush: freeing and allocating blocks stalls syncs too
@@ -88,6 +92,26 @@ def write_out(file: int, offset: int = 0) -> None:
             raise OSError(code, os.strerror(code))
         if (spent_s := time.monotonic() - began) > CLEAN_S:
             time.sleep(spent_s)
+
+
+@cache
+def open_in_worker(
+    database: Path, ids: str
+) -> tuple[sqlite3.Connection, sqlite3.Connection, int, int]:
+    """The arguments of `synced_gradually`, which stay open until the process exits.
+
+    Raises:
+        OSError: the files are not those that the agent has open, which have these `file_ids`.
+    """
+    if file_ids(database) == ids:
+        file, wal_file = (os.open(name, os.O_RDONLY) for name in (database, f"{database}-wal"))
+        db, reader = open_flusher(database), open_reader(database)
+        for connection in (db, reader):
+            atexit.register(connection.close)
+            connection.execute("SELECT commits FROM state").fetchone()
+        if file_ids(database) == ids:
+            return db, reader, file, wal_file
+    raise OSError("the agent's files were removed or replaced")
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Checks the invariants of docs/internals/protocol.md after every step of a run.
+"""Checks the invariants of docs/internals/simulator.md after every step of a run.
 
 I1 (stamp): a row is no more than what the write that its stamp names made of the cell.
 I2 (cover): every write that a version vector claims is in the state.

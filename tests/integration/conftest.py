@@ -18,6 +18,7 @@ from agent.ranks.embedded import (
     version_of,
     wheel_binary,
 )
+from agent.workers import runner
 from tests.integration.fixtures.api_rig import Api, is_ready, running_api
 from tests.integration.fixtures.projection_rig import Rig, rig, valkey
 from tests.integration.fixtures.regions_rig import Regions, three_regions
@@ -115,3 +116,10 @@ def on_disk(tmp_path: Path) -> Iterator[SqliteBench]:
     made = SqliteBench(tmp_path / "t.db")
     yield made
     made.close()
+
+
+@pytest.fixture(autouse=True)
+def _forget_stalled_workers():
+    """Their alarm belongs to the process, which later tests' agents share."""
+    yield
+    runner._alarm_ends_s.clear()

@@ -21,10 +21,9 @@ from agent.archive.objects import HOUR_MS
 from agent.archive.search import Search
 from agent.archive.spool import Accepted, Spool
 from agent.archive.upload import UploadTask, upload
-from agent.backups.bucket import DELETES_AT_ONCE
+from agent.backups.bucket import DELETES_AT_ONCE, bucket_at
 from agent.backups.catalog import ring_objects
 from agent.backups.folder_store import FolderStore
-from agent.backups.task_process import bucket_at
 from agent.config import parse
 from agent.entry import Entry
 from agent.errors import ConfigError, StoreError
@@ -79,7 +78,7 @@ class Shard:
     def upload(self, has_left=False):
         self.ms += 10
         sealed = self.spool.seal()
-        upload(self.bucket, UploadTask("", "r", "eu", "eu", 0, sealed, has_left, 0, 1, 0.0))
+        upload(UploadTask(self.bucket.url, "r", "eu", "eu", 0, sealed, has_left, 0, 1, 0.0))
         self.spool.resume()
 
     def search(self, from_ms=0, to_ms=None):
@@ -346,7 +345,7 @@ def test_every_entry_is_archived_once_or_lies_in_a_gap(shard, monkeypatch, seed)
     monkeypatch.setattr(coverage, "GAPS_MAX", 4)
 
     def interrupted_upload():
-        def write(key, content, real=shard.bucket.write):
+        def write(_bucket, key, content, real=shard.bucket.write):
             if rng.random() < 0.8:
                 real(key, content)
                 if rng.random() < 0.8:
@@ -354,7 +353,7 @@ def test_every_entry_is_archived_once_or_lies_in_a_gap(shard, monkeypatch, seed)
             raise StoreError("no response")
 
         with monkeypatch.context() as patch, suppress(StoreError):
-            patch.setattr(shard.bucket, "write", write)
+            patch.setattr(type(shard.bucket), "write", write)
             shard.upload()
 
     def corrupt():

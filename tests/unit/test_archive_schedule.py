@@ -11,7 +11,7 @@ from agent.archive import archiver as module
 from agent.archive.archiver import Archiver
 from agent.archive.objects import HOUR_MS
 from agent.archive.spool import Accepted
-from agent.archive.upload import ExpiryTask, UploadTask
+from agent.archive.upload import UploadTask, expire_results, upload
 from agent.entry import Entry
 from agent.replica.membership import Ring
 from tests.unit.test_archive import MINUTE_MS, NOON_MS, configured
@@ -30,11 +30,12 @@ async def running(folder, monkeypatch):
         async def run(self):
             pass
 
-    async def run_task(_module, task, *_):
-        rig.tasks.append(task)
+    async def run_task(_name, function):
+        rig.tasks.append(task := function.args[0] if function.func is upload else function.func)
         await rig.store.wait()
         for path in task.sealed.segments if isinstance(task, UploadTask) else ():
             await asyncio.to_thread(Path(path).unlink)
+        return SimpleNamespace(gaps=[])
 
     monkeypatch.setattr(module, "BackgroundLoop", Loop)
     monkeypatch.setattr(module, "run_task", run_task)
@@ -91,4 +92,4 @@ async def test_an_expiry_is_late_after_an_hour(tmp_path, monkeypatch, cause):
         await turn
         await rig.turns["archive_expiry"]()
         assert not rig.archiver.is_expiry_late()
-        assert isinstance(rig.tasks[-1], ExpiryTask)
+        assert rig.tasks[-1] is expire_results

@@ -23,6 +23,7 @@ from agent.service.admin.capacity import capacity_alarms
 from agent.service.services import Services
 from agent.store.private import exposed
 from agent.tls import tls_of
+from agent.workers.runner import recently_stalled
 
 EARLY_SHOWN = 5  # boards that an alarm names
 
@@ -73,6 +74,11 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
         sentences["tokens_file"] = problem
     if problem := tls_of(config.tls).problem():
         sentences["tls"] = problem
+    if stalled := ", ".join(recently_stalled()):
+        sentences["worker_stalled"] = (
+            f"a worker process ({stalled}) made no progress and was killed. Its work is retried;"
+            " check the disk, the backup store and the machine's load"
+        )
     finals = services.certifier.status()
     if finals.disagreeing:
         sentences["finals_differ"] = (

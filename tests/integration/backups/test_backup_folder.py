@@ -4,27 +4,26 @@ import errno
 import os
 import shutil
 import sqlite3
-import subprocess
 import sys
 import time
 from collections import Counter
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, ShardBackup, complete_backups, read_manifest
 from agent.backups.download import download_part
-from agent.backups.erasure_list import ErasureTask
+from agent.backups.erasure_list import upload_erasures
 from agent.backups.upload import Task, Upload
-from agent.child_process import child_command
 from agent.errors import StoreError
 from agent.store.backup import SCHEDULED_FOLDER
 from agent.store.backup_format import unpack, verify
 from agent.store.gradual_files import STEP_BYTES
 from agent.store.lock import DATABASE
+from agent.workers.runner import Worker
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.s3 import s3_environment
 from tests.integration.fixtures.store_rig import SqliteBench
@@ -241,20 +240,7 @@ def test_a_manifest_lists_the_writes_made_after_its_task(machine):
 
 
 def test_erasures_are_uploaded_at_the_agents_priority(machine):
-    task = ErasureTask(str(machine.store), "ring", "eu", "eu", str(machine.data / DATABASE))
-    command = child_command("agent.backups.upload")
-    with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
-        process.stdin.write(msgspec.json.encode(task) + b"\n")
-        process.stdin.flush()
-        assert os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT).si_status == 0
-        assert os.getpriority(os.PRIO_PROCESS, process.pid) == os.nice(0)
-
-
-def test_an_uploader_exits_silently_if_its_agent_dies_before_a_report(machine):
-    task = ErasureTask(str(machine.store), "ring", "eu", "eu", str(machine.data / DATABASE))
-    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    with subprocess.Popen(child_command("agent.backups.upload"), **pipes) as process:
-        process.stdout.close()
-        process.stdin.write(msgspec.json.encode(task) + b"\n")
-        process.stdin.flush()
-        assert (process.stderr.read(), process.wait()) == (b"", 1)
+    task = partial(upload_erasures, str(machine.store), "ring", "eu", "eu", machine.data / DATABASE)
+    with closing(Worker("uploader")) as worker:
+        worker.run(task)
+        assert os.getpriority(os.PRIO_PROCESS, worker.process.pid) == os.nice(0)

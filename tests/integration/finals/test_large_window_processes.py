@@ -71,7 +71,8 @@ async def test_progress_is_shown_and_no_death_loses_the_window():
         worker.kill()
         worker = await suspended_worker(agent, lambda: any(folder.glob("*.part")))
         os.kill(agent.process.pid, signal.SIGKILL)
-        worker.resume()
+        with suppress(psutil.NoSuchProcess):  # the kernel also ends a stopped orphan
+            worker.resume()
         await eventually(lambda: has_exited(worker))
         finals.ring.kill("a")
         await finals.ring.start("a")

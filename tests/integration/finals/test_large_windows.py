@@ -17,11 +17,13 @@ from agent.errors import StoreError
 from agent.finals.making import ListMaker
 from agent.finals.scans import Scans, portable
 from agent.finals.sorted_pages import SortedPages, sort_members
+from agent.job import Job
 from agent.replica.board_changes import Define
 from agent.replica.exchange import ChunkLimits
 from agent.replica.moderation import Erase
 from agent.retention import cutoff
 from agent.store.lists import folder as list_folder
+from agent.workers.channel import Callback
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
     CUP,
@@ -78,9 +80,9 @@ async def test_a_process_sees_the_commits_that_were_not_flushed(tmp_path, monkey
         state, space = a.queue.state, space_of(a)
         assert await a.async_store.read(lambda view: view.unflushed_members(space)) == 2
         scan = partial(sort_members, state.catalog.window_of(space), portable(state), 2)
-        with closing(SortedPages()) as pages:
+        with closing(SortedPages()) as pages, Job() as job:
             scans = Scans(a.async_store, a.async_store)
-            read = await scans.run(space, 1, scan, {"add": pages.add})
+            read = await scans.run(space, 1, partial(scan, None, Callback(job, pages.add)), job)
             names = [[each[2] for each in await pages.next()] for _ in range(3)]
         assert names == [[b"cy", b"ann"], [b"bob"], []]
         assert read.members == 3

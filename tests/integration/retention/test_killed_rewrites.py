@@ -10,7 +10,7 @@ import aiohttp
 import psutil
 import pytest
 
-from agent.store.rewrite import LARGE_BYTES, TIMEOUT_S
+from agent.store.rewrite import LARGE_BYTES
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.file_damage import bytes_of
@@ -105,7 +105,7 @@ async def test_one_erasure_is_purged_without_a_setting_or_a_command():
         await Cli(agent).says("erase", NAME)
         await eventually(lambda: "rewrite_started" in agent.log.read_text(), poll_s=0.1)
         # The rewrite has the lowest priority, so concurrent tests can starve it.
-        await eventually(partial(is_purged, http, agent, NAME), TIMEOUT_S, poll_s=0.1)
+        await eventually(partial(is_purged, http, agent, NAME), 300, poll_s=0.1)
         assert agent.log.read_text().count("rewrite_finished") == 1
         assert NAME.encode() not in bytes_of(files_of(agent))
 

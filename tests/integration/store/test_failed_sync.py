@@ -18,11 +18,9 @@ MEMBERS = 1_500
 
 # Like Linux, it reports a write error once, and later syncs succeed without the dropped pages.
 FAULTY_DISK = """
-import errno, os, sqlite3, sys
-from pathlib import Path
-from agent.store import flush, writeback
+import errno, os, sqlite3
+from agent.store import writeback
 
-fault, database = sys.argv[3], Path(sys.argv[1])
 file, size = os.open(database, os.O_RDWR), database.stat().st_size
 checkpoint, write_out = writeback.checkpoint, writeback.write_out
 failed_sync = sqlite3.OperationalError("disk I/O error")
@@ -48,11 +46,11 @@ elif fault == "database writeback":
     )
 else:
     writeback.write_out = lambda _: os._exit(9)
-flush.main(database, sys.argv[2])
 """
 
 AGENT = f"""
-import sqlite3, subprocess, sys
+import sqlite3, sys
+from functools import partial
 from pathlib import Path
 from agent.store import schema, sqlite
 from tests.integration.fixtures.store_rig import SqliteBench, cell
@@ -65,11 +63,7 @@ bench.begin_anew()
 bench.put(*(cell(f"m{{number}}", 1) for number in range({MEMBERS})))
 schema.checkpoint(store._db, "TRUNCATE")
 sqlite.SMALL_BYTES_MAX = -1
-store._flusher = subprocess.Popen(
-    [sys.executable, "-c", faulty_disk, path, store._ids, fault],
-    stdin=subprocess.PIPE,
-    stdout=subprocess.PIPE,
-)
+store._flusher.run(partial(exec, faulty_disk, dict(fault=fault, database=store.path)))
 
 def fail(_):
     error = sqlite3.OperationalError("disk I/O error")

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -64,8 +65,8 @@ def test_the_tables_are_written_by_another_process(
 ) -> None:
     for member in "bc":
         beside.flush()
-        assert beside._flusher is not None
-        assert beside._flusher.poll() is None
+        assert beside._flusher.process is not None
+        assert beside._flusher.process.poll() is None
         on_disk.put(cell(member, 1))
     assert in_tables(beside.path) == [b"a", b"b"]
 
@@ -73,7 +74,7 @@ def test_the_tables_are_written_by_another_process(
 def test_the_flusher_yields_to_the_agent(beside):
     """Linux compares priorities only within a session."""
     beside.flush()
-    pid = beside._flusher.pid
+    pid = beside._flusher.process.pid
     assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.nice(0) + 5)
     assert (os.getsid(pid), os.getpgid(pid)) == (os.getsid(0), pid)
 
@@ -96,13 +97,16 @@ async def test_a_routine_flush_that_makes_no_progress_leaves_the_idle_class(
     beside, on_disk, monkeypatch
 ):
     beside.flush()
-    pid, policies, set_policy = beside._flusher.pid, [], os.sched_setscheduler
+    pid, policies, set_policy = beside._flusher.process.pid, [], os.sched_setscheduler
 
     def record(*arguments):
         set_policy(*arguments)
         policies.append(os.sched_getscheduler(pid))
 
     monkeypatch.setattr(os, "sched_setscheduler", record)
+    monkeypatch.setattr(sqlite_module, "IDLE_SHARE", 1e9)
+    monkeypatch.setattr(sqlite_module, "IDLE_S_MAX", 0.5)
+    monkeypatch.setattr("agent.workers.priority.IDLE_SHARE_MIN", 0)  # only the limit ends it
     on_disk.put(cell("b", 1))
     beside.flush()
     assert not policies  # its caller waits for it
@@ -114,7 +118,7 @@ async def test_a_routine_flush_that_makes_no_progress_leaves_the_idle_class(
     finally:
         os.kill(pid, signal.SIGCONT)
         await flushing
-    assert (beside._flusher.pid, in_tables(beside.path)) == (pid, [b"a", b"b", b"c"])
+    assert (beside._flusher.process.pid, in_tables(beside.path)) == (pid, [b"a", b"b", b"c"])
     assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.nice(0) + 5)
 
 
@@ -122,6 +126,7 @@ def test_a_flush_is_not_idle_where_that_cannot_be_undone(beside, on_disk, monkey
     beside.flush()
     monkeypatch.setattr(os, "setpriority", denied := Mock(side_effect=PermissionError))
     monkeypatch.setattr(os, "sched_setscheduler", set_policy := Mock())
+    monkeypatch.setattr(sqlite_module, "IDLE_SHARE", 1e9)
     on_disk.put(cell("b", 1))
     beside.flush(is_routine=True)
     assert (denied.called, set_policy.called) == (True, False)
@@ -135,7 +140,7 @@ def test_a_small_flush_leaves_the_process_once_requests_arrive(
     monkeypatch.setattr(sqlite_module, "SMALL_BYTES_MAX", 2 * on_disk.store._memtable.size)
     monkeypatch.setattr("agent.pace.requests.per_s", lambda _: requests_per_s)
     beside.flush()
-    assert (beside._flusher is not None) == is_separate
+    assert (beside._flusher.process is not None) == is_separate
 
 
 def test_without_another_process_this_one_writes_the_tables(
@@ -250,7 +255,7 @@ def test_a_killed_one_is_replaced_and_nothing_is_missing(
     beside: SqliteStore, on_disk: SqliteBench
 ) -> None:
     beside.flush()
-    first = beside._flusher
+    first = beside._flusher.process
     assert first is not None
     first.kill()
     on_disk.put(cell("b", 1))
@@ -259,7 +264,7 @@ def test_a_killed_one_is_replaced_and_nothing_is_missing(
     on_disk.put(cell("c", 1))
     beside.flush()
     assert in_tables(beside.path) == [b"a", b"b", b"c"]
-    assert beside._flusher is not first
+    assert beside._flusher.process is not first
 
 
 @pytest.mark.parametrize("is_replaced", [True, False])
@@ -268,9 +273,9 @@ def test_it_writes_to_no_other_file_where_the_database_was_removed(
 ) -> None:
     beside.flush()
     copy = beside.path.read_bytes()
-    assert beside._flusher is not None
-    beside._flusher.kill()
-    beside._flusher.wait()
+    assert beside._flusher.process is not None
+    beside._flusher.process.kill()
+    beside._flusher.process.wait()
     on_disk.put(cell("b", 1))
     beside.path.unlink()
     if is_replaced:
@@ -414,15 +419,10 @@ def test_the_database_file_alone_has_a_finished_flush(beside, tmp_path, monkeypa
 @pytest.mark.parametrize("by_recovery", [False, True])
 def test_a_flush_that_died_before_its_sync_is_synced(beside, monkeypatch, by_recovery):
     dies = (
-        "import os, sys, pathlib; from agent.store import flush, writeback;"
-        " writeback.write_out = lambda *_: os._exit(9);"
-        " flush.main(pathlib.Path(sys.argv[1]), sys.argv[2])"
+        "import os; from agent.store import writeback; writeback.write_out = lambda _: os._exit(9)"
     )
-    process = beside._flusher = subprocess.Popen(
-        [sys.executable, "-c", dies, beside.path, beside._ids],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    )
+    beside._flusher.run(partial(exec, dies, {}))
+    process = beside._flusher.process
     segment, wal, sizes = beside._journal.segment, Path(f"{beside.path}-wal"), []
     flush_beside = beside._flush_in_child
 

@@ -22,10 +22,11 @@ KILLED_AGENT = """
 import signal, sys
 from pathlib import Path
 from agent.store import sqlite
+from agent.workers.channel import Channel
 from tests.integration.fixtures.store_rig import SqliteBench, cell
 
-def wait_to_be_killed():
-    print(bench.store._flusher.pid, flush=True)
+def wait_to_be_killed(_channel):
+    print(bench.store._flusher.process.pid, flush=True)
     signal.pause()
 
 sqlite.SMALL_BYTES_MAX = -1
@@ -35,8 +36,8 @@ bench.begin_anew()
 bench.put(cell("m1", 1))
 bench.store.flush()
 bench.put(cell("m2", 1))
-bench.store._flusher.send_signal(signal.SIGSTOP)
-sqlite.poll = wait_to_be_killed
+bench.store._flusher.process.send_signal(signal.SIGSTOP)
+Channel.receive = wait_to_be_killed
 bench.store.flush()
 """
 

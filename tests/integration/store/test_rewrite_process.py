@@ -14,11 +14,13 @@ from threading import Event
 import pytest
 
 from agent import child_process
+from agent.errors import StoreError
 from agent.store import rewrite, sqlite
 from agent.store.gradual_files import STEP_BYTES
 from agent.store.schema import open_flusher, open_reader
 from tests.integration.fixtures.file_damage import bytes_of
 from tests.integration.fixtures.store_rig import cell
+from tests.integration.store.test_failed_sync import ROOT
 
 NAME = b"the-name-of-somebody-9f31"
 PADDING_BYTES = 4 * STEP_BYTES
@@ -49,16 +51,16 @@ def store(on_disk, monkeypatch):
 @pytest.fixture
 def suspended(store, monkeypatch):
     """Suspends the next rewrite process as it starts; the event is set then."""
-    start, is_suspended = store._start_child, Event()
+    start, is_suspended = store._rewriter._start, Event()
 
-    def start_suspended(module, *arguments):
-        child = start(module, *arguments)
-        if module == rewrite.__name__ and not is_suspended.is_set():
+    def start_suspended():
+        child = start()
+        if not is_suspended.is_set():
             child.send_signal(signal.SIGSTOP)
             is_suspended.set()
         return child
 
-    monkeypatch.setattr(store, "_start_child", start_suspended)
+    monkeypatch.setattr(store._rewriter, "_start", start_suspended)
     return is_suspended
 
 
@@ -75,15 +77,11 @@ def test_rewrite_removes_deleted_bytes_and_empties_the_log(store):
     assert store._db.execute("SELECT count(*) FROM cells").fetchone() == (1,)
 
 
-@pytest.mark.parametrize("parent", ["released", "current"])
-def test_process_of_another_version_rewrites_nothing(store, monkeypatch, parent):
+def test_process_of_another_version_rewrites_nothing(store, monkeypatch):
     with monkeypatch.context() as patch:
-        if parent == "released":
-            patch.setattr(sqlite, "child_command", lambda *words: [sys.executable, "-m", *words])
-        else:
-            patch.setattr(child_process, "_BUILD", "other")
-            patch.setattr(child_process, "_AT_START", {})
-        with pytest.raises(sqlite3.OperationalError, match=child_process.CODE_CHANGED):
+        patch.setattr(child_process, "_BUILD", "other")
+        patch.setattr(child_process, "_AT_START", {})
+        with pytest.raises(StoreError, match=child_process.CODE_CHANGED):
             store.vacuum()
     assert has_name(store)
     assert store.vacuum()
@@ -124,9 +122,8 @@ def test_temporary_file_is_written_out_as_it_grows(store, monkeypatch):
 
 def test_stuck_process_is_killed_and_the_next_one_succeeds(store, suspended, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(rewrite, "TIMEOUT_S", 0.1)
-        patch.setattr(rewrite, "BYTES_PER_S_MIN", 2**40)
-        with pytest.raises(sqlite3.OperationalError, match="timed out"):
+        patch.setattr("agent.workers.runner.STALL_S", 0.1)
+        with pytest.raises(StoreError, match="no progress"):
             store.vacuum()
     assert suspended.is_set()
     assert store.vacuum()
@@ -149,8 +146,38 @@ def test_process_is_interrupted_when_it_would_block(store, on_disk, suspended, m
 
 def test_error_of_the_process_is_raised(store):
     store._ids = "other files"
-    with pytest.raises(sqlite3.OperationalError, match="removed or replaced"):
+    with pytest.raises(StoreError, match="removed or replaced"):
         store.vacuum()
+
+
+def test_rewrite_runs_on_the_thread_if_no_process_can_start(store, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.delattr(store, "_rewrite_here")
+        patch.setattr(sys, "executable", "/nonexistent")
+        assert store.vacuum()
+    assert not has_name(store)
+
+
+PROCESS_1 = """
+import ctypes, sys
+from pathlib import Path
+import psutil
+from agent.store import rewrite
+from tests.integration.fixtures.store_rig import SqliteBench
+
+assert ctypes.CDLL(None).prctl(36, 1, 0, 0, 0) == 0  # inherit orphans, as process 1 does
+rewrite.LARGE_BYTES = 0
+store = SqliteBench(Path(sys.argv[1])).store
+store.begin(7)
+store._rewrite_here = None
+assert store.vacuum()
+assert not psutil.Process().children()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="requires prctl")
+def test_rewrite_leaves_no_zombie_in_process_1(tmp_path):
+    subprocess.run([sys.executable, "-c", PROCESS_1, tmp_path / "db"], cwd=ROOT, check=True)
 
 
 PACED_WRITER = """
