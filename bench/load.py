@@ -238,7 +238,7 @@ async def _drive(load: Load) -> Driven:
     return Driven(seconds, array("d", sorted(run.latencies)))
 
 
-def _in_process(load: Load) -> Driven:
+def _in_child(load: Load) -> Driven:
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_drive(load))
 
@@ -263,7 +263,7 @@ class Clients:
         Raises:
             LoadError: the server refused a request or closed a connection.
         """
-        return await self.run(_in_process, load)
+        return await self.run(_in_child, load)
 
     async def run(self, client: Callable[[Argument], Result], argument: Argument) -> Result:
         """Run a blocking client in the client's process."""

@@ -205,8 +205,8 @@ def end_journal(journal: Iterable[Segment], *, is_needed: bool) -> None:
             segment.remove()
 
 
-def flush_in_worker(database: Path, ids: str, paths: Sequence[Path]) -> None:
-    """Flush some segments durably. After an error, the process must exit."""
+def flush_segments(database: Path, ids: str, paths: Sequence[Path]) -> None:
+    """Flush durably, in a worker. After an error, the process must exit."""
     gc.disable()  # rows are numerous and have no reference cycles
     db, reader, file, wal_file = open_in_worker(database, ids)
     journal = [*map(opened, paths)]

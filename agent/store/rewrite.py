@@ -22,12 +22,7 @@ from agent.store.gradual_files import STEP_BYTES, pace_own_writes, paced_step, s
 from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep
 from agent.store.schema import checkpoint, force_sync
-from agent.store.writeback import (
-    checked_sync,
-    open_in_worker,
-    synced_gradually,
-    write_out,
-)
+from agent.store.writeback import checked_sync, open_in_worker, synced_gradually, write_out
 
 Task: TypeAlias = Literal["rewrite", "truncate"]
 """A rewrite ends by truncating the write-ahead log, which is repeated if a reader prevented it."""

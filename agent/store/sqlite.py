@@ -38,15 +38,7 @@ from agent.store import rewrite
 from agent.store.backup_format import Progress
 from agent.store.commit_tap import CommitTap
 from agent.store.disk_reserve import missing_bytes
-from agent.store.flush import (
-    SWEEP_ROWS,
-    Merged,
-    end_journal,
-    flush,
-    flush_in_worker,
-    recover,
-    write,
-)
+from agent.store.flush import SWEEP_ROWS, Merged, end_journal, flush, flush_segments, recover, write
 from agent.store.identity import Identity, LastProcess
 from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
 from agent.store.key_index import KeyIndex
@@ -381,12 +373,11 @@ class SqliteStore:
                 raise
             self._journal = None  # the folder was removed; `copy_to` saves the data
         began_s, self._memtable_began_s = self._memtable_began_s, time.monotonic()
-        idle_s = min(IDLE_S_MAX, IDLE_SHARE * (self._memtable_began_s - began_s))
+        filled_s = self._memtable_began_s - began_s
+        idle_s = min(IDLE_S_MAX, IDLE_SHARE * filled_s) if is_routine else 0.0
         with self._viewing:
             newest = View(*self.view[:3])
-            self._sealed.append(
-                _Sealed(self._memtable, segment, newest, idle_s if is_routine else 0)
-            )
+            self._sealed.append(_Sealed(self._memtable, segment, newest, idle_s))
             self._memtable = Memtable()
             self.view = self.view._replace(memtables=self._memtables())
 
@@ -448,7 +439,7 @@ class SqliteStore:
         Returns whether the commits up to `number` are durable in the tables. If not, the caller
         repeats the flush itself, which raises any persistent error.
         """
-        task = partial(flush_in_worker, self.path, self._ids, [each.path for each in segments])
+        task = partial(flush_segments, self.path, self._ids, [each.path for each in segments])
         try:
             self._flusher.run(task, idle_s=idle_s)
         except SyncFailed:
