@@ -93,9 +93,7 @@ def maker_of(services: RankServices, parts: Mapping[str, str], query: str) -> To
         if "read" in token.scopes and token.allows(board):
             for secret in services.secrets.current():
                 right = _proof(secret, token, board, window, int(end), values)
-                if hmac.compare_digest(
-                    right.encode(), proof.encode()
-                ):  # a str would have to be ASCII
+                if hmac.compare_digest(right.encode(), proof.encode()):  # a str must be ASCII
                     return token
     raise Unauthorized(
         "token: not valid for this board, window and options, or created with a revoked token",
