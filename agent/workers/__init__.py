@@ -11,7 +11,7 @@ Callers may assume:
   replaced code, is a StoreError. The caller retries.
 - After a failure or a cancellation, the process and its forks are killed and reaped.
 - A worker exits with its agent, unless it is declared to finish its function first.
-- Its nice value applies from its start. It stays in the idle class only if it gets 10% of a core.
+- It cannot starve: it is in the idle class for a limited time, or while it gets a tenth of a core.
 
 Read runner.py first.
 """

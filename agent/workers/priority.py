@@ -7,6 +7,7 @@ RLIMIT_NICE. The idle class is therefore used only where the agent can undo it.
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import subprocess
@@ -37,7 +38,7 @@ def cpu_time_s(pid: int) -> float:
 
 
 class IdlePriority:
-    """Keeps a process idle for up to `idle_s`, except for a while after that has starved it."""
+    """Keeps a process idle for `idle_s`; if that is infinite, with a break whenever it starves."""
 
     def __init__(self, pid: int, idle_s: float) -> None:
         self._pid, self._end_s, self._is_idle = pid, time.perf_counter() + idle_s, False
@@ -49,7 +50,7 @@ class IdlePriority:
             self.close()
         elif now_s >= self._due_s and sys.platform == "linux":
             cpu_s = cpu_time_s(self._pid)
-            is_starved = self._is_idle and cpu_s < self._expected_cpu_s
+            is_starved = self._is_idle and self._end_s == math.inf and cpu_s < self._expected_cpu_s
             self._set_idle(is_idle=not is_starved and _can_raise_priority(self._pid))
             self._due_s = now_s + (IDLE_S if self._is_idle else LOW_S)
             self._expected_cpu_s = cpu_s + IDLE_SHARE_MIN * IDLE_S

@@ -106,7 +106,6 @@ async def test_a_routine_flush_that_makes_no_progress_leaves_the_idle_class(
     monkeypatch.setattr(os, "sched_setscheduler", record)
     monkeypatch.setattr(sqlite_module, "IDLE_SHARE", 1e9)
     monkeypatch.setattr(sqlite_module, "IDLE_S_MAX", 0.5)
-    monkeypatch.setattr("agent.workers.priority.IDLE_SHARE_MIN", 0)  # only the limit ends it
     on_disk.put(cell("b", 1))
     beside.flush()
     assert not policies  # its caller waits for it
