@@ -158,10 +158,14 @@ class Delivery:
     def finish(self) -> None:
         """Like `close`, but for the end of the process: it blocks, and later writes still work."""
         if self._is_started and self._background.is_running:
-            if self._application_loop is process.running_loop():  # this call blocks it
-                self._application_loop = None
+            self.release_current_loop()
             timeout_s = min(self._timeout_s + EXIT_GRACE_S, threading.TIMEOUT_MAX)
             self._background.wait(self._finish(), timeout_s)
+
+    def release_current_loop(self) -> None:
+        """Stop running callbacks on the caller's event loop, which it is about to block."""
+        if self._application_loop is process.running_loop():
+            self._application_loop = None
 
     async def _on_disk(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.wrap_future(self._background.disk.submit(function, *args, **kwargs))

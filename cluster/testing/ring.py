@@ -1,4 +1,4 @@
-"""A synchronous ring of real agents with controllable partitions and time."""
+"""A synchronous ring of real agents with controllable partitions, outages and time."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import aiohttp
 
+from agent.store.manual_clock import ManualClock
 from cluster.local_ring.convergence import pending_work
 from cluster.local_ring.ring import POLL_S, LocalRing
 
 if TYPE_CHECKING:
-    from tallyring import Client
+    from tallyring import AsyncClient, Client
 
 T = TypeVar("T")
 
@@ -37,6 +38,7 @@ class Ring:
         regions: the region names.
         now: the initial time, with a time zone. Defaults to the present.
         settings: additional agent settings by section, such as {"ring": {"shards": 2}}.
+            With {"agent": {"clock": "system"}}, the ring runs in real time.
     """
 
     def __init__(
@@ -55,6 +57,9 @@ class Ring:
             for section, fields in (settings or {}).items()
         }
         self._partitions: list[set[str]] = []
+        self._is_manual = self._settings["agent"]["clock"] == "manual"
+        if now and not self._is_manual:
+            raise ValueError("now: cannot be combined with the system clock")
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
@@ -66,7 +71,8 @@ class Ring:
             resources = AsyncExitStack()
             stack.callback(lambda: self._run(resources.aclose()))
             self._run(self._start(resources))
-            self.set_time(self._now)
+            if self._is_manual:
+                self.set_time(self._now)
             self.converge()
             self._cleanup = stack.pop_all()
         return self
@@ -95,6 +101,37 @@ class Ring:
         urls = [self.url(region) for region in regions or self.regions]
         return self._cleanup.enter_context(Client(urls, clock=self.clock, **options))
 
+    def attach(self, client: Client | AsyncClient, *regions: str) -> None:
+        """Point an existing client at these regions (default: all) until the ring is removed.
+
+        Meanwhile it follows the ring's clock, and an empty outbox file replaces its own.
+        """
+        from tallyring.redirect import redirected  # noqa: PLC0415 -- a separate, optional package
+
+        urls = [self.url(region) for region in regions or self.regions]
+        self._cleanup.enter_context(redirected(client, urls, self.clock))
+
+    @property
+    def running(self) -> tuple[str, ...]:
+        """The regions whose agents are running."""
+        processes = {region: self._ring[region].process for region in self.regions}
+        return tuple(name for name, each in processes.items() if each and each.returncode is None)
+
+    def stop(self, region: str) -> None:
+        """Kill a region's agent and Valkey, if they are running. Its disk is kept."""
+        if self._known(region) in self.running:
+            self._ring.kill(region)
+            self._ring[region].end_valkey()
+
+    def start(self, region: str) -> None:
+        """Restart a stopped region at the same addresses, and wait until it serves ranks."""
+        if self._known(region) in self.running:
+            return
+        if self._is_manual:  # before it listens, or it would reject queued entries as too new
+            for database in self._ring[region].databases:
+                ManualClock.open(database.parent, int(self.clock() * 1000)).save()
+        self._run(self._ring.start(region))
+
     def partition(self, region: str, *more: str) -> None:
         """Disconnect these regions from all others until `heal`. Clients stay connected."""
         group = {self._known(name) for name in (region, *more)}
@@ -113,13 +150,13 @@ class Ring:
         self._partitions.clear()
 
     def converge(self, timeout_s: float = 60.0) -> None:
-        """Wait until every region ranks the acknowledged writes of all regions that it can reach.
+        """Wait until each running region ranks the acknowledged writes of all that it can reach.
 
         Raises:
             TimeoutError: lists what was still pending.
         """
         sides: dict[tuple[bool, ...], list[str]] = {}
-        for region in self.regions:
+        for region in self._not_stopped():
             side = tuple(region in group for group in self._partitions)
             sides.setdefault(side, []).append(region)
         deadline_s = monotonic() + timeout_s
@@ -128,20 +165,24 @@ class Ring:
 
     @property
     def now(self) -> datetime:
-        """The ring's time. It changes only through `advance` and `set_time`."""
-        return self._now
+        """The ring's time. The default clock moves only through `advance` and `set_time`."""
+        return self._now if self._is_manual else datetime.now(UTC)
 
     def clock(self) -> float:
         """Return the ring's time in Unix seconds. Pass this method as a client's `clock`."""
-        return self._now.timestamp()
+        return self.now.timestamp()
 
     def advance(self, **duration: float) -> None:
         """Move the clock forward by the arguments of `timedelta`, such as `days=1`."""
         self.set_time(self._now + timedelta(**duration))
 
     def set_time(self, now: datetime) -> None:
-        """Set the clock of all regions, including partitioned ones. It cannot go back."""
+        """Set the clock of all regions, even partitioned or stopped ones. It cannot go back."""
         now = _aware(now)
+        if not self._is_manual:
+            raise ValueError("this ring uses the system clock, which it cannot move")
+        if now < self._now and not self.running:  # otherwise an agent rejects it
+            raise ValueError(f"now: {now} is before {self._now}; the clock cannot go back")
         self._run(self._set_clocks(now))
         self._now = now
 
@@ -149,6 +190,10 @@ class Ring:
         if region not in self.regions:
             raise ValueError(f"unknown region {region!r}; expected {', '.join(self.regions)}")
         return region
+
+    def _not_stopped(self) -> list[str]:
+        """Unlike `running`, this includes an agent that has crashed, which must fail the test."""
+        return [region for region in self.regions if self._ring[region].process]
 
     def _serve(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
@@ -170,7 +215,7 @@ class Ring:
             await asyncio.sleep(POLL_S)
 
     async def _set_clocks(self, now: datetime) -> None:
-        for region in self.regions:
+        for region in self._not_stopped():
             url, body = f"{self.url(region)}/v1/clock", {"now": now.isoformat()}
             async with self._session.post(url, json=body, raise_for_status=False) as response:
                 if not response.ok:

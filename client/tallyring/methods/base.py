@@ -49,6 +49,14 @@ class BaseClient:
                 raise ValueError("ca_file: cannot be combined with tls")
             tls = trusting(ca_file)
         self._clock = clock
+        self._options: dict[str, Any] = {  # those that redirect.py keeps
+            "token": token,
+            "on_refused": on_refused,
+            "on_late": on_late,
+            "timeout_s": timeout_s,
+            "after_s": after_s,
+            "retry_rate_limited": retry_rate_limited,
+        }
         urls = [urls] if isinstance(urls, str) else list(urls)
         self._transport = Transport(urls, token, timeout_s, tls)
         self._sender = Sender(self._transport, timeout_s, retry_rate_limited)
