@@ -2,6 +2,7 @@
 # Needs python3 (3.11 or newer, with venv), make, and a package index.
 #
 #   make try [ARGS="--keep FOLDER"]   run two regions with a simulated game
+#   make puzzle [ARGS="--port 8001"]  play the example game on two regions
 #   make demo [ARGS="--all --keep"]   partition and heal three regions, then verify every score
 #   make check                        lint, then run the unit tests and call every action once
 #   make test                         install dependencies, lint, and run the quick tier of tests
@@ -48,13 +49,17 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try demo check test test-slow test-all test-date test-shards bench soak lint format docs kubernetes typescript pictures clean distclean
+.PHONY: help try puzzle demo check test test-slow test-all test-date test-shards bench soak lint format docs kubernetes typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
 
 try: $(RUN)
 	@$(BIN)/tallyring try $(ARGS)
+
+puzzle: $(RUN)
+	@$(BIN)/python -m pip install --quiet flask -c constraints.txt
+	@$(BIN)/python examples/puzzle/run.py $(ARGS)
 
 demo: $(RUN)
 	$(BIN)/tallyring demo $(ARGS)
@@ -154,7 +159,7 @@ $(COMPILED): $(STAMP)
 
 clean:
 	rm -rf $(COMPILED) build dist *.egg-info client/build client/*.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
-	find agent client cluster bench tests -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
+	find agent client cluster bench examples tests -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
 
 distclean: clean
 	rm -rf $(VENV)

@@ -50,7 +50,7 @@ class Fence(NamedTuple):
 
 def pages() -> list[Path]:
     """Every Markdown file of the project."""
-    folders = ("agent", "bench", "client", "cluster", "docs", "tests")
+    folders = ("agent", "bench", "client", "cluster", "docs", "examples", "tests")
     return sorted(
         [
             *ROOT.glob("*.md"),

@@ -9,9 +9,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from tallyring import AsyncClient, Client
 
 from cluster.testing.ring import Ring
-from tests.unit.documents import page
+from tests.unit.documents import fences, page
 
 ROOT = Path(__file__).parents[3]
 PLUGIN = tomllib.loads(page("pyproject.toml"))["project"]["entry-points"]["pytest11"]["tallyring"]
@@ -67,10 +68,13 @@ def test_fixtures(tallyring_ring_factory):
 def test_the_guide_runs_in_an_empty_project(tmp_path):
     blocks = re.findall(r"```python\n(.*?)```", page("docs/guides/testing.md"), re.DOTALL)
     (tmp_path / "test_game.py").write_text("\n".join(blocks))
+    for block in fences(page("docs/guides/backends.md")):
+        if block.body.startswith(("# scores.py", "# flask_app.py")):
+            (tmp_path / block.body.split()[1]).write_text(block.body)
     command = [sys.executable, "-m", "pytest", "-q"]
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
-    assert f"{len(blocks)} passed" in run.stdout
+    assert "4 passed" in run.stdout
 
 
 def test_regions_on_one_side_of_a_partition_still_replicate():
@@ -85,3 +89,65 @@ def test_regions_on_one_side_of_a_partition_still_replicate():
         with pytest.raises(ValueError, match="unknown region"):
             ring.partition("d")
         assert ring.now == start
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_stopped_region_keeps_its_data_and_follows_the_clock(shards):
+    start = datetime(2020, 2, 29, tzinfo=UTC)
+    with Ring(now=start, settings={"ring": {"shards": shards}}) as ring:
+        eu = ring.client("eu", timeout_s=60)
+        eu.create("gems", rule="sum", windows=["all", "day"])
+        ring.converge()
+        eu.add("gems", "ann", 30)
+        for region in ("eu", "us", "us"):
+            ring.stop(region)
+        assert ring.running == ()
+        with pytest.raises(ValueError, match="cannot go back"):
+            ring.advance(days=-1)
+        ring.advance(days=2)
+        for region in ("eu", "eu", "us"):
+            ring.start(region)
+        assert ring.running == ("eu", "us")
+        for member in "abcdefgh":
+            assert eu.add("gems", member, 1).score == {"all": 1, "day:2020-03-02": 1}
+        ring.converge()
+        assert [row.score for row in ring.client("us").top("gems")] == [30] + [1] * 8
+
+
+def test_queued_entries_stay_with_their_own_ring(tmp_path):
+    with Ring(["eu"]) as own:
+        game = own.client(outbox=tmp_path / "own.outbox", timeout_s=3)
+        own.stop("eu")
+        assert game.count("visits", 100).queued
+        for year in (2020, 2019):
+            with Ring(["eu"], now=datetime(year, 1, 1, tzinfo=UTC)) as ring:
+                ring.attach(game)
+                game.tally.count("visits")
+                game.flush()
+                assert ring.client().counter("visits") == 1
+                ring.stop("eu")
+                assert game.count("visits", 10).queued
+        own.start("eu")
+        game.flush()
+        assert own.client().counter("visits") == 100
+
+
+async def test_an_attached_async_client_keeps_its_callbacks_and_can_be_closed():
+    refused = []
+
+    async def on_refused(entry, _error):
+        refused.append(entry.add)
+
+    game = AsyncClient("http://127.0.0.1:1", on_refused=on_refused)
+    with Ring(["eu"]) as ring:
+        ring.attach(game)
+        async with game:
+            await game.create("gems", rule="sum")
+        for wrong in (game.for_player("ann"), "eu", Client):
+            with pytest.raises(TypeError, match="client: "):
+                ring.attach(wrong)
+    with Ring(["eu"]) as ring:
+        ring.attach(game)
+        assert (await game.create("gems", rule="sum", grow_only=True)).created
+        game.tally.add("gems", "ann", -5)
+    assert refused == [-5]

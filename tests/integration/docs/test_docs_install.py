@@ -12,6 +12,7 @@ import shlex
 import shutil
 import signal
 import sys
+import sysconfig
 import tomllib
 from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager, suppress
@@ -49,6 +50,21 @@ def copy_sources(folder):
         else:
             shutil.copy(ROOT / name, folder / name)
     return folder
+
+
+def wheel_environment(tmp_path_factory, *other_packages):
+    """A virtual environment with the wheel. Only the dependencies come from the tests' own."""
+    sources, venv = copy_sources(tmp_path_factory.mktemp("src")), tmp_path_factory.mktemp("venv")
+    script = f"""pip wheel --no-deps --wheel-dir dist . {" ".join(map(str, other_packages))}
+        {sys.executable} -m venv --without-pip {venv}
+        pip --python {venv} install --no-deps dist/*.whl"""
+    asyncio.run(shell(script, sources, **PIP))
+    shutil.rmtree(sources)
+    (packages,) = venv.glob("lib/*/site-packages")
+    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
+    origins = "bin/python -c 'import agent, cluster; print(agent, cluster)'"
+    assert asyncio.run(shell(origins, venv)).count(str(packages)) == 2
+    return venv
 
 
 async def install(script, folder):

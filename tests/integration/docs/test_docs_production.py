@@ -6,8 +6,6 @@ import re
 import shutil
 import signal
 import ssl
-import sys
-import sysconfig
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -19,10 +17,9 @@ from tallyring import AsyncClient, Client, Refused, TallyringError
 
 from agent.config import READERS_PORT_OFFSET
 from agent.service.tokens import CHECK_AGAIN_S
-from tests.integration.docs.test_docs_install import PIP, copy_sources
+from tests.integration.docs.test_docs_install import wheel_environment
 from tests.integration.docs.test_docs_recipes import scripts
 from tests.integration.docs.test_docs_screen import DEFINE, SCREEN, WRITE
-from tests.integration.fixtures.packages_rig import shell
 from tests.integration.fixtures.production_rig import BACKUPS, Workstation, installation
 from tests.integration.fixtures.s3 import KEY_ID, SECRET, s3_server
 from tests.unit.documents import fences, page
@@ -44,18 +41,7 @@ def test_two_regions_take_nine_commands():
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):
-    """A virtual environment with the wheel. Only the dependencies come from the tests' own."""
-    sources, venv = copy_sources(tmp_path_factory.mktemp("src")), tmp_path_factory.mktemp("venv")
-    script = f"""pip wheel --no-deps --wheel-dir dist .
-        {sys.executable} -m venv --without-pip {venv}
-        pip --python {venv} install --no-deps dist/*.whl"""
-    asyncio.run(shell(script, sources, **PIP))
-    shutil.rmtree(sources)
-    (packages,) = venv.glob("lib/*/site-packages")
-    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-    origins = "bin/python -c 'import agent, cluster; print(agent, cluster)'"
-    assert asyncio.run(shell(origins, venv)).count(str(packages)) == 2
-    return venv
+    return wheel_environment(tmp_path_factory)
 
 
 @pytest.fixture
