@@ -1,8 +1,10 @@
 // Calls an agent through the generated C# client. test_generated_clients.py checks the output.
 using System.Text.Json;
 using Microsoft.Extensions.DependencyInjection;
+using Tallyring;
 using Tallyring.Api;
 using Tallyring.Client;
+using Tallyring.Extensions;
 using Tallyring.Model;
 
 using var services = Game.Connect(args[0], args[1]);
@@ -85,3 +87,27 @@ var standings = Must(await finals.ShowFinalAsync("xp", week));
 var lookup = Must(await finals.ShowFinalMemberAsync("xp", week, "bob"));
 Print("final", week, standings.Entries[0].Member, lookup.Rank, lookup.Band);
 Print("ring", Must(await services.GetRequiredService<IRingApi>().ShowRingAsync()).Members[0].Name);
+
+static class Game
+{
+    class FixedToken(string token) : TokenProvider<BearerToken>
+    {
+        readonly BearerToken bearer = new(token);
+        protected override ValueTask<BearerToken> GetAsync(string header, CancellationToken cancellation) => new(bearer);
+    }
+
+    public static ServiceProvider Connect(string url, string token)
+    {
+        var services = new ServiceCollection();
+        services.AddSingleton<TokenProvider<BearerToken>>(new FixedToken(token));
+        services.AddApi(api => api.AddApiHttpClients(http =>
+        {
+            http.BaseAddress = new Uri(url);
+            http.Timeout = TimeSpan.FromSeconds(10);
+        }));
+        return services.BuildServiceProvider();
+    }
+
+    public static Task<IWriteEntriesApiResponse> AddPoints(IEntriesApi entries, string board, string match, DateTimeOffset end) =>
+        entries.WriteEntriesAsync(board, new Entry("ann", add: new(30), key: match, at: new(end)));
+}

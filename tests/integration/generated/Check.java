@@ -1,4 +1,5 @@
 // Calls an agent through the generated Java client. test_generated_clients.py checks the output.
+import java.time.Duration;
 import java.time.OffsetDateTime;
 import java.util.*;
 import java.util.stream.*;
@@ -8,6 +9,18 @@ import tallyring.model.*;
 
 class Check {
   static ApiClient client;
+
+  static ApiClient connect(String url, String token) {
+    var client = new ApiClient().setReadTimeout(Duration.ofSeconds(10));
+    client.updateBaseUri(url);
+    return client.setRequestInterceptor(request -> request.header("Authorization", "Bearer " + token));
+  }
+
+  static WriteAnswer addPoints(ApiClient client, String board, String match, OffsetDateTime end) throws ApiException {
+    var entry = new Entry().member("ann").add(30).key(match).at(end);
+    var request = EntriesApi.APIWriteEntriesRequest.newBuilder().board(board).body(entry).build();
+    return new EntriesApi(client).writeEntries(request);
+  }
 
   static void print(Object... values) {
     System.out.println(Stream.of(values).map(String::valueOf).collect(Collectors.joining(" ")));
@@ -33,7 +46,7 @@ class Check {
   }
 
   public static void main(String[] args) throws Exception {
-    client = Game.connect(args[0], args[1]);
+    client = connect(args[0], args[1]);
     var ranks = new RanksApi(client);
 
     var board = define("points", new Definition().rule(Rule.SUM)
@@ -41,8 +54,8 @@ class Check {
     print("define", board.getCreated(), board.getScore().getMax());
 
     var end = OffsetDateTime.parse("2026-11-30T13:58:00+01:00");
-    print("write", Game.addPoints(client, "points", "match-77", end).getEntries().get(0).getScore().get("all"));
-    print("retry", Game.addPoints(client, "points", "match-77", end).getEntries().get(0).getDuplicate());
+    print("write", addPoints(client, "points", "match-77", end).getEntries().get(0).getScore().get("all"));
+    print("retry", addPoints(client, "points", "match-77", end).getEntries().get(0).getDuplicate());
 
     new ProfilesApi(client).setProfile("b/ö b", new ProfileContent().name("Bob"));
     var batch = write("points", new EntryBatch()

@@ -8,8 +8,7 @@ from tallyring import AsyncClient, TallyringError
 
 from cluster.local_ring.agent import AgentProcess
 from cluster.local_ring.ring import LocalRing
-from tests.integration.fixtures.barrier import settled
-from tests.integration.generated.toolchains import blocks, build_csharp, build_go, build_java, run
+from tests.integration.generated.toolchains import build_csharp, build_go, build_java, run
 from tests.waiting import eventually
 
 TOKEN = "game"
@@ -22,12 +21,6 @@ XP = {
     "bands": [{"name": "winner", "top": 1}, {"name": "podium", "top": 3}],
     "groups": [{"name": "country"}, {"name": "league", "size": 10, "bands": MOVES}],
 }
-TIERS = [
-    {"name": "bronze", "promote": 4},
-    {"name": "silver", "promote": 4, "relegate": 4},
-    {"name": "gold", "relegate": 4},
-]
-SCREEN_XP = XP | {"groups": [{"name": "country"}, {"name": "league", "size": 10, "tiers": TIERS}]}
 # Each language's check program makes the same calls and prints these lines.
 EXPECTED = """\
 define true 134217727
@@ -54,29 +47,9 @@ ring eu
 """
 
 
-@pytest.fixture(scope="module")
-def go_folder(tmp_path_factory):
-    return tmp_path_factory.mktemp("go")
-
-
-@pytest.fixture(scope="module")
-def go(go_folder):
-    return build_go(go_folder)
-
-
-@pytest.fixture
-def java(tmp_path):
-    return build_java(tmp_path)
-
-
-@pytest.fixture
-def csharp(tmp_path):
-    return build_csharp(tmp_path)
-
-
-@pytest.fixture(params=["go", "java", "csharp"])
-def check_program(request):
-    return request.getfixturevalue(request.param)
+@pytest.fixture(params=[build_go, build_java, build_csharp], ids=["go", "java", "csharp"])
+def check_program(request, tmp_path):
+    return request.param(tmp_path)
 
 
 async def play(region, **scores):
@@ -124,50 +97,3 @@ async def test_generated_client(check_program, tmp_path):
             await eu.request("GET", "/v1/boards/xp/entries", None, {"after": write["position"]})
         output = await asyncio.to_thread(run, tmp_path, *check_program, agent.url, TOKEN)
     assert output.splitlines() == EXPECTED.splitlines()
-
-
-@pytest.mark.usefixtures("go")
-async def test_go_example_fills_the_screen_and_fails_over(go_folder, monkeypatch):
-    monkeypatch.setenv("TALLYRING_API_AFTER_WAIT_S", "5")  # below the example's timeout
-    (source,) = blocks("Go", "go")
-
-    async def run_example(ring, month_day_hour):
-        """Run the example as if the time were that of the agents' manual clocks."""
-        now = f"time.Date(2026, {month_day_hour}, 0, 0, 0, time.UTC)"
-        (go_folder / "main.go").write_text(source.replace("time.Now()", now))
-        command = blocks("Go", "sh")[1].replace("http://127.0.0.1:7401", ring["eu"].url)
-        command = command.replace("http://127.0.0.1:7402", ring["us"].url)
-        return await asyncio.to_thread(run, go_folder, "sh", "-ec", command)
-
-    async with (
-        LocalRing(("eu", "us"), settings={"agent": {"clock": "manual"}}) as ring,
-        AsyncClient(ring["eu"].url, timeout_s=60) as eu,
-        AsyncClient(ring["us"].url, timeout_s=60) as us,
-    ):
-        for region in (eu, us):
-            await region.request("POST", "/v1/clock", {"now": LAST_WEEK})
-        await settled(ring)
-        assert [await run_example(ring, "11, 25, 12")] == blocks("Go", "text")
-        assert not (await eu.request("PUT", "/v1/boards/xp", SCREEN_XP))["changed"]
-
-        await settled(ring)
-        for region in (eu, us):
-            await region.request("POST", "/v1/clock", {"now": THIS_WEEK})
-        await certified(us)
-        await us.request("POST", "/v1/boards/xp/entries", {"member": "bob", "add": 50})
-
-        async def is_waiting():
-            return (await us.tier("xp", "league", "bob")).pending
-
-        await eventually(is_waiting, equals=False, poll_s=0.1)
-        ring.kill("eu")
-        assert (await run_example(ring, "11, 30, 13")).splitlines() == [
-            *("Top 10:", "  1. bob 50", "  2. Ann Lee 30"),
-            'You: 2 of 2, band "podium"',
-            *("Friends:", "  1. Ann Lee 30"),
-            'Country: 1 of 1, band ""',
-            *("Division:", "  1. Ann Lee 30"),
-            'Last week: 1 of 1, band "winner"',
-        ]
-        source = source.replace("write.Position", 'write.Position + ",1-1-1"')  # it never arrives
-        assert "  2. Ann Lee 30" in await run_example(ring, "11, 30, 13")

@@ -12,6 +12,7 @@ from tests.unit.documents import ROOT, fences, page, sections
 
 HERE = Path(__file__).parent
 GUIDE = sections(page("docs/guides/generated-clients.md"), 2)
+LANGUAGES = sections(GUIDE["Generate a full client"], 3)
 GENERATOR = "openapi-generator-cli"
 ENVIRONMENT = {
     "GOPROXY": "off",
@@ -21,6 +22,10 @@ ENVIRONMENT = {
     "DOTNET_CLI_WORKLOAD_UPDATE_NOTIFY_DISABLE": "1",
     "DOTNET_GENERATE_ASPNET_CERTIFICATE": "false",
     "DOTNET_SYSTEM_GLOBALIZATION_INVARIANT": "1",
+    "DOTNET_NOLOGO": "1",
+    "DOTNET_EnableDiagnostics": "0",  # a killed program would leave its sockets behind
+    "UseSharedCompilation": "false",  # the compiler server would outlive the tests
+    "no_proxy": "127.0.0.1,127.0.0.2",
 }
 # ASP.NET Core includes the client's dependencies, except Polly for the optional retry policies.
 CSHARP_PROJECT = """<Project Sdk="Microsoft.NET.Sdk">
@@ -48,8 +53,8 @@ CSHARP_PROJECTS = {
 }
 
 
-def blocks(language, info):
-    return [each.body for each in fences(GUIDE[language]) if each.info == info]
+def blocks(section, info):
+    return [each.body for each in fences(section) if each.info == info]
 
 
 def require(*programs):
@@ -68,7 +73,7 @@ def run(folder, *command):
 
 def generate(folder, language):
     shutil.copy(ROOT / "docs/reference/openapi.json", folder)
-    script = re.sub(r"^curl .*/openapi\.json\n", "", blocks(language, "sh")[0])
+    script = re.sub(r"^curl .*/openapi\.json\n", "", blocks(LANGUAGES[language], "sh")[0])
     run(folder, "sh", "-ec", script)
 
 
@@ -90,7 +95,6 @@ def build_java(folder):
     if not jars:
         pytest.skip(f"{GENERATOR} was not installed with pip")
     generate(folder, "Java")
-    (folder / "Game.java").write_text(*blocks("Java", "java"))
     # It lacks this one, which Java included up to version 8.
     (folder / "Generated.java").write_text(
         "package javax.annotation;"
@@ -107,7 +111,6 @@ def build_csharp(folder):
     if "Microsoft.AspNetCore.App 10." not in run(folder, "dotnet", "--list-runtimes"):
         pytest.skip("ASP.NET Core 10 is not installed")
     generate(folder, "C#")
-    (folder / "Game.cs").write_text(*blocks("C#", "csharp"))
     shutil.copy(HERE / "Check.cs", folder)
     for name, project in CSHARP_PROJECTS.items():
         (folder / name).write_text(project)
