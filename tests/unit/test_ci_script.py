@@ -204,6 +204,7 @@ def test_release_checks_run_on_request_or_when_their_files_differ(run_ci, tmp_pa
     write("client/pyproject.toml", 'version = "1.2.0"')
     write("deploy/helm/Chart.yaml", "version: 1.2.0")
     write("docs/reference/openapi.json", "{}")
+    write("examples/go/main.go", "")
     write("agent/tls.py", "import cryptography")
     git("init", "--quiet")
     git("add", ".")
@@ -218,6 +219,10 @@ def test_release_checks_run_on_request_or_when_their_files_differ(run_ci, tmp_pa
     assert checks() == set()
     assert checks("--release") == every_check
 
+    write("examples/go/main.go", "package main")
+    assert checks() == {"generated"}
+
+    write("examples/go/main.go", "")
     write("docs/reference/openapi.json", "[]")
     write("agent/tls.py", "import cryptography.x509")
     assert checks() == {"generated", "tls_chains"}
