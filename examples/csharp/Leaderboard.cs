@@ -44,6 +44,8 @@ public sealed class TallyringClient : IDisposable
     public TallyringClient(IEnumerable<string> urls, string? token, string? caFile, TimeSpan timeout)
     {
         regions = [.. urls.Select(url => url.TrimEnd('/'))];
+        if (Array.Find(regions, url => !url.StartsWith("http://") && !url.StartsWith("https://")) is { } invalid)
+            throw new ArgumentException($"{invalid} must start with http:// or https://");
         this.timeout = timeout;
         var handler = new SocketsHttpHandler { AllowAutoRedirect = false, ConnectTimeout = timeout };
         if (!string.IsNullOrEmpty(caFile))

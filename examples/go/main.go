@@ -70,6 +70,11 @@ type Client struct {
 // NewClient takes the regions' URLs, nearest first. The token and caFile may be empty.
 // The timeout limits one attempt, and must exceed the agents' api.after_wait_s (2 s).
 func NewClient(regions []string, token, caFile string, timeout time.Duration) (*Client, error) {
+	for _, region := range regions {
+		if !strings.HasPrefix(region, "http://") && !strings.HasPrefix(region, "https://") {
+			return nil, fmt.Errorf("%s must start with http:// or https://", region)
+		}
+	}
 	config := &tls.Config{}
 	if caFile != "" {
 		pem, err := os.ReadFile(caFile)

@@ -110,6 +110,9 @@ final class TallyringClient {
    * The timeout limits one attempt, and must exceed the agents' api.after_wait_s (2 s).
    */
   public TallyringClient(List<String> urls, String token, String caFile, Duration timeout) throws IOException, GeneralSecurityException {
+    for (var url : urls) {
+      if (!url.matches("https?://.+")) throw new IllegalArgumentException(url + " must start with http:// or https://");
+    }
     this.regions = urls.stream().map(url -> url.replaceAll("/+$", "")).toList();
     this.token = token;
     this.timeoutNanos = timeout.toNanos();

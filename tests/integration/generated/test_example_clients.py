@@ -403,3 +403,19 @@ async def test_call_ends_when_every_region_is_down(example):
     async with example.start("b", url, timeout_s=1) as send:
         (output,) = await send(ADD)
     assert output.startswith(f"unavailable: {url}: ")
+
+
+def test_a_backup_url_without_a_scheme_fails_before_any_failover(example):
+    command = [*example.command, "b", "http://127.0.0.1:1", "localhost:2"]
+    env = os.environ | ENVIRONMENT
+    done = subprocess.run(
+        command,
+        input="",
+        env=env,
+        capture_output=True,
+        text=True,
+        check=False,
+        cwd=example.source.parent,
+    )
+    assert done.returncode != 0
+    assert "localhost:2 must start with http" in done.stderr
