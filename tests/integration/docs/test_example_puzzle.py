@@ -10,17 +10,19 @@ import signal
 from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, date, datetime
+from zoneinfo import ZoneInfo
 
 import aiohttp
 import psutil
 import pytest
+from tallyring import WindowClosed
 
 from cluster.local_ring.agent import free_port
 from cluster.testing.ring import Ring
 from tests.integration.docs.test_docs_install import ISOLATED, wheel_environment
 from tests.integration.fixtures.console_rig import CHROMIUM
 from tests.integration.fixtures.packages_rig import shell
-from tests.unit.documents import ROOT, fences, page
+from tests.unit.documents import ROOT, fences, page, sections
 from tests.waiting import eventually, has_exited
 
 PUZZLE = ROOT / "examples/puzzle"
@@ -134,3 +136,19 @@ async def test_deploying_again_keeps_a_review(path, copy, morning):
         assert ring.client().board("times").definition["review"] == "manual"
         with pytest.raises(ValueError, match="system clock"):
             ring.advance(days=1)
+
+
+def test_the_recipe_for_own_dates_also_works_on_a_sum_board():
+    guide = sections(page("docs/guides/boards.md"), 3)["Each player's own date"]
+    zone, grace = re.search(r"day,zone=(\S+),grace=(\w+)", guide).groups()
+    retention = re.search(r"`key_retention` to `(\w+)`", guide)[1]
+    start = datetime(2020, 3, 10, tzinfo=ZoneInfo(zone))
+    with Ring(["eu"], now=start) as ring:
+        game, day = ring.client(timeout_s=60), {"name": "day", "zone": zone, "grace": grace}
+        game.create("points", rule="sum", windows=[day], key_retention=retention)
+        game.add("points", "ann", at=start)
+        ring.set_time(datetime(2020, 3, 11, 12, 59, tzinfo=UTC))
+        assert game.add("points", "ann", at=start).score == {"day:2020-03-10": 2}
+        ring.advance(minutes=2)
+        with pytest.raises(WindowClosed):
+            game.add("points", "ann", at=start)
