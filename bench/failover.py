@@ -1,0 +1,241 @@
+"""Measures what game servers see when one of two production regions dies and returns.
+
+The region is frozen, so that it resets no connection, and is later killed and restarted. Unlike a
+real machine, it keeps its page cache, and there is no network delay between the regions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from math import nan
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import psutil
+from tallyring import Entry
+
+from bench.failover_load import RATES, GameServer, Outcome, Request, audit, plan
+from bench.figures import Figure
+from bench.load import Clients, LoadError, percentile_ms
+from bench.mix import WRITE
+from bench.production_ring import ProductionRing
+from bench.requests import member
+from bench.scale import Scale
+from bench.workload import BATCH, BOARD, first_score
+
+SENT = "failover: requests sent"
+FAILED = "failover: failed requests"
+SLOW = "failover: requests that waited over 1 s"
+WITHOUT_WRITE = "failover: own ranks returned without the write"
+MISSING = "failover: acknowledged results missing during the outage"
+LOST = "failover: results lost after the return"
+DOUBLED = "failover: results counted twice after the return"
+WRITE_WAIT = "failover: longest wait of a write"
+READ_WAIT = "failover: longest wait of a read"
+P99_BEFORE = "failover: p99 before the death"
+P99_AFTER = "failover: p99 after the switch"
+SEND_DELAY = "failover: p99 of the generator's delay"
+NOTES = {
+    MISSING: "in the survivor; replication has no network delay here",
+    P99_BEFORE: "all requests of the game server that loses its region",
+    P99_AFTER: "the same server, in the second half of the outage",
+    SEND_DELAY: "the same server; included in all waits",
+}
+
+PEERS = {"eu": "us", "us": "eu"}
+VICTIMS = ("eu", "us", "eu")
+WINDOWS = ("all", "day", "week")  # reads default to the first
+PLAYERS, FILL_BATCH = 100_000, 1_000
+# Half of their peak. At the full rate, the Python clients are the bottleneck on two cores.
+RATE = RATES[WRITE] // 2
+WARM, DEATH, SWITCHED, RESTART, END = 1, 5, 10, 15, 23  # a round's times, in `scale.seconds`
+LEAD_S = 0.5  # for the game servers to receive their plans
+BUCKET_S = 0.5
+FORMAT = 1  # of failover.json
+
+
+@dataclass(slots=True)
+class _Death:
+    """One round. Its outcomes are listed by game server."""
+
+    victim: str
+    died_s: float
+    restarted_s: float
+    outcomes: dict[str, list[Outcome]]
+    results: dict[str, int] = field(default_factory=dict)  # the oracle's counts, by figure
+
+    @property
+    def requests(self) -> list[Outcome]:
+        return [each for outcomes in self.outcomes.values() for each in outcomes]
+
+    @property
+    def writes(self) -> list[Outcome]:
+        return [each for each in self.requests if each.request.kind == WRITE]
+
+    def values(self, unit_s: float) -> dict[tuple[str, str], float]:
+        requests, own = self.requests, self.outcomes[self.victim]
+        # A request that the death interrupts does not belong to the time before it.
+        before = (each for each in own if WARM * unit_s <= each.ended_s < self.died_s)
+        after = (each for each in own if SWITCHED <= each.request.planned_s / unit_s < RESTART)
+        return {
+            (SENT, "requests"): len(requests),
+            (FAILED, "requests"): sum(bool(each.error) for each in requests),
+            (SLOW, "requests"): sum(each.wait_s > 1 for each in requests),
+            (WITHOUT_WRITE, "reads"): sum(not each.includes_after for each in requests),
+            **{(name, "results"): count for name, count in self.results.items()},
+            (WRITE_WAIT, "s"): max(each.wait_s for each in self.writes),
+            (READ_WAIT, "s"): max(each.wait_s for each in requests if each.request.kind != WRITE),
+            (P99_BEFORE, "ms"): _p99_ms(each.wait_s for each in before),
+            (P99_AFTER, "ms"): _p99_ms(each.wait_s for each in after),
+            (SEND_DELAY, "ms"): _p99_ms(each.sent_s - each.request.planned_s for each in own),
+        }
+
+    def timeline(self) -> dict[str, Any]:
+        return {
+            "victim": self.victim,
+            "died_s": round(self.died_s, 3),
+            "restarted_s": round(self.restarted_s, 3),
+            "longest_wait_s": round(max(each.wait_s for each in self.requests), 4),
+            "servers": {home: _buckets(outcomes) for home, outcomes in self.outcomes.items()},
+        }
+
+
+def _p99_ms(waits_s: Iterable[float]) -> float:
+    return percentile_ms(sorted(waits_s) or [nan], 0.99)
+
+
+def _buckets(outcomes: Iterable[Outcome]) -> list[dict[str, float]]:
+    """Count requests when they end (writes by region), and note waits when they begin."""
+    buckets = defaultdict[int, dict[str, float]](lambda: defaultdict(int))
+    for each in outcomes:
+        ended = buckets[int(each.ended_s / BUCKET_S)]
+        ended["failed" if each.error else each.region or "reads"] += 1
+        began = buckets[int(each.request.planned_s / BUCKET_S)]
+        key = "write_wait_s" if each.request.kind == WRITE else "read_wait_s"
+        began[key] = max(began[key], round(each.wait_s, 4))
+    return [{"at_s": index * BUCKET_S, **buckets[index]} for index in sorted(buckets)]
+
+
+@dataclass(slots=True)
+class _Run:
+    ring: ProductionRing
+    processes: dict[str, Clients]
+    window_ids: set[str] = field(default_factory=set)
+
+    async def populate(self, home: str, players: range) -> None:
+        async with self.ring.operator(home) as client:
+            for first in range(0, len(players), FILL_BATCH):
+                batch = players[first : first + FILL_BATCH]
+                await client.write(*(Entry(BOARD, member(n), add=first_score(n)) for n in batch))
+
+    async def settle(self) -> None:
+        """Wait until each region ranks what the other one has."""
+        await self.ring.until_healthy()
+        for region, peer in PEERS.items():
+            async with self.ring.operator(region) as writer, self.ring.operator(peer) as reader:
+                written = await writer.add(BOARD, "marker")
+                self.window_ids.update(written.score)
+                for _ in range(30):
+                    if (await reader.top(BOARD, after=written.position)).includes_after:
+                        break
+                    await asyncio.sleep(1)
+                else:
+                    raise LoadError(f"{peer} did not catch up with {region}")
+
+    async def scores(self, region: str, window: str, requests: Iterable[Request]) -> Counter[str]:
+        """Read the writers' ranked scores. A run across midnight sums both days or weeks."""
+        names = sorted({member(each.player) for each in requests if each.kind == WRITE})
+        scores = Counter[str]()
+        async with self.ring.operator(region) as client:
+            for window_id in (each for each in self.window_ids if each.startswith(window)):
+                for first in range(0, len(names), BATCH):
+                    page = await client.among(BOARD, names[first : first + BATCH], window=window_id)
+                    scores.update({row.member: row.score for row in page})
+        return scores
+
+    async def death(self, victim: str, plans: dict[str, list[Request]], unit_s: float) -> _Death:
+        ring, began_s, playing = self.ring, time.monotonic() + LEAD_S, {}
+        async with asyncio.TaskGroup() as tasks:
+            for home, peer in PEERS.items():
+                regions = {ring.urls[region]: region for region in (home, peer)}
+                server = GameServer(regions, ring.token("game"), ring.ca_file, plans[home], began_s)
+                playing[home] = tasks.create_task(self.processes[home].run(GameServer.play, server))
+            await asyncio.sleep(began_s + DEATH * unit_s - time.monotonic())
+            frozen = ring.freeze(victim)
+            died_s = time.monotonic() - began_s
+            await asyncio.sleep((RESTART - DEATH) * unit_s)
+            early = {each for home in PEERS for each in plans[home] if each.planned_s < died_s}
+            surviving = await self.scores(PEERS[victim], WINDOWS[0], early)
+            states = {each.status() for each in frozen if each.is_running()}
+            restarted_s = time.monotonic() - began_s
+            ring.kill(victim)
+            ring.start(victim)
+        death = _Death(victim, died_s, restarted_s, {k: v.result() for k, v in playing.items()})
+        acknowledged = [each for each in death.writes if each.ended_s < restarted_s]
+        sent_s = [each.sent_s for each in acknowledged if each.region == victim]
+        if states - {psutil.STATUS_ZOMBIE} != {psutil.STATUS_STOPPED}:
+            raise LoadError(f"{victim} was not frozen: its processes were {sorted(states)}")
+        if not sent_s or max(sent_s) > died_s:
+            raise LoadError(f"{victim} must acknowledge writes before its death, and none after")
+        missing, _ = audit((each for each in acknowledged if each.request in early), [surviving])
+        death.results[MISSING] = len(missing)
+        return death
+
+
+async def failover(
+    folder: Path, scale: Scale, victims: Sequence[str] = VICTIMS
+) -> AsyncIterator[Figure]:
+    """Yield figures with one value per death, and save the timelines as failover.json."""
+    rate, round_s = scale.rate or RATE, END * scale.seconds
+    # A player's amounts grow exponentially, so each must have few results.
+    players = max(min(PLAYERS, scale.mix_population), int(rate * round_s * len(victims)))
+    homes = {home: range(index, players, len(PEERS)) for index, home in enumerate(PEERS)}
+    ring, random, played = ProductionRing(folder, [*PEERS]), Random(1), Counter[int]()
+    deaths, reported = list[_Death](), set[Request]()
+    with ExitStack() as stack:
+        run = _Run(ring, {home: stack.enter_context(Clients()) for home in PEERS})
+        for region in PEERS:
+            stack.callback(ring.kill, region)
+            ring.start(region)
+            idle = GameServer({ring.urls[region]: region}, "", ring.ca_file, (), 0)
+            await run.processes[region].run(GameServer.play, idle)  # starts the process
+        await ring.until_healthy()
+        for region in PEERS:
+            async with ring.operator(region) as client:
+                await client.define(BOARD, rule="sum", windows=WINDOWS)
+        await run.settle()
+        await asyncio.gather(*map(run.populate, homes, homes.values()))
+        await run.settle()
+        for victim in victims:
+            plans = {
+                home: [*plan(random, own, rate / len(PEERS), round_s, played)]
+                for home, own in homes.items()
+            }
+            deaths.append(await run.death(victim, plans, scale.seconds))
+            await run.settle()
+            # A death can also lose the results of earlier rounds.
+            writes = [each for death in deaths for each in death.writes]
+            requests = [each.request for each in writes]
+            copies = (run.scores(home, window, requests) for home in PEERS for window in WINDOWS)
+            lost, doubled = audit(writes, await asyncio.gather(*copies))
+            deaths[-1].results |= {LOST: len(lost - reported), DOUBLED: len(doubled - reported)}
+            reported |= lost | doubled
+    document = {"format": FORMAT, "bucket_s": BUCKET_S, "deaths": [*map(_Death.timeline, deaths)]}
+    scale.data_dir.mkdir(parents=True, exist_ok=True)
+    (scale.data_dir / "failover.json").write_text(json.dumps(document))
+    errors = Counter(each.error for death in deaths for each in death.requests if each.error)
+    notes = NOTES | {
+        SENT: f"{players:,} players; {rate} results per second for {round_s:g} s per death",
+        FAILED: "; ".join(f"{error} ({count} in total)" for error, count in errors.most_common()),
+    }
+    rounds = [death.values(scale.seconds) for death in deaths]
+    for name, unit in rounds[0]:
+        values = tuple(each[name, unit] for each in rounds)
+        yield Figure(name, unit, values, note=notes.get(name, ""))

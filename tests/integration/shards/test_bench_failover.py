@@ -1,0 +1,27 @@
+"""A tiny run of `bench failover`. It checks counts, but no times."""
+
+import json
+from dataclasses import replace
+from xml.etree import ElementTree as ET
+
+from bench.failover import DOUBLED, FAILED, LOST, SENT, failover
+from bench.failover_plot import draw
+from bench.scale import FULL
+
+
+async def test_one_death_loses_no_result_and_is_plotted(tmp_path):
+    scale = replace(FULL, seconds=0.4, mix_population=200, rate=20, data_dir=tmp_path / "kept")
+    figures = {each.name: each.values async for each in failover(tmp_path / "run", scale, ["eu"])}
+    assert figures[LOST] == figures[DOUBLED] == (0,)
+
+    document = json.loads((scale.data_dir / "failover.json").read_text())
+    servers = document["deaths"][0]["servers"]
+
+    def total(homes, *keys):
+        return sum(each.get(key, 0) for home in homes for each in servers[home] for key in keys)
+
+    assert total(["eu"], "eu") > 0
+    assert total(["eu"], "us") > 0
+    assert figures[SENT] == (total(servers, "eu", "us", "reads", "failed"),)
+    assert figures[FAILED] == (total(servers, "failed"),)
+    assert "eu stops responding" in ET.XML(draw(document)).itertext()
