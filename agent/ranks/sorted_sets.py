@@ -265,6 +265,11 @@ class SortedSets:
         if floor is None or floor is before or floor.lsn < lsn:
             self._floors[shard] = Progress(None, lsn)
 
+    def require_progress(self, shard: int, progress: Progress) -> None:
+        """As `require_newest_of`, with what that process has just reported."""
+        if not progress.is_behind(self._floors.get(shard)):
+            self._floors[shard] = Progress(None, progress.lsn)
+
     async def require_write(self, shard: int, stamp: tuple[int, int]) -> bool:
         """Whether a shard's watermark covers a write. If so, nothing older is served again."""
         watermark = (await self._watermarks([shard]))[shard]

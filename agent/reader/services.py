@@ -76,9 +76,9 @@ class ReaderServices(RankServices):
         """The boards' time in ms since 1970."""
         return self.follower.board_now_ms()
 
-    async def refresh_policy(self) -> bool:
+    async def refresh_policy(self, newest: int | None = None, /) -> bool:
         """Fetch shard 0's newest definitions; returns whether it responded."""
-        return await self.follower.refresh()
+        return newest == self.state.number or await self.follower.refresh()
 
 
 def reader_services(stack: AsyncExitStack, config: Config) -> ReaderServices:

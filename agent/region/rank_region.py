@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -55,6 +56,7 @@ class RankRegion(ABC):
 
     now_ms: the physical clock, for `as_of`.
     windows: a cache of open windows, by the names that clients use.
+    awaited: by position, board and window, whether the running `shown_after` succeeds.
     """
 
     config: Config
@@ -67,6 +69,7 @@ class RankRegion(ABC):
     freshness: FreshnessCache = field(init=False)
     overload: Overload = field(init=False)
     windows: dict[tuple[str, str | None], BoardWindow] = field(default_factory=dict)
+    awaited: dict[tuple[str, str, str | None], asyncio.Future[bool]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Create the derived components."""
@@ -84,8 +87,12 @@ class RankRegion(ABC):
         """The boards' time in ms since 1970: for entries without `at`, and for ends of windows."""
 
     @abstractmethod
-    async def refresh_policy(self) -> bool:
-        """Make `state` include the definitions that shard 0 has acknowledged; False if it fails."""
+    async def refresh_policy(self, newest: int | None = None, /) -> bool:
+        """Make `state` include the definitions that shard 0 has acknowledged; False if it fails.
+
+        Args:
+            newest: the number of their version, if shard 0 has just reported it.
+        """
 
     def window(self, name: str, text: str | None) -> BoardWindow:
         """A window of a board in use; see `window_of`."""

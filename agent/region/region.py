@@ -52,7 +52,7 @@ class Region(RankRegion):
         """The boards' time in ms since 1970: for entries without `at`, and for ends of windows."""
         return self.now_ms() if self.clock is None else self.clock.now_ms()
 
-    async def refresh_policy(self) -> bool:
+    async def refresh_policy(self, _newest: int | None = None, /) -> bool:
         """Return at once, because shard 0 acknowledges a definition once the shards have it."""
         return True
 

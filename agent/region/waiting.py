@@ -11,12 +11,16 @@ import asyncio
 from collections.abc import Awaitable
 from typing import NamedTuple
 
+import msgspec
+
 from agent.boards.catalog import BoardWindow
 from agent.errors import NotFound, Unavailable
+from agent.ranks.shard_set import Progress
 from agent.region.consistency import Position, parse_position
+from agent.region.merged_ranks import window_reference
 from agent.region.rank_region import RankRegion
 from agent.region.region import Region
-from agent.region.shard_client import ShardCall
+from agent.region.shard_client import ShardCall, version_mismatch
 
 POLL_S = 0.01  # another agent's write arrives by gossip, which takes far longer than this
 
@@ -30,6 +34,20 @@ class Awaited(NamedTuple):
     left_s: float
 
 
+class Ranked(msgspec.Struct):
+    """A shard's state once its ranks included a commit. It usually saves two further calls.
+
+    window: as `window_reference` names it.
+    policy: the number of the version that a reader needs; None if it must request that.
+    """
+
+    window: tuple[str, int, int, str]
+    progress: Progress
+    policy: int | None
+
+
+SHARD_RANKED: ShardCall[Awaited, Ranked] = ShardCall("ranked", Awaited, Ranked)
+# Processes before 0.8.0 know only this call.
 SHARD_AFTER: ShardCall[Awaited, bool] = ShardCall("after", Awaited, bool)
 
 
@@ -47,10 +65,30 @@ async def stored_after(region: Region, after: str, until_s: float) -> None:
 async def shown_after(
     region: RankRegion, after: str, board: str, window: str | None, until_s: float
 ) -> BoardWindow:
-    """Resolve a window once its ranks include the position `after`, or raise `too_stale`."""
+    """Resolve a window once its ranks include the position `after`, or raise `too_stale`.
+
+    All writes of a commit have the same position, so their reads share one wait. If it fails, each
+    continues on its own, because their deadlines differ.
+    """
+    key = after, board, window
+    if (shared := region.awaited.get(key)) is not None:
+        if await asyncio.shield(shared):
+            return region.window(board, window)
+        return await _wait_for_shards(region, *key, until_s)
+    region.awaited[key], board_window = asyncio.get_running_loop().create_future(), None
+    try:
+        board_window = await _wait_for_shards(region, *key, until_s)
+        return board_window
+    finally:
+        region.awaited.pop(key).set_result(board_window is not None)
+
+
+async def _wait_for_shards(
+    region: RankRegion, after: str, board: str, window: str | None, until_s: float
+) -> BoardWindow:
     shards, left_s = region.shards, until_s - asyncio.get_running_loop().time()
     waits: list[Awaitable[object]] = [
-        SHARD_AFTER.ask_local(region, shard, awaited)
+        SHARD_RANKED.ask_local(region, shard, awaited)
         if shard == shards.own
         else _wait_for_other_shard(region, shard, awaited)
         for shard, positions in parse_position(after, shards.count).items()
@@ -75,9 +113,13 @@ async def _wait_for_other_shard(region: RankRegion, shard: int, awaited: Awaited
     """Wait until this process reads another shard's write from Redis."""
     sets, (position, board, window, _) = region.ranks.sets, awaited
     try:
-        await SHARD_AFTER.ask(region.shards, shard, awaited, waits=True)
-        await region.refresh_policy()
-        await sets.require_newest_of(region.window(board, window), shard)
+        ranked = await _ask_until_ranked(region, shard, awaited)
+        await region.refresh_policy(ranked.policy if ranked else None)
+        board_window = region.window(board, window)
+        if ranked and ranked.window == window_reference(board_window):
+            sets.require_progress(shard, ranked.progress)
+        else:
+            await sets.require_newest_of(board_window, shard)
     except Unavailable as error:
         # An unreachable shard may have projected the write already. Its watermark shows that,
         # except for computed windows, which lag behind it.
@@ -89,8 +131,24 @@ async def _wait_for_other_shard(region: RankRegion, shard: int, awaited: Awaited
             raise
 
 
+async def _ask_until_ranked(region: RankRegion, shard: int, awaited: Awaited) -> Ranked | None:
+    try:
+        return await SHARD_RANKED.ask(region.shards, shard, awaited, waits=True)
+    except Unavailable as error:
+        if error.text != version_mismatch(shard).text:
+            raise
+    await SHARD_AFTER.ask(region.shards, shard, awaited, waits=True)
+    return None
+
+
 @SHARD_AFTER
-async def _wait_until_ranked(region: Region, awaited: Awaited) -> bool:
+async def _confirm_ranked(region: Region, awaited: Awaited) -> bool:
+    await _wait_until_ranked(region, awaited)
+    return True
+
+
+@SHARD_RANKED
+async def _wait_until_ranked(region: Region, awaited: Awaited) -> Ranked:
     """Wait until the ranks of this shard include a write, or raise `too_stale`."""
     position, board, window, left_s = awaited
     clock = asyncio.get_running_loop().time
@@ -110,12 +168,15 @@ async def _wait_until_ranked(region: Region, awaited: Awaited) -> bool:
             raise _too_stale(region, position)
         region.ranks.sets.require_newest()
         try:
-            await region.ranks.local_size(board_window)
+            reading = await region.ranks.local_size(board_window)
         except Unavailable as error:
             if error.code != "rebuilding":
                 raise
         else:
-            return True
+            own, policy = region.shards.own, None
+            if own == 0 and region.clock is None:  # a refresh also copies a manual clock
+                policy = region.policy_versions.newest(region.state).number
+            return Ranked(window_reference(board_window), reading.sets[own].progress, policy)
         await asyncio.sleep(POLL_S)
 
 

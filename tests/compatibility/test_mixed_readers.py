@@ -57,6 +57,11 @@ def test_reader_ranks_a_decaying_trend_and_writes(
         wait_for(lambda: [*reader.scores("hot").items()], [(name, 1) for name in NEWEST_FIRST])
         for rank, member in enumerate(NEWEST_FIRST, 1):
             assert reader.api.get(f"/v1/boards/hot/entries/{member}", neighbors=1)["rank"] == rank
+        agent.api.send("PUT", "/v1/boards/wins", {"rule": "sum"})
+        for member in NEWEST_FIRST:
+            write = agent.api.send("POST", "/v1/boards/wins/entries", {"member": member, "add": 2})
+            own = reader.api.get(f"/v1/boards/wins/entries/{member}", after=write["position"])
+            assert own["score"] == 2
         if reader_release == "current":
             with pytest.raises(CommandError, match="unauthorized"):
                 anonymous.send("POST", "/v1/counters/visits", {"by": 1})
