@@ -7,7 +7,7 @@ import asyncio
 import json
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -27,11 +27,14 @@ from bench.counters import counters
 from bench.design_load.parts import PARTS, design_load, parse_parts
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
+from bench.failover import failover
+from bench.feeds import feeds
 from bench.figures import Figure, show
 from bench.finals import finals
 from bench.footprint import footprint
 from bench.game import DEFAULT_SYSTEMS, FIRST_RATES, game, parse_systems
 from bench.groups import groups as groupings
+from bench.headline import HEADLINE, ROWS, table
 from bench.history import history
 from bench.imports import imports
 from bench.leagues import leagues
@@ -45,7 +48,7 @@ from bench.reads import reads
 from bench.recovery import STAGES, parse_stages, recovery
 from bench.replication import peer, regions
 from bench.rewind import rewind
-from bench.scale import DAILY, DATA_DIR, FULL, QUICK, SEARCH_ROUNDS, Scale
+from bench.scale import DAILY, DATA_DIR, FULL, QUICK, Scale
 from bench.shards import shards
 from bench.small_writes import small_writes
 from cluster.local_ring.ring import RingError
@@ -53,12 +56,14 @@ from cluster.processes import log_warnings_only
 
 GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "game": game,
+    "failover": failover,
     "background": background,
     "backups": backups,
     "continuous": continuous,
     "archive": archive,
     "match": match,
     "counters": counters,
+    "feeds": feeds,
     "expiry": expiry,
     "maintenance": maintenance,
     "erasures": erasures,
@@ -108,6 +113,9 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="shorter rounds; 100,000 members")
     parser.add_argument(
+        "--headline", action="store_true", help="the README's figures, in under 30 minutes"
+    )
+    parser.add_argument(
         "--daily", action="store_true", help="match, expiry and peer in about two minutes"
     )
     parser.add_argument(
@@ -154,7 +162,6 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--search-rounds",
         type=int,
-        default=SEARCH_ROUNDS,
         metavar="COUNT",
         help="game: short rounds per system; 0 runs only the long rounds, from the first rates",
     )
@@ -162,8 +169,8 @@ def _parser() -> argparse.ArgumentParser:
         "--sustain",
         type=float,
         metavar="SECONDS",
-        help="game, design-load, continuous: length of a long round; default 300;"
-        " in game, 0 reports the short rounds' rates",
+        help="game, design-load, continuous: length of a long round; default 300."
+        " In game it is 40, and 0 reports the short rounds' rates",
     )
     parser.add_argument(
         "--no-after", action="store_true", help="game: no rank read with `after` follows a write"
@@ -187,7 +194,7 @@ def _parser() -> argparse.ArgumentParser:
         type=Path,
         default=DATA_DIR,
         metavar="FOLDER",
-        help="design-load, recovery: where generated data is kept; default %(default)s",
+        help="design-load, recovery, failover: where their data is kept; default %(default)s",
     )
     parser.add_argument(
         "--boards", type=_counts, metavar="COUNT,...", help="boards: default 10,1000"
@@ -201,40 +208,18 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def main() -> int:
-    """Run the command; the exit code says only whether it ran."""
-    log_warnings_only()
-    parser = _parser()
-    options = parser.parse_args()
-    unknown = set(options.groups) - set(GROUPS)
-    if unknown:
-        parser.error(f"unknown: {', '.join(sorted(unknown))}; known: {', '.join(GROUPS)}")
-    preset = DAILY if options.daily else QUICK if options.quick else FULL
-    scale = replace(
-        preset,
-        population=preset.population if options.players is None else options.players,
-        mix_population=options.players or preset.mix_population,
-        seconds=preset.seconds if options.seconds is None else options.seconds,
-        final_rows=preset.final_rows if options.rows is None else options.rows,
-        compare_with=options.compare_with,
-        backlog=options.backlog,
-        regions=options.regions,
-        shards=options.shards,
-        cluster=options.cluster,
-        rate=options.rate,
-        serial=options.serial,
-        systems=options.systems,
-        search_rounds=options.search_rounds,
-        sustain_s=options.sustain,
-        reads_back=not options.no_after,
-        design_players=options.players or preset.design_players,
-        parts=options.parts,
-        stages=options.stages,
-        data_dir=options.data_dir,
-        boards=options.boards or preset.boards,
-        days=preset.days if options.days is None else options.days,
-        layout=options.layout,
-    )
+def _preset(
+    parser: argparse.ArgumentParser, options: argparse.Namespace
+) -> tuple[Scale, Iterable[str]]:
+    """Return the scale and groups that other options may override."""
+    if options.headline:
+        if options.quick or options.daily:
+            parser.error("--headline cannot be combined with --quick or --daily")
+        return HEADLINE, ROWS
+    return (DAILY, DAILY_GROUPS) if options.daily else (QUICK if options.quick else FULL, GROUPS)
+
+
+def _check(parser: argparse.ArgumentParser, scale: Scale) -> None:
     if scale.days < 0 or not all(0 < count < BOARDS_MAX for count in scale.boards):
         parser.error(f"--boards must be from 1 to {BOARDS_MAX - 1}, and --days not negative")
     if scale.search_rounds < 0 or (scale.sustain_s or 0) < 0:
@@ -253,8 +238,47 @@ def main() -> int:
         parser.error("--players must be at least 100, and --seconds positive")
     if scale.compare_with and not (scale.compare_with / "agent").is_dir():
         parser.error(f"--compare-with: {scale.compare_with} is not a Tallyring checkout")
+
+
+def main() -> int:
+    """Run the command; the exit code says only whether it ran."""
+    log_warnings_only()
+    parser = _parser()
+    options = parser.parse_args()
+    unknown = set(options.groups) - set(GROUPS)
+    if unknown:
+        parser.error(f"unknown: {', '.join(sorted(unknown))}; known: {', '.join(GROUPS)}")
+    preset, default_groups = _preset(parser, options)
+    scale = replace(
+        preset,
+        population=preset.population if options.players is None else options.players,
+        mix_population=options.players or preset.mix_population,
+        seconds=preset.seconds if options.seconds is None else options.seconds,
+        final_rows=preset.final_rows if options.rows is None else options.rows,
+        compare_with=options.compare_with,
+        backlog=options.backlog,
+        regions=options.regions,
+        shards=options.shards,
+        cluster=options.cluster,
+        rate=options.rate,
+        serial=options.serial,
+        systems=options.systems or preset.systems,
+        search_rounds=preset.search_rounds
+        if options.search_rounds is None
+        else options.search_rounds,
+        sustain_s=options.sustain,
+        reads_back=not options.no_after,
+        design_players=options.players or preset.design_players,
+        parts=options.parts,
+        stages=options.stages or preset.stages,
+        data_dir=options.data_dir,
+        boards=options.boards or preset.boards,
+        days=preset.days if options.days is None else options.days,
+        layout=options.layout or preset.layout,
+    )
+    _check(parser, scale)
     console = Console(stderr=options.json)
-    groups = set(options.groups) or set(DAILY_GROUPS if options.daily else GROUPS)
+    groups = set(options.groups or default_groups)
     if "design-load" in groups and scale.design_players < DESIGN_PLAYERS_MIN:
         parser.error(f"design-load needs at least {DESIGN_PLAYERS_MIN:,} --players")
     figures: list[Figure] = []
@@ -271,6 +295,8 @@ def main() -> int:
         print(json.dumps([figure.document() for figure in figures]))
     else:
         show(figures, console)
+    if options.headline:
+        console.out("", *table(figures), sep="\n", highlight=False)
     sys.stderr.write(failed)
     return int(bool(failed))
 

@@ -14,7 +14,6 @@ from pathlib import Path
 from tallyring import Client
 
 from bench import requests, workload
-from bench.feeds import feed
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.scale import Scale
@@ -32,16 +31,13 @@ VALKEY = "Valkey INCR, appendfsync always"
 
 
 async def counters(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
-    """Measure the increments per second of one counter, and then feeds of likes."""
+    """Measure the increments per second of one counter."""
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients(TALLY_PROCESSES))
         agent = (await workload.start_ring(stack, folder, ("bench",)))["bench"]
         valkey = await start_server(stack, folder / "durable", *DURABLE)
         yield await _single(clients, agent, valkey, TURN * scale.seconds)
         yield await _tallied(clients, agent, TURN * scale.seconds)
-    with Clients(2) as clients:
-        for shards in (1, 4):
-            yield await feed(folder / f"feed-{shards}", scale, clients, shards)
 
 
 async def _single(clients: Clients, agent: LocalAgent, valkey: Server, seconds: float) -> Figure:

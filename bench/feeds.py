@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import Random
@@ -24,7 +24,14 @@ TURN = 45  # in multiples of `Scale.seconds`; all rounds together include a flus
 AIM = Aim(30, at_least=False)
 
 
-async def feed(folder: Path, scale: Scale, clients: Clients, shards: int) -> Figure:
+async def feeds(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+    """Measure feeds on one shard and on four."""
+    with Clients(2) as clients:
+        for shards in (1, 4):
+            yield await _feed(folder / str(shards), scale, clients, shards)
+
+
+async def _feed(folder: Path, scale: Scale, clients: Clients, shards: int) -> Figure:
     """Store `scale.population` likes, and measure the p99 of feeds of random items."""
     items, seconds = scale.population // LIKES_PER_ITEM, TURN * scale.seconds
     async with AsyncExitStack() as stack:

@@ -47,12 +47,16 @@ class Figure:
         """The median of the rounds."""
         return median(self.values)
 
-    def ratio(self, other: str) -> float:
-        """The median of the ratios to another's values, round by round."""
-        return median(
+    def ratios(self, other: str) -> list[float]:
+        """The ratios to another's values, round by round."""
+        return [
             own / other_value if other_value else inf
             for own, other_value in zip(self.values, self.beside[other], strict=True)
-        )
+        ]
+
+    def ratio(self, other: str) -> float:
+        """The median of those ratios."""
+        return median(self.ratios(other))
 
     @property
     def judged(self) -> float:
@@ -66,7 +70,11 @@ class Figure:
             "unit": self.unit,
             **_spread(self.values),
             "beside": {
-                name: {**_spread(values), "ratio": round(self.ratio(name), 4)}
+                name: {
+                    **_spread(values),
+                    "ratio": round(self.ratio(name), 4),
+                    "ratios": [round(each, 4) for each in self.ratios(name)],
+                }
                 for name, values in self.beside.items()
             },
             "aim": None if self.aim is None else str(self.aim),
@@ -88,6 +96,12 @@ def _short(number: float) -> str:
     return f"{number:,.0f}" if abs(number) >= 100 else f"{number:.3g}"
 
 
+def with_range(values: Sequence[float]) -> str:
+    """Format the median, followed by the range if the values differ."""
+    least, middle, most = map(_short, (min(values), median(values), max(values)))
+    return middle if least == most else f"{middle} ({least} to {most})"
+
+
 def show(figures: Sequence[Figure], console: Console) -> None:
     """Print the figures, a few lines each."""
     console.print("min / median / max of the rounds; ratios are medians, round by round")
@@ -103,7 +117,7 @@ def _lines(figure: Figure) -> Iterator[str]:
         line += f"   aim {figure.aim}: {_met(figure)}"
     yield line
     for name, values in figure.beside.items():
-        line = f"{name}: {_three(values)}   ratio {figure.ratio(name):.3g}"
+        line = f"{name}: {_three(values)}   ratio {with_range(figure.ratios(name))}"
         if name == figure.ratio_to and figure.aim is not None:
             line += f"   aim {figure.aim}: {_met(figure)}"
         yield line

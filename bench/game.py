@@ -12,13 +12,17 @@ do its background work between rounds. CPU times cover all of a system's process
 
 from __future__ import annotations
 
+import secrets
 from argparse import ArgumentTypeError
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, replace
+from itertools import islice
+from math import ceil
 from pathlib import Path
 from statistics import fmean
 
+from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.mix import (
@@ -46,6 +50,7 @@ from bench.systems import (
     with_readers,
 )
 from bench.usage import StolenTime
+from cluster.local_ring.agent import LocalAgent
 
 AGENT, FORWARDING, SERVICE = "agent", "forwarding", "service"
 DEFAULT_SYSTEMS = READER, AGENT, SERVICE
@@ -58,13 +63,13 @@ LABELS = {
     SERVICE: "postgresql service",
 }
 ROUNDS, SERIAL_ROUNDS = 3, 7
-WARM_UP, TURN, SERIAL_TURN = 0.4, 2, 0.35  # in multiples of `Scale.seconds`
-SUSTAINED_TURN = 150  # five minutes by default, which span a flush
-LOWER, RATE_MIN = 0.85, 10  # the step after a sustained round that misses, and the last rate
+WARM_UP, TURN, SERIAL_TURN, LONG_TURN = 0.4, 2, 0.35, 20  # in multiples of `Scale.seconds`
+LOWER, RATE_MIN = 0.9, 10  # the step after a long round that misses, and the last rate
 RATE_AIMS = {READER: Aim(1.5), AGENT: Aim(0.9)}
 CPU_AIMS = {RANK: {READER: Aim(1, at_least=False)}, WRITE: {AGENT: Aim(1.5, at_least=False)}}
 RESULT_COST = "agent CPU per result in the mix"
 READ_COST = "agent CPU per rank read and top-100 page in the mix"
+READER_USE = "CPU use of the reader at its highest rate"
 
 
 def _rate_name(scale: Scale, seconds: float) -> str:
@@ -73,9 +78,7 @@ def _rate_name(scale: Scale, seconds: float) -> str:
     return f"highest rate that holds for {seconds:g} s, {scale.mix_population:,} players, {regions}"
 
 
-GAME_RATE, GAME_READER_RATE = (
-    f"{LABELS[name]}: {_rate_name(FULL, SUSTAINED_TURN * FULL.seconds)}" for name in (AGENT, READER)
-)
+GAME_RATE = f"{LABELS[AGENT]}: {_rate_name(FULL, LONG_TURN * FULL.seconds)}"
 
 
 def parse_systems(text: str) -> dict[str, int | None]:
@@ -193,13 +196,13 @@ class _Turns:
             yield figure
 
     async def highest_rates(self, rates: Sequence[int]) -> AsyncIterator[Figure]:
-        """Find each system's highest rate in short rounds, and confirm it in a long one."""
+        """Find each system's highest rate in short rounds, and then in long ones."""
         if self.scale.search_rounds:
             rates = await self._search(rates)
             for figure in self._near_limit(rates):
                 yield figure
         seconds = self.scale.sustain_s
-        if seconds := SUSTAINED_TURN * self.scale.seconds if seconds is None else seconds:
+        if seconds := LONG_TURN * self.scale.seconds if seconds is None else seconds:
             for figure in await self._sustained(rates, seconds):
                 yield figure
 
@@ -219,30 +222,32 @@ class _Turns:
             rounds = system.near(rate)
             highest[system.name] = [rate]
             costs_us[system.name] = [fmean(each.cost.total_us for each in rounds)]
-            if system.name == AGENT and system.serial and self.scale.shards == 1:
-                yield from _unit_costs(system, rounds)
         note = _stolen_note({system.name: system.rounds for system in self.systems})
         yield from compared("highest rate in short rounds", "results/s", highest, note=note)
         yield from compared("CPU per result and its reads near that rate", "µs", costs_us)
 
     async def _sustained(self, rates: Sequence[int], seconds: float) -> list[Figure]:
-        """Lower each system's rate until it holds for a long round, and measure that round."""
-        attempts: dict[str, list[Round]] = {}
-        for system, rate in zip(self.systems, rates, strict=True):
-            rounds = attempts[system.name] = [await self._play(system, rate, seconds)]
-            while not rounds[-1].played.holds:
+        """Find each system's highest rate several times, from one step above the last result."""
+        held: dict[str, list[Round]] = {system.name: [] for system in self.systems}
+        for system, first_rate in [*zip(self.systems, rates, strict=True)] * ROUNDS:
+            own = held[system.name]
+            rate = round(own[-1].rate / LOWER) if own else first_rate
+            while not (round_ := await self._play(system, rate, seconds)).played.holds:
                 if (rate := round(rate * LOWER)) < RATE_MIN:
                     raise LoadError("no rate held for a long round; is the machine busy?")
-                rounds.append(await self._play(system, rate, seconds))
+            own.append(round_)
         name = _rate_name(self.scale, seconds)
-        held = {system: rounds[-1] for system, rounds in attempts.items()}
-        highest = {system: [each.rate] for system, each in held.items()}
-        figures = [*compared(name, "results/s", highest, RATE_AIMS, _stolen_note(attempts))]
-        for kind in held[self.systems[0].name].played.samples:
-            p99 = {system: [each.played.latency_ms(kind, 0.99)] for system, each in held.items()}
+        highest = {system: [each.rate for each in own] for system, own in held.items()}
+        figures = [*compared(name, "results/s", highest, RATE_AIMS, _stolen_note(held))]
+        for kind in round_.played.samples:
+            p99 = {s: [r.played.latency_ms(kind, 0.99) for r in own] for s, own in held.items()}
             figures += compared(f"{kind} at that rate, p99", "ms", p99)
         name = "CPU per result and its reads at that rate"
-        return figures + [each.cost.figure(f"{LABELS[s]}: {name}") for s, each in held.items()]
+        for system in self.systems:
+            figures.append(held[system.name][-1].cost.figure(f"{LABELS[system.name]}: {name}"))
+            if system.serial and self.scale.shards == 1:
+                figures += _unit_costs(system, held[system.name])
+        return figures
 
     async def at_rate(self, rate: int) -> list[Figure]:
         """Measure latencies and CPU time at one rate."""
@@ -269,7 +274,23 @@ class _Turns:
         mix = Mix(system.targets, self.scale.mix_population, rate, seconds, gives_up=bool(long_s))
         mix = replace(mix, reads_back=self.scale.reads_back)
         system.switch_to(self.systems, self._suspended)
+        if long_s and system.agents:
+            await self._start_flush(system.agents[0], round(rate * long_s))
         return await system.play(self.clients, mix, warm_up_s)
+
+    async def _start_flush(self, agent: LocalAgent, results: int) -> None:
+        """Write results in batches, and wait until the idle agent starts to flush them.
+
+        A busy agent flushes only every four minutes, so most rounds would otherwise avoid the cost.
+        """
+        load = Load(_batches, (self.scale.mix_population, results), 2, False, tolerates_busy=True)
+        await self.clients.drive(load.at(agent.port, workload.START_S))
+        await workload.flushing(agent)
+
+
+def _batches(players: int, results: int) -> Iterator[bytes]:
+    batches = requests.Results(workload.BOARD, workload.BATCH, players, secrets.randbits(24))
+    return islice(batches.requests(), ceil(results / workload.BATCH))
 
 
 def _stolen_note(rounds: Mapping[str, Sequence[Round]]) -> str:
@@ -281,10 +302,15 @@ def _stolen_note(rounds: Mapping[str, Sequence[Round]]) -> str:
     return f"STOLEN CPU time in {listed}" if (listed := ", ".join(counts)) else ""
 
 
-def _unit_costs(agent: System, rounds: Sequence[Round]) -> Iterator[Figure]:
-    """Split the main process's CPU time in the mix in proportion to the serial costs."""
+def _unit_costs(system: System, rounds: Sequence[Round]) -> Iterator[Figure]:
+    """Yield the inputs of `size`. An agent's CPU time is split in proportion to serial costs."""
+    if system.name == READER:
+        used = (each.rate * max(each.cost.each_us(READER)) / 1e4 for each in rounds)
+        yield Figure(READER_USE, "%", (*used,))
+    if system.name != AGENT:
+        return
     serial_us = {
-        kind: fmean(cost.main_us for cost in costs[1:]) for kind, costs in agent.serial.items()
+        kind: fmean(cost.main_us for cost in costs[1:]) for kind, costs in system.serial.items()
     }
     serial_result_us = sum(PER_RESULT[kind] * serial_us[kind] for kind in PER_RESULT)
     for name, cost_us in (

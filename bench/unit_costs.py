@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import sys
 
-from bench.game import GAME_RATE, GAME_READER_RATE, READ_COST, RESULT_COST
+from bench.game import GAME_RATE, READ_COST, READER_USE, RESULT_COST
 from bench.recovery import REBUILD_COST, REBUILD_REDIS_COST
 from bench.small_writes import COPY_COST
 from cluster.unit_costs import COSTS_FILE
@@ -38,7 +38,7 @@ DESIGN_LOAD_FIGURES = {
 }
 FIGURES = {
     "game_per_s": GAME_RATE,
-    "game_reader_per_s": GAME_READER_RATE,
+    "reading_percent": READER_USE,
     "result_us": RESULT_COST,
     "merge_us": COPY_COST,
     "agent_mib": "peak memory of the main process",

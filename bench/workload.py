@@ -130,6 +130,14 @@ async def flushed(agent: LocalAgent) -> None:
         await asyncio.sleep(POLL_S)
 
 
+async def flushing(agent: LocalAgent) -> None:
+    """Wait until an idle agent has at least started that flush."""
+    while journal_bytes(agent) > agent.shards * UNFLUSHED_BYTES_MAX:
+        if len(segments_of(agent)) > agent.shards:
+            return
+        await asyncio.sleep(POLL_S)
+
+
 async def start_ring(
     stack: AsyncExitStack,
     folder: Path,

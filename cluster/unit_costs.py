@@ -14,8 +14,8 @@ GAME_READS = 1.75  # rank reads per result in the `game` benchmark, each with a 
 class UnitCosts:
     """Measured costs. bench/unit_costs.py names the figure behind each field.
 
-    game_per_s, game_reader_per_s: the most results per second at which one shard held the latency
-        limits under a game's mix of small requests, alone and with a reader.
+    game_per_s: the most results per second at which an agent alone held the latency limits under
+        a game's mix of small requests.
     result_us, read_us: under that mix. A read includes one top-100 page.
     shard_result_us: of a result from any region. *_call_us: of a merged write.
     *_read_us: of an exact rank on one shard; each further shard and primary adds to it.
@@ -28,7 +28,7 @@ class UnitCosts:
     """
 
     game_per_s: float
-    game_reader_per_s: float
+    reading_percent: float
     result_us: float
     flush_us: float
     merge_us: float
@@ -85,7 +85,7 @@ class UnitCosts:
     @property
     def full_reader_cores(self) -> float:
         """The same for a reader."""
-        return self.game_reader_per_s * GAME_READS * self.read_us / 1e6
+        return self.reading_percent / 100
 
 
 def measured_costs() -> UnitCosts:

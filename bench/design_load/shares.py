@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bench.game import SUSTAINED_TURN
 from bench.scale import DESIGN_PLAYERS, Scale
 from cluster.sizing import Workload, traffic_of
 
@@ -11,6 +10,7 @@ TRAFFIC = traffic_of(Workload(DESIGN_PLAYERS))
 RANKS_PER_S = 1_000  # of one reader, each with a top-100 page
 EXACT_RANKS_PER_S = 400  # what one Valkey can serve from 32 shards
 SHORT_TURN, WARM_UP = 1.75, 0.6  # in multiples of `Scale.seconds`
+SUSTAINED_TURN = 150  # five minutes by default, which span a flush
 
 
 def long_s(scale: Scale) -> float:

@@ -162,7 +162,11 @@ def size(
     if game.keep_finals_days is None:
         say("Final standings accumulate unless windows set keep_finals; see --keep-finals.")
     if found.reader_processes and not game.details:
-        say("Add --details for the memory of redis.details. Without it, read with details=false.")
+        needed = gigabytes(size_of(replace(game, details=True), costs).redis_bytes)
+        say(
+            f"With redis.details, Redis needs {needed}; add --details for that plan."
+            " Without it, read with details=false."
+        )
     say(
         f"At the peak the busiest shard has {found.shard_load:.0%} of the highest load at which the"
         " benchmark game held its latency limits."

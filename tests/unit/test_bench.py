@@ -19,6 +19,7 @@ from bench.design_load.kept import kept
 from bench.design_load.parts import parse_parts
 from bench.figures import Aim, Figure, show
 from bench.game import compared, parse_systems
+from bench.headline import table
 from bench.load import Clients, Load, LoadError, integer_complete
 from bench.rate_search import RateSearch
 from bench.scale import SEARCH_ROUNDS
@@ -203,3 +204,10 @@ def test_a_round_with_stolen_cpu_time_is_marked(monkeypatch, stolen_s, is_marked
 def test_a_ratio_without_an_aim_is_shown(capsys):
     show([Figure("cost", "µs", (6,), None, {"other": (2,)}, "other")], Console())
     assert capsys.readouterr().out.endswith("ratio 3\n")
+
+
+def test_the_headline_table_has_the_range_of_the_ratios():
+    rates = {"reader": [600, 900, 750], "service": [500, 600, 750]}
+    figures = [*compared("highest rate that holds for 1 s", "results/s", rates)]
+    *_, row = table([*figures, Figure("a detail", "ms", (1,))])
+    assert row.endswith("| postgresql service: 600 (500 to 750) | 1.2 (1 to 1.5) |")

@@ -25,7 +25,7 @@ from tests.unit.documents import page
 COSTS = replace(
     UnitCosts(*(1 for _ in fields(UnitCosts))),
     game_per_s=2_000,
-    game_reader_per_s=2_500,
+    reading_percent=43.75,
     result_us=300,
     merge_us=150,
     read_us=100,
@@ -197,7 +197,7 @@ def test_redis_memory_per_member_can_be_overridden():
 
 def test_reads_that_exceed_the_agents_go_to_readers():
     load = Workload(8_640_000, matches=1, regions=1, reads=1_000)  # 1,000,000 reads/s at the peak
-    found = size_of(load, replace(COSTS, game_reader_per_s=10_000))
+    found = size_of(load, replace(COSTS, reading_percent=175))
     assert (found.direct_reads, found.reader_processes, found.reader_machines) == (False, 96, 12)
     assert found.busy["the processes of the shards"] == pytest.approx(0.3)
 
@@ -305,6 +305,12 @@ def test_the_design_load_needs_no_direct_reads():
     assert "reader processes" in output
     assert "details=false" in output
     assert "direct reads" not in output
+
+
+def test_a_plan_that_enables_details_states_their_memory():
+    output = CliRunner().invoke(size, ["--players=1M"]).output
+    assert "redis.details = true" in output
+    assert gigabytes(size_of(Workload(10**6, details=True), measured_costs()).redis_bytes) in output
 
 
 def test_details_add_only_redis_memory():
