@@ -53,8 +53,7 @@ PEERS = {"eu": "us", "us": "eu"}
 VICTIMS = ("eu", "us", "eu")
 WINDOWS = ("all", "day", "week")  # reads default to the first
 PLAYERS, FILL_BATCH = 100_000, 1_000
-# Half of their peak. At the full rate, the Python clients are the bottleneck on two cores.
-RATE = RATES[WRITE] // 2
+RATE = RATES[WRITE]  # their peak
 WARM, DEATH, SWITCHED, RESTART, END = 1, 5, 10, 15, 23  # a round's times, in `scale.seconds`
 LEAD_S = 0.5  # for the game servers to receive their plans
 BUCKET_S = 0.5
