@@ -283,6 +283,7 @@ class _Turns:
 
         A busy agent flushes only every four minutes, so most rounds would otherwise avoid the cost.
         """
+        await workload.flushed(agent)  # an earlier flush could be mistaken for this one
         load = Load(_batches, (self.scale.mix_population, results), 2, False, tolerates_busy=True)
         await self.clients.drive(load.at(agent.port, workload.START_S))
         await workload.flushing(agent)
