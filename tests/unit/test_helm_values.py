@@ -39,7 +39,7 @@ def test_readers_can_scale_beyond_the_peak():
 def test_estimates_are_set_only_on_request():
     assert values("--players 25M")["settings"] == {"TALLYRING_REDIS_READ": "replica"}
     assert values("--players 25M --estimates")["settings"]["TALLYRING_API_RANKS"] == "estimated"
-    assert "settings" not in values("--players 1M --estimates"), "one shard has only exact ranks"
+    assert "settings" not in values("--players 500k --estimates"), "one shard has only exact ranks"
 
 
 def test_only_one_output_format_is_accepted():

@@ -20,7 +20,7 @@ def plan(players, *options):
 def test_each_setting_appears_at_the_load_in_the_manual():
     text = page("docs/operations/sizing.md").replace(",", "")
     rows = re.findall(r"(?m)^\| (\d+) \| (\d+) \| .* \| `([a-z.]+)` \|$", text)
-    assert [setting for *_, setting in rows] == ["agent.readers", "redis.url", "ring.shards"]
+    assert [setting for *_, setting in rows] == ["agent.readers", "ring.shards", "redis.url"]
     for players, rate, setting in rows:
         assert round(plan(players)["results_a_s"]) == int(rate)
         assert setting in plan(players)["settings"]
@@ -33,7 +33,7 @@ def test_small_game_needs_an_external_redis_only_for_a_second_machine():
 
 
 def test_readers_have_room_for_forwarded_writes():
-    planned = plan("700k")
+    planned = plan("600k")
     assert (planned["reader_processes"], planned["settings"]["agent.readers"]) == (1, 2)
 
 

@@ -38,8 +38,8 @@ COSTS = replace(
     backup_percent=20,
 )
 PLAYERS = {"100,000": 10**5, "1 million": 10**6, "5 million": 5 * 10**6, "25 million": 25 * 10**6}
-LOADS = {text: Workload(players) for text, players in PLAYERS.items()}
-LOADS["25 million, `--estimates`"] = Workload(25 * 10**6, estimates=True)
+LOADS = {text: Workload(players, details=players > 10**5) for text, players in PLAYERS.items()}
+LOADS["25 million, `--estimates`"] = Workload(25 * 10**6, estimates=True, details=True)
 
 
 @pytest.mark.parametrize("text", LOADS)
@@ -56,8 +56,9 @@ def test_the_page_has_the_table(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["100,000", "1 million", "25 million"])
 def test_the_readme_has_the_plans(text):
-    plan = size_of(Workload(PLAYERS[text], estimates=text == "25 million"), measured_costs())
-    row = text, f"{plan.results_a_s:,.0f}", plan.shards, f"{plan.cores:.1f}", plan.redis_servers
+    plan = size_of(replace(LOADS[text], estimates=text == "25 million"), measured_costs())
+    assert LOADS[text].details == bool(plan.reader_processes), "as `ring init` sets them"
+    row = text, f"{plan.results_a_s:,.0f}", f"{plan.cores:.1f}"
     row += gigabytes(plan.redis_bytes), gigabytes(plan.disk_bytes)
     assert f"| {' | '.join(map(str, row))} |" in page("README.md")
 
@@ -75,7 +76,8 @@ def test_the_published_costs_and_limits_are_those_of_the_plan():
     ):
         assert f"| {reader_us:.0f} µs | {redis_us:.0f} µs |" in page("docs/performance.md")
     text = page("docs/reference/unit-costs.md")
-    for name in ("shard_result", "shard_call", "flush", "receiver_result", "receiver_call"):
+    sharded = "shard_result", "shard_call", "flush", "receiver_result", "receiver_call"
+    for name in ("result", "merge", "read", *sharded):
         assert f"| {getattr(costs, f'{name}_us'):,.0f} µs |" in text
     for name in ("rank", "details", "score", "key", "group_rank", "piece"):
         assert f"| {getattr(costs, f'{name}_bytes'):.0f} bytes" in text
@@ -117,11 +119,11 @@ def test_shards_share_the_sort_and_the_rebuild_but_not_the_list():
     costs = replace(
         measured_costs(), final_sort_us=32, final_write_us=10, rebuild_us=16, rebuild_redis_us=1e-3
     )
-    one, many = (size_of(Workload(n, estimates=True), costs) for n in (1_000_000, 25_000_000))
-    assert (one.shards, one.day_certification_s, one.season_certification_s) == (1, 42, 168)
+    one, many = (size_of(Workload(n, estimates=True), costs) for n in (500_000, 25_000_000))
+    assert (one.shards, one.day_certification_s, one.season_certification_s) == (1, 21, 84)
     assert (many.shards, many.day_certification_s) == (32, 25 * 11)
-    assert (one.rebuild_s, many.rebuild_s) == (25 * 16, 313)  # 25 retained scores per player
-    assert (one.open_rebuild_s, many.open_rebuild_s) == (7 * 16, 88)  # 7 are in open windows
+    assert (one.rebuild_s, many.rebuild_s) == (25 * 8, 313)  # 25 retained scores per player
+    assert (one.open_rebuild_s, many.open_rebuild_s) == (7 * 8, 88)  # 7 are in open windows
     slow_redis = size_of(Workload(25_000_000, estimates=True), replace(costs, rebuild_redis_us=16))
     assert slow_redis.rebuild_s == 25 * 25 * 16 // slow_redis.redis_primaries
     printed = CliRunner().invoke(size, ["--players", "25M"]).output
