@@ -239,7 +239,7 @@ class _Turns:
         name = _rate_name(self.scale, seconds)
         highest = {system: [each.rate for each in own] for system, own in held.items()}
         figures = [*compared(name, "results/s", highest, RATE_AIMS, _stolen_note(held))]
-        for kind in round_.played.samples:
+        for kind in held[self.systems[0].name][0].played.samples:
             p99 = {s: [r.played.latency_ms(kind, 0.99) for r in own] for s, own in held.items()}
             figures += compared(f"{kind} at that rate, p99", "ms", p99)
         name = "CPU per result and its reads at that rate"
