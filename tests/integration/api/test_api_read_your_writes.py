@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,8 +17,7 @@ from agent.boards.rules.distinct import actor_slot
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind, slot_of_replica
-from agent.region import waiting
-from agent.region.consistency import Position, parse_position
+from agent.service import dispatch
 from tests.integration.fixtures.api_rig import Answer, Api, merge, now_ms, row_of, running_api
 from tests.virtual_time import idle
 
@@ -51,18 +51,11 @@ def written_elsewhere(api: Api, before: change.Writes, board: str, score: int) -
 
 async def sent_before(api: Api, learn: Any, monkeypatch: pytest.MonkeyPatch, *calls: Any) -> Any:
     """The answers to requests that wait already when the agent learns of a write."""
-    asked = 0
-
-    def parsed(text: str, shards: int) -> dict[int, list[Position]]:
-        nonlocal asked
-        asked += 1
-        return parse_position(text, shards)
-
-    monkeypatch.setattr(waiting, "parse_position", parsed)
+    monkeypatch.setattr(dispatch, "deadline", deadline := Mock(wraps=dispatch.deadline))
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(api.call(*call)) for call in calls]
         await idle()
-        assert asked >= len(calls)
+        assert deadline.call_count == len(calls)
         assert [task.result() for task in tasks if task.done()] == []
         await learn()
     answers: list[Answer] = [task.result() for task in tasks]
