@@ -7,7 +7,8 @@ they decode each call, and acknowledge it after a random delay without storing i
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import socket
+from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -17,6 +18,8 @@ from random import uniform
 import msgspec
 from aiohttp import web
 
+from agent.api.http.connections import BoundedServer
+from agent.api.http.listener import Listener
 from agent.region.consistency import Freshness
 from agent.region.counting import Counted, EntryAnswer, ShardEntries
 from bench import workload
@@ -70,18 +73,24 @@ async def _play(
         counted = Counted(
             [EntryAnswer("", real["entries"][0]["score"])], (), real["position"], fresh
         )
-        runner = web.ServerRunner(web.Server(partial(_acknowledge, counted), access_log=None))
-        await runner.setup()
-        stack.push_async_callback(runner.cleanup)
-        stack.callback(workload.kill_agents, ring)  # first, or it may connect during the cleanup
-        for shard in range(1, shards):
-            await web.TCPSite(runner, "127.0.0.1", agent.port + shard).start()
+        await simulate_shards(stack, counted, range(agent.port + 1, agent.port + shards))
         system = await system_of([agent], [workload.pid_of(agent)])
         system = replace(await with_readers(stack, system, RECEIVER), name=f"{shards} shards")
         mix = Mix(system.targets, scale.design_players, rate, seconds, has_reads=False)
         mix = replace(mix, has_markers=False)
         await system.warm_up(clients, mix, shares.WARM_UP * scale.seconds)
         return await system.play(clients, mix)
+
+
+async def simulate_shards(stack: AsyncExitStack, template: Counted, ports: Iterable[int]) -> None:
+    """Acknowledge writes on these ports until `stack` closes."""
+    server = BoundedServer(partial(_acknowledge, template), lambda *_: None)
+    runner = web.ServerRunner(server, shutdown_timeout=max(COMMIT_S))
+    await runner.setup()
+    stack.push_async_callback(runner.cleanup)
+    for port in ports:
+        # asyncio's own server would leak a connection that arrives while it closes.
+        await Listener(runner, socket.create_server(("127.0.0.1", port)), None).start()
 
 
 async def _acknowledge(template: Counted, request: web.BaseRequest) -> web.Response:

@@ -26,6 +26,7 @@ from typing import Any, Self, TypeAlias
 CHUNK_BYTES = 64 * 1024  # maximum size of one read or write
 HELD_BYTES_MAX = 4 * 1024 * 1024  # per connection and direction; bounds bandwidth x delay
 HELD_CHUNKS_MAX = 4096  # the same for a sender of tiny chunks
+ACCEPT_ITERATIONS = 5  # of the event loop, in which a new connection reaches its handler
 PIECE_S = 0.05  # duration of one throttled write; short, so that a new rate applies quickly
 
 End: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -322,6 +323,11 @@ class Proxy:
         server, self._server = self._server, None
         if server is None:
             return
+        # asyncio leaks a connection that is half set up when its server closes.
+        for listener in server.sockets:
+            asyncio.get_running_loop().remove_reader(listener.fileno())
+        for _ in range(ACCEPT_ITERATIONS):
+            await asyncio.sleep(0)
         server.close()
         for handler in self._handlers:
             handler.cancel()
