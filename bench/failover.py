@@ -126,6 +126,7 @@ def _buckets(outcomes: Iterable[Outcome]) -> list[dict[str, float]]:
 class _Run:
     ring: ProductionRing
     processes: dict[str, Clients]
+    ready_files: dict[str, Path]
     window_ids: set[str] = field(default_factory=set)
 
     async def populate(self, home: str, players: range) -> None:
@@ -159,14 +160,21 @@ class _Run:
                     scores.update({row.member: row.score for row in page})
         return scores
 
+    async def play(self, home: str, requests: Sequence[Request], began_s: float) -> list[Outcome]:
+        ring, ready = self.ring, self.ready_files[home]
+        regions = {ring.urls[region]: region for region in (home, PEERS[home])}
+        server = GameServer(regions, ring.token("game"), ring.ca_file, requests, began_s, ready)
+        return await self.processes[home].run(GameServer.play, server)
+
     async def death(self, victim: str, plans: dict[str, list[Request]], unit_s: float) -> _Death:
         ring, began_s, playing = self.ring, time.monotonic() + LEAD_S, {}
+        self.ready_files[victim].unlink(missing_ok=True)
         async with asyncio.TaskGroup() as tasks:
-            for home, peer in PEERS.items():
-                regions = {ring.urls[region]: region for region in (home, peer)}
-                server = GameServer(regions, ring.token("game"), ring.ca_file, plans[home], began_s)
-                playing[home] = tasks.create_task(self.processes[home].run(GameServer.play, server))
+            for home in PEERS:
+                playing[home] = tasks.create_task(self.play(home, plans[home], began_s))
             await asyncio.sleep(began_s + DEATH * unit_s - time.monotonic())
+            while not (self.ready_files[victim].exists() or playing[victim].done()):
+                await asyncio.wait([playing[victim]], timeout=0.01)
             frozen = ring.freeze(victim)
             died_s = time.monotonic() - began_s
             await asyncio.sleep((RESTART - DEATH) * unit_s)
@@ -199,12 +207,12 @@ async def failover(
     ring, random, played = ProductionRing(folder, [*PEERS]), Random(1), Counter[int]()
     deaths, reported = list[_Death](), set[Request]()
     with ExitStack() as stack:
-        run = _Run(ring, {home: stack.enter_context(Clients()) for home in PEERS})
+        processes = {home: stack.enter_context(Clients()) for home in PEERS}
+        run = _Run(ring, processes, {home: folder / f"{home}.ready" for home in PEERS})
         for region in PEERS:
             stack.callback(ring.kill, region)
             ring.start(region)
-            idle = GameServer({ring.urls[region]: region}, "", ring.ca_file, (), 0)
-            await run.processes[region].run(GameServer.play, idle)  # starts the process
+            await run.play(region, (), 0)  # starts the process
         await ring.until_healthy()
         for region in PEERS:
             async with ring.operator(region) as client:

@@ -84,13 +84,18 @@ def audit(
 
 @dataclass(frozen=True, slots=True)
 class GameServer:
-    """One client with default settings. All times count from `began_s`, on the monotonic clock."""
+    """One client with default settings. All times count from `began_s`, on the monotonic clock.
+
+    It sends one request at a time until its nearest region has acknowledged a write, and then
+    creates `ready_file`.
+    """
 
     regions: Mapping[str, str]  # by URL, nearest first
     token: str
     ca_file: Path
     requests: Sequence[Request]
     began_s: float
+    ready_file: Path
 
     def play(self) -> list[Outcome]:
         """Send the requests. It blocks, so call it through `Clients.run`."""
@@ -124,9 +129,14 @@ class GameServer:
                 await record(read, game.rank(BOARD, name, after=written))
 
         game = AsyncClient(self.regions, token=self.token, ca_file=self.ca_file)
+        home, is_ready = next(iter(self.regions.values())), False
         async with game, asyncio.TaskGroup() as tasks:
             for request in self.requests:
                 if (early_s := request.planned_s - self._now_s()) > 0:
                     await asyncio.sleep(early_s)
-                tasks.create_task(send(request))
+                sending = tasks.create_task(send(request))
+                if not is_ready:
+                    await sending
+                    if is_ready := any(each.region == home for each in outcomes):
+                        self.ready_file.touch()
         return outcomes

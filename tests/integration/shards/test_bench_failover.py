@@ -4,13 +4,15 @@ import json
 from dataclasses import replace
 from xml.etree import ElementTree as ET
 
-from bench.failover import DOUBLED, FAILED, LOST, SENT, failover
+from bench.failover import DEATH, DOUBLED, FAILED, LOST, SENT, failover
 from bench.failover_plot import draw
 from bench.scale import FULL
 
 
-async def test_one_death_loses_no_result_and_is_plotted(tmp_path):
+async def test_one_death_loses_no_result_and_is_plotted(tmp_path, monkeypatch):
     scale = replace(FULL, seconds=0.4, mix_population=200, rate=20, data_dir=tmp_path / "kept")
+    # As on a busy machine, the game servers have sent nothing when the death is due.
+    monkeypatch.setattr("bench.failover.LEAD_S", -DEATH * scale.seconds)
     figures = {each.name: each.values async for each in failover(tmp_path / "run", scale, ["eu"])}
     assert figures[LOST] == figures[DOUBLED] == (0,)
 
