@@ -26,8 +26,8 @@ async def redis_url(tmp_path):
 @pytest.mark.parametrize(
     ("agent_release", "reader_release"),
     [
-        *((release, "current") for release in ("b6e4c489", "1380ced5", "c8f97a8e")),
-        *(("current", release) for release in ("1380ced5", "c8f97a8e")),
+        *((release, "current") for release in ("b6e4c489", "1380ced5", "c8f97a8e", "0fbbfb56")),
+        *(("current", release) for release in ("1380ced5", "c8f97a8e", "0fbbfb56")),
     ],
 )
 def test_reader_ranks_a_decaying_trend_and_writes(

@@ -63,6 +63,17 @@ const shared: Outbox = {
 };
 new Client("http://127.0.0.1:7401", { outbox: shared });
 """,
+    "0fbbfb56": """
+declare const store: Outbox;
+const missed: string[] = [];
+new Client("http://127.0.0.1:7401", {
+  outbox: { ...store, holdsClaim: async () => true },
+  onLate: (queued, written) => void missed.push(queued.member, ...written.late),
+});
+await game.mergeMember(7, { into: "ann", boards: names, dryRun: true });
+await game.memberRanks(7, { prefix: "level-", limit: 10, cursor: null, exact: true });
+for await (const board of game.boards({ prefix: "level-" })) void board;
+""",
 }
 # Whether today's type has every field that a program could read, with a type that it expects.
 READABLE = """

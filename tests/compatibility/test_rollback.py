@@ -17,7 +17,7 @@ from tests.unit.documents import page, sections
 
 URL = "http://127.0.0.1:7401"
 TIME = "2026-11-30T14:05:00Z"
-VERSIONS = {"c8f97a8e": "0.7.0", "1380ced5": "0.6.0", "b6e4c489": "0.5.0"}
+VERSIONS = {"0fbbfb56": "0.8.0", "c8f97a8e": "0.7.0", "1380ced5": "0.6.0", "b6e4c489": "0.5.0"}
 NEW_SETTINGS = "[api]\nplayer_reads_per_s = 100\n[archive]\nenabled = false\n"
 
 
@@ -74,7 +74,14 @@ def listed(agent, store):
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("release", "shards"),
-    [("c8f97a8e", 2), ("1380ced5", 1), ("b6e4c489", 2), ("91e760db", 2), ("3387e5b", 1)],
+    [
+        ("0fbbfb56", 2),
+        ("c8f97a8e", 2),
+        ("1380ced5", 1),
+        ("b6e4c489", 2),
+        ("91e760db", 2),
+        ("3387e5b", 1),
+    ],
 )
 def test_a_rollback_keeps_every_acknowledged_write(release, shards, tmp_path):
     store, is_scheduled = tmp_path / "store", release != "3387e5b"

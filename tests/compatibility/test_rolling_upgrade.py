@@ -54,7 +54,10 @@ def certified_rows(ring, board, day, version):
     return first["entries"]
 
 
-@pytest.mark.parametrize("release", ["b6e4c489", "1380ced5", "c8f97a8e"])
+BEFORE_DELETION = ["b6e4c489", "1380ced5", "c8f97a8e"]
+
+
+@pytest.mark.parametrize("release", [*BEFORE_DELETION, "0fbbfb56"])
 def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp_path):
     with released_ring(tmp_path, release, shards=2) as ring:
         eu, us = ring
@@ -75,7 +78,10 @@ def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp
             ("PUT", "/v1/boards/new", limited),
             ("DELETE", "/v1/boards/cup/generations"),
         ):
-            with pytest.raises(CommandError, match="feature_unsupported"):
+            if release in BEFORE_DELETION:
+                with pytest.raises(CommandError, match="feature_unsupported"):
+                    eu.api.send(*request)
+            else:
                 eu.api.send(*request)
 
 
