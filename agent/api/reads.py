@@ -66,8 +66,10 @@ async def _top_page(call: RankCall) -> Response:
     is_brief = not follows and cache.is_new(state, board, now_ms)
     keep = is_current and services.config.api.cache_top_pages
     key = board, top.window, *options
-    for entry in top.page.entries if is_public else ():
-        entry.data = UNSET
+    if is_public:
+        top.page.origin = UNSET  # the ID of the secret would let anyone test guesses of it
+        for entry in top.page.entries:
+            entry.data = UNSET
     return cache.answer(
         key, state, now_ms, top.page, top.as_of_ms, call.request, keep=keep, is_brief=is_brief
     )

@@ -15,13 +15,14 @@ from agent.boards.windows.retention_marks import RetentionMarks
 from agent.config import Config
 from agent.entry import rfc3339
 from agent.errors import NotFound
-from agent.gossip.ring_secret import Secrets
+from agent.gossip.ring_secret import Secrets, name_of_secret
 from agent.ranks.reads import Ranks
 from agent.region.consistency import FreshnessCache
 from agent.region.counts import Counts
 from agent.region.overload import Overload
 from agent.region.shard_client import Shards
 from agent.region.standings import Standings
+from agent.shards import ring_name
 
 OPEN_WINDOWS_MAX = 10_000
 
@@ -93,6 +94,14 @@ class RankRegion(ABC):
         Args:
             newest: the number of their version, if shard 0 has just reported it.
         """
+
+    def origin(self, board: Board) -> str:
+        """`RING:SECRET_ID:GENERATION`, by which an import recognizes a saved response.
+
+        The ID of the secret distinguishes rings with the same name, such as the default one.
+        """
+        secret_id = name_of_secret(self.secrets.current()[0])
+        return f"{ring_name(self.config.ring.name)}:{secret_id}:{board.generation}"
 
     def window(self, name: str, text: str | None) -> BoardWindow:
         """A window of a board in use; see `window_of`."""

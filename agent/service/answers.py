@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Literal, TypeVar
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -19,6 +19,13 @@ from agent.region.consistency import AsOf, Freshness
 DETAIL_CHARACTERS_MAX = 500  # a detail may quote what was sent; it never echoes a whole body
 
 Answer = TypeVar("Answer", bound=msgspec.Struct)
+Origin = Annotated[
+    str,
+    msgspec.Meta(
+        description="The ring's name, the ID of its secret and the board's generation, separated"
+        " by colons. Imports use it to recognize a saved response. Agents before 0.9.0 omit it."
+    ),
+]
 
 
 class _Fresh(msgspec.Struct, kw_only=True):
@@ -98,6 +105,7 @@ class PageAnswer(WindowAnswer):
     previous: str | None
     group: str | UnsetType = UNSET
     compared: ComparedWindow | UnsetType = UNSET
+    origin: Origin | UnsetType = UNSET
 
 
 def time_text(ms: int | None) -> str | None:

@@ -16,7 +16,7 @@ from agent.entry import Amount, Entry, KeyText, Time, name_bytes
 from agent.errors import Refused
 from agent.region.consistency import AsOf
 from agent.region.counting import Counted
-from agent.service.answers import EntryProblem, answer_from
+from agent.service.answers import EntryProblem, Origin, answer_from
 from agent.service.corrections import CorrectionRequest, correct
 from agent.service.dispatch import Context, FreshRead, RankContext, Request, action, dispatch
 from agent.service.score_list import ListScores, NamePage, list_scores
@@ -27,7 +27,7 @@ class CounterAnswer(msgspec.Struct):
     """A counter's value, which is 0 if it was never written.
 
     The response to a single write includes `position`. `duplicate` and `counted_at` are present if
-    the idempotency key was already used.
+    the idempotency key was already used. The response to a read includes `origin`.
     """
 
     name: str
@@ -37,6 +37,7 @@ class CounterAnswer(msgspec.Struct):
     position: str | UnsetType = UNSET
     duplicate: bool | UnsetType = UNSET
     counted_at: str | UnsetType = UNSET
+    origin: Origin | UnsetType = UNSET
 
 
 class CountersAnswer(msgspec.Struct):
@@ -106,9 +107,11 @@ async def read_counter(context: Context, request: ReadCounter) -> CounterAnswer:
     # The state is older than the snapshot, so the answer includes at least what it claims.
     state = services.queue.state
     fresh = services.freshness.of(state)
-    key = (state.catalog.board(COUNTERS).space, member)
+    board = state.catalog.board(COUNTERS)
+    key = (board.space, member)
     total = await services.async_store.read(lambda snapshot: snapshot.total_checked(key))
-    return CounterAnswer(name, 0 if total is None else saturated(total.score), *fresh)
+    value = 0 if total is None else saturated(total.score)
+    return CounterAnswer(name, value, *fresh, origin=services.origin(board))
 
 
 class CounterValue(msgspec.Struct):
@@ -128,6 +131,7 @@ class CounterList(msgspec.Struct):
     next: str | None
     as_of: AsOf
     max_lag_ms: int | None
+    origin: Origin | UnsetType = UNSET
 
 
 @action("read", boards="counters")
@@ -136,7 +140,7 @@ async def list_counters(context: Context, request: NamePage) -> CounterList:
     listing = ListScores(board=COUNTERS, with_banned=True, **msgspec.structs.asdict(request))
     page = await dispatch(context.services, context.caller, list_scores, listing)
     counters = [CounterValue(row.member, cast("int", row.score)) for row in page.scores]
-    return CounterList(counters, page.next, page.as_of, page.max_lag_ms)
+    return CounterList(counters, page.next, page.as_of, page.max_lag_ms, page.origin)
 
 
 class CounterSet(msgspec.Struct, forbid_unknown_fields=True):

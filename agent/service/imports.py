@@ -5,14 +5,16 @@ from __future__ import annotations
 from typing import Annotated
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
-from agent.entry import Data, Entry, EntryGroups, KeyText, Name, Score, Time
+from agent.crdt.incarnation import began_ms
+from agent.entry import Data, Entry, EntryGroups, KeyText, Name, Score, Time, rfc3339
 from agent.limits import BATCH_ENTRIES_MAX
 from agent.region.consistency import AsOf
 from agent.region.importing import ImportRows, import_rows
 from agent.replica.corrections import adjustable_board
 from agent.replica.imports import results_board
-from agent.service.answers import EntryProblem, entry_problems
+from agent.service.answers import EntryProblem, Origin, entry_problems
 from agent.service.dispatch import Context, Request, action
 from agent.service.writes import leave_data
 
@@ -80,6 +82,9 @@ class ImportSummary(msgspec.Struct):
     `replaced` lists the rows that overwrite a different score: that of an earlier import or, with
     `replace`, any score. `added_to` lists the rows that add to a member's entries in a `sum`
     window, with its previous total. `corrected` lists the rows that a correction supersedes.
+
+    A saved response with the same `origin` comes from this board, unless its `as_of` precedes
+    `ring_created_at`, when the ring's first agent started. Agents before 0.9.0 omit both.
     """
 
     board: str
@@ -98,6 +103,8 @@ class ImportSummary(msgspec.Struct):
     position: str
     as_of: AsOf
     max_lag_ms: int | None
+    origin: Origin | UnsetType = UNSET
+    ring_created_at: str | UnsetType = UNSET
 
 
 class ImportRequest(Request, kw_only=True):
@@ -172,6 +179,7 @@ async def _import(
         board, window, entries, indexes, data_format, dry_run, replace, context.caller.name
     )
     summary, position, fresh = await import_rows(context.services, rows)
+    state = context.services.queue.state
     return ImportSummary(
         board=board,
         window=window,
@@ -187,5 +195,7 @@ async def _import(
         added_to=[PreviousScore(*each) for each in sorted(summary.added_to.items())],
         corrected=sorted(summary.corrected),
         position=position,
+        origin=context.services.origin(state.catalog.board(board)),
+        ring_created_at=rfc3339(began_ms(min(state.ring.agent_of, default=state.inc))),
         **fresh._asdict(),
     )

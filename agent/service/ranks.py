@@ -188,6 +188,7 @@ async def _page(
         previous=preceding,
         group=view.group or UNSET,
         compared=compared,
+        origin=services.origin(board_window.board),
     )
 
 

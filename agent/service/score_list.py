@@ -7,6 +7,7 @@ from itertools import islice
 from typing import Any
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
 from agent.crdt import body
@@ -17,7 +18,7 @@ from agent.projection.name_scan import STEP_CELLS, Scanned, scan_by_name
 from agent.projection.policy import policy_of
 from agent.region.consistency import Freshness, least_fresh
 from agent.region.overload import Reads
-from agent.service.answers import WindowAnswer, time_text, window_fields
+from agent.service.answers import Origin, WindowAnswer, time_text, window_fields
 from agent.service.dispatch import Context, FreshRead, Merged, action
 from agent.service.paging import PAGE_CELLS_MAX, merge_by_member
 from agent.store.snapshot import SqliteSnapshot
@@ -45,6 +46,7 @@ class ScoreList(WindowAnswer):
 
     scores: list[ListedScore]
     next: str | None
+    origin: Origin | UnsetType = UNSET
 
 
 class NamePage(FreshRead, kw_only=True):
@@ -80,7 +82,7 @@ def _merge(_context: Context, request: ListScores, parts: Sequence[ScoreList]) -
         raise Unavailable("busy", "the window ended during the read", hint="retry")
     scores, following = merge_by_member([(p.scores, p.next) for p in parts], request.limit)
     fresh = least_fresh([Freshness(part.as_of, part.max_lag_ms) for part in parts])
-    return ScoreList(parts[0].board, parts[0].window, scores, following, **fresh._asdict())
+    return msgspec.structs.replace(parts[0], scores=scores, next=following, **fresh._asdict())
 
 
 @action("read", load=Reads.RANKS, placement=Merged(_merge))
@@ -110,7 +112,8 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
         return rows, last.decode(errors="replace") if next(steps, None) else None
 
     scores, following = await services.async_store.read(read)
-    return ScoreList(scores=scores, next=following, **window_fields(board_window, fresh))
+    origin, fields = services.origin(board_window.board), window_fields(board_window, fresh)
+    return ScoreList(scores=scores, next=following, origin=origin, **fields)
 
 
 def _listed(board_window: BoardWindow, row: Scanned) -> ListedScore:

@@ -22,7 +22,7 @@ from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.region.waiting import deadline, shown_after, stored_after
 from agent.service.actors import check_distinct, members_with_actor
-from agent.service.answers import WindowAnswer, window_fields
+from agent.service.answers import Origin, WindowAnswer, window_fields
 from agent.service.dispatch import FreshRead, RankContext, action
 from agent.service.services import Services
 from agent.service.writes import refresh_if_rejected
@@ -58,6 +58,7 @@ class LookupAnswer(WindowAnswer):
     """One result per requested member, in request order."""
 
     scores: list[MemberScore]
+    origin: Origin | UnsetType = UNSET
 
 
 class LookUpScores(FreshRead, kw_only=True):
@@ -131,7 +132,9 @@ async def look_up_scores(context: RankContext, request: LookUpScores) -> LookupA
         parts.append(_ShardPart(scores, set(), set(), services.freshness.shown(view.as_of)))
     rows = _rows(board_window, members, parts, has_actor=actor is not None)
     return LookupAnswer(
-        scores=rows, **window_fields(board_window, least_fresh([part.fresh for part in parts]))
+        scores=rows,
+        origin=services.origin(board_window.board),
+        **window_fields(board_window, least_fresh([part.fresh for part in parts])),
     )
 
 

@@ -22,6 +22,7 @@ VARYING = frozenset(
         "lsn",
         "next",
         "position",
+        "origin",
         "max_lag_ms",
         "incarnation",
         "incarnations",

@@ -34,6 +34,7 @@ async def test_top_page_is_public_without_data(api):
         (row,) = private.body["entries"]
         assert row.pop("data") == "secret"
         assert public.body["entries"] == [row]
+        assert private.body.keys() - public.body.keys() == {"origin"}
         assert private.headers["Cache-Control"].startswith("private")
         assert public.headers["Cache-Control"] == "public, max-age=1"
         assert public.headers["Access-Control-Allow-Origin"] == "*"
