@@ -73,8 +73,10 @@ def get(api: Api, names: tuple[str, ...]) -> None:
     """Read up to 100 counters. An unknown one is 0."""
     answer = api.send("POST", "/v1/boards/counters/lookup", {"members": names})
     rows = [{"name": row["member"], "value": row["score"]} for row in answer["scores"]]
-    freshness = {field: answer[field] for field in ("as_of", "max_lag_ms")}
-    api.show({"counters": rows, **freshness}, lambda: _table(rows))
+    about: dict[str, Any] = {
+        name: answer[name] for name in answer if name in ("as_of", "max_lag_ms", "origin")
+    }
+    api.show({"counters": rows, **about}, lambda: _table(rows))
 
 
 @counters.command(

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized
 from cluster.tables.headers import NUMBER, ArrayHeader
 from cluster.tables.json_reader import JsonReader
-from cluster.tables.pages import CURSOR, ORIGIN_FIELDS, Origin, cursor_of, origin_of
+from cluster.tables.pages import ORIGIN_FIELDS, Origin, Page, Pages, add_pages
 
 ROOT = "."
 _MEMBER = Field(("member",))  # the column that has the keys of a keyed object
@@ -63,8 +63,7 @@ class JsonRows:
 
     Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
     `keys` and `header` are as in `Layout`. `warnings` has one message of each kind.
-    `lists` maps each list of which the file has pages to its cursor field, or to "" if one of
-    them is the last page.
+    `lists` has the file's pages of each list.
     """
 
     def __init__(
@@ -75,7 +74,7 @@ class JsonRows:
         header: list[str] | None,
     ) -> None:
         self.warnings: dict[str, str] = {}
-        self.lists: dict[Origin, str] = {}
+        self.lists: dict[Origin, Pages] = {}
         self._fields, self._keys, self._header = [*fields.values()], keys, header
         self._arrays = ArrayHeader(self._fields, header)
         self._required = [field for field in fields.values() if field.required]
@@ -103,8 +102,8 @@ class JsonRows:
         self._tables = [*self._tables_in(first, keys_are_members=True)]
         if self._chosen is None and (self._header or not self._fits(first)):
             self._infer(first)
-        if self._key == ROOT and (origin := origin_of(first)).regions:
-            self.lists[origin] = ""
+        if self._key == ROOT and (page := Page(first)).origin().regions:
+            self.lists[page.origin()] = Pages(saved_at=page.summary().saved_at)
 
     def _infer(self, first: dict[str, Any]) -> None:
         names = [*self._flattened(first)]
@@ -164,36 +163,39 @@ class JsonRows:
 
     def read(self, reader: JsonReader) -> _Rows:
         """Yield each row with its line. Selected nested fields have dotted names."""
+        if self._key != ROOT:
+            self.lists = {}  # `require_fields` has read some pages already
         while reader.peek():
-            for line, row in self._rows_under(reader, "", {}):
+            for line, row in self._rows_under(reader, "", Page({})):
                 yield line, self._flattened(row)
 
-    def _rows_under(self, reader: JsonReader, path: str, page: dict[str, Any]) -> _Rows:
+    def _rows_under(self, reader: JsonReader, path: str, page: Page) -> _Rows:
         """Search the next value for the rows. `path` is its key, with a dot after each name.
 
-        `page` collects the origin and cursor fields of the outermost object.
+        `page` collects the rows and fields of the outermost object.
         """
         opening, line, has_rows = reader.peek(), reader.line, True
         target = "" if self._key == ROOT else f"{self._key}."
         if path == target and (opening in ("[", "{") or not path):
             is_array = opening == "[" and (bool(path) or self._opening == "[")
-            yield from self._rows_of(reader, is_array=is_array)
+            rows = self._rows_of(reader, is_array=is_array)
+            yield from page.counted(rows) if path else rows
         elif opening == "[":
             for _ in reader.elements():
                 yield from self._rows_under(reader, path, page)
         elif opening == "{":
-            has_rows, page = False, page if path else {}
+            has_rows, page = False, page if path else Page({})
             for name in reader.names():
                 if target.startswith(f"{path}{name}."):
                     has_rows = True
                     yield from self._rows_under(reader, f"{path}{name}.", page)
                 elif name in ORIGIN_FIELDS:
-                    page[name] = reader.outline()
+                    page.fields[name] = reader.outline()
                 else:
-                    leaves = _leaves({name: reader.outline()}, path)
-                    page.update(leaf for leaf in leaves if CURSOR.search(leaf[0]))
-            if not path and self.lists.get(origin := origin_of(page)) != "":
-                self.lists[origin] = cursor_of(page)
+                    for leaf in _leaves({name: reader.outline()}, path):
+                        page.add_field(path, *leaf)
+            if not path:
+                add_pages(self.lists, page.origin(), page.summary())
         else:
             has_rows = reader.value() is None
         if not has_rows:

@@ -24,7 +24,7 @@ from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
 from cluster.tables.json_reader import JsonReader
 from cluster.tables.json_rows import JsonRows, LayoutError
-from cluster.tables.pages import Origin
+from cluster.tables.pages import Origin, Pages
 from cluster.tables.quotes import joins_rows, needlessly_quoted
 from cluster.tables.splits import SplitValues, splits_text
 
@@ -119,7 +119,7 @@ class Records:
         self.selected: set[str] = set()
         self.unread: dict[str, int] = {}
         self.is_export = False
-        self.lists: dict[Origin, str] = {}
+        self.lists: dict[Origin, Pages] = {}
         self.warnings: dict[str, str] = {}
         self.bytes_read = 0
         self._layout = layout
@@ -213,10 +213,10 @@ class Records:
                 yield record
         self.warnings |= {kind: f"{self.name}: {cause}" for kind, cause in rows.warnings.items()}
         self.lists = rows.lists
-        if cursor := max(self.lists.values(), default=""):
+        if gap := max((pages.gap() for pages in self.lists.values()), default=""):
             self.warnings["partial"] = (
-                f"{self.name}: has only part of a list, because {cursor!r:.60} announces another"
-                " page; append the remaining pages to the file, and repeat the command"
+                f"{self.name}: has only part of a list, because {gap}; append the remaining pages"
+                " to the file, and repeat the command"
             )
 
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:

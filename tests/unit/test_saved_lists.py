@@ -51,6 +51,36 @@ def test_only_its_own_last_page_completes_a_list(actors):
         assert "'next'" in actors(text, json_key="items")[1]
 
 
+def likes(*counts, **fields):
+    return json.dumps({**fields, "items": [{"actor": f"a{n}", "likes": n} for n in counts]})
+
+
+@pytest.mark.parametrize(
+    ("text", "gap"),
+    [
+        (likes(5, 6, offset=0, limit=2, total=130), "2 of a total of 130"),
+        (likes(5, 6, totalCount="3"), "2 of a total of 3"),
+        (likes(5, 6, meta={"pagination": {"total": 3}}), "2 of a total of 3"),
+        ('{"data": %s}' % likes(5, 6, total=3), "2 of a total of 3"),  # noqa: UP031
+        (likes(5, total=3) + likes(6, total=3), "2 of a total of 3"),
+        (likes(5, 6, total=2), None),
+        (likes(5, 6, total=3) + likes(7, total=3), None),
+        (likes(5, 6, total=11), None),
+        (likes("5", 0.5, 5.5, total=11), None),
+        (likes(5, 6, total=11) + likes(7, total=7), None),
+        (likes(5, 6, total=18) + likes(7, total=18), None),
+        (likes(5, 6, total=130, has_more=False), None),
+        (likes(5, 6, total=130, next="c2") + likes(7, total=130, next=None), None),
+        (likes(5, 6, total_likes=130, prizes={"total": 130}), None),
+        (likes(10**400, total=None), None),
+    ],
+)
+def test_total_above_the_rows_announces_more_pages(actors, text, gap):
+    names, warning = actors(text)
+    assert len(names) == text.count("actor")
+    assert gap in warning if gap else not warning
+
+
 def test_demo_warns_of_a_partial_list(tmp_path, capsys):
     row = {"region": "eu", "board": "xp", "member": "ann", "add": 1}
     (file := tmp_path / "in").write_text(page(items=[row], next="c2"))
@@ -89,6 +119,7 @@ def test_name_that_is_read_as_the_header_gets_a_warning(actors, name):
         ('"Ann Lee"', "actor", "--quotes"),
         ('{"rows": [{"user": "ann"}]}', "actor", "--actor-column$"),
         ("item\nann\n", "user", "no column 'user'"),
+        ('["ann", "bo"', "actor", "invalid JSON"),
         ('["ann", null]', "actor", "missing value"),
         ('["ann", 1.5]', "actor", "not text"),
         ('{"trusted": ["ann"]}', "actor", "--json-key trusted"),

@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any
 
 from agent.boards.definition import Definition
-from agent.entry import Score
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
@@ -20,13 +19,19 @@ from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress
 from cluster.commands.transfer.sending import IN_FLIGHT, pipelined, wait_for_ranks
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row, Spool
-from cluster.tables.pages import Origin
+from cluster.tables.pages import Origin, Pages, add_pages
 from cluster.tables.records import InputError
 
 BATCH_ROWS = 1_000
 ERRORS_SHOWN_MAX = 20
 SUM_ROWS = "pass --sum-rows to add up each member's rows"
 PAGES = "if these are pages of one list, pass --pages to count only each member's last row"
+REPLACE = "pass --replace to set the scores to those of the source"
+IF_SAVED_HERE = f"if it was saved from this window, its scores count twice, and you must {REPLACE}"
+IF_ROTATED = (
+    "it is from another ring of the same name, unless this ring's secret was rotated after it was"
+    " saved; only then would its scores count twice"
+)
 NOTHING_WRITTEN = "nothing was imported"
 PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
 NOTHING_COUNTS = (
@@ -134,9 +139,13 @@ class Import:
         return summary
 
     def _source_warnings(self) -> list[str]:
-        """A file's list is not partial if another file has its last page."""
+        """A file's list is not partial if another file has the remaining pages."""
         files = [source.file for source in self._sources if source.file]
-        ended = {origin for file in files for origin, cursor in file.lists.items() if not cursor}
+        lists: dict[Origin, Pages] = {}
+        for file in files:
+            for origin, pages in file.lists.items():
+                add_pages(lists, origin, pages)
+        ended = {origin for origin, pages in lists.items() if not pages.gap()}
         resolved = {file.warnings.get("partial") for file in files if file.lists.keys() <= ended}
         warnings = dict.fromkeys([*self._warnings, self._overlap])
         return [warning for warning in warnings if warning and warning not in resolved]
@@ -193,39 +202,64 @@ class Import:
             return
         if spool.added > total and newest.line and not (self.sum_rows or self.pages):
             self._warnings.append(f"rows with the same member and score count once; {SUM_ROWS}")
-        if (newest.at_ms is not None or _origins(source)) and not self.replace:
+        if (newest.at_ms is not None or _saved_lists(source)) and not self.replace:
             self._send(spool, total, dry_run=True, may_be_export=True)
 
     def _check_export(self, batch: list[Row], response: dict[str, Any]) -> None:
-        """An export is recognized by its times, and a saved response by its origin and scores."""
-        source, repeats = self._sources[-1], response.get("repeats_live", [])
-        remedy = "pass --replace to set the scores to those of the source"
-        origins = [each for each in _origins(source) if each.regions & response["as_of"].keys()]
-        is_own = any((each.board, each.window) == (self.board, self.window) for each in origins)
-        if repeats:
+        """An export is recognized by its times, and a saved response by its origin."""
+        source = self._sources[-1]
+        if repeats := response.get("repeats_live"):
             row = batch[repeats[0]]
             raise CommandError(
                 f"{self._place(row)}: {row.member!r:.60} already has this score and time in window"
                 f" {self.window!r}, so the source is an export of it and its scores would count"
                 " twice",
-                remedy,
+                REPLACE,
             )
-        totals = response.get("added_to", ())
-        for total in totals if origins else ():
-            row, live = batch[total["index"]], total["score"]
+        if not response.get("added_to"):
+            return
+        for origin, pages in _saved_lists(source).items():
+            if origin.regions & response["as_of"].keys():
+                self._check_saved_list(origin, pages, batch, response)
+        if source.file and source.file.is_export and not source.is_renamed:
+            self._warn_of_live_scores(IF_SAVED_HERE)
+
+    def _check_saved_list(
+        self, origin: Origin, pages: Pages, batch: list[Row], response: dict[str, Any]
+    ) -> None:
+        """Reject a response that includes the live entries to which it would be added."""
+        target = response.get("origin", "")  # older agents omit it
+        theirs, ours = origin.ring.rsplit(":", 2)[:2], target.rsplit(":", 2)[:2]
+        if origin.ring and target and theirs != ours:
+            if theirs[0] == ours[0]:  # the same name with another secret
+                self._warn_of_live_scores(IF_ROTATED)
+            return
+        is_own = (
+            bool(target)
+            and (origin.ring, origin.board, origin.window) == (target, self.board, self.window)
+            and not "" < pages.saved_at < response["ring_created_at"]
+        )
+        for total in response["added_to"]:
+            row = batch[total["index"]]
             saved = self._format.show(row.score)
-            is_current = row.at_ms is None and saved == live
-            if is_current or (is_own and response["imported"] and _may_include(live, saved)):
+            if is_own and saved and response["imported"]:
                 raise CommandError(
-                    f"{self._place(row)}: the source appears to be saved from window"
-                    f" {self.window!r}, so its scores would count twice: {row.member!r:.60} has"
-                    f" {saved} in it, and {live} now",
-                    f"{remedy}; if it is from another ring, remove its `as_of`",
+                    f"{self._place(row)}: the source was saved from window {self.window!r} of this"
+                    f" ring, so its scores would count twice: {row.member!r:.60} has {saved} in it,"
+                    f" and {total['score']} now",
+                    f"{REPLACE}, or remove its `origin` to add them anyway",
                 )
-        is_export = source.file and source.file.is_export and not source.is_renamed
-        if totals and (origins or is_export):
-            cause = "if it was saved from this window, its scores count twice"
-            self._warnings.append(f"{source.name} adds to live scores; {cause}: {remedy}")
+            if row.at_ms is None and saved == total["score"]:
+                raise CommandError(
+                    f"{self._place(row)}: {row.member!r:.60} already has this score in window"
+                    f" {self.window!r}, so the source appears to be saved from it and its scores"
+                    " would count twice",
+                    f"if it is from another ring, remove its `as_of`; otherwise {REPLACE}",
+                )
+        self._warn_of_live_scores(IF_SAVED_HERE)
+
+    def _warn_of_live_scores(self, doubt: str) -> None:
+        self._warnings.append(f"{self._sources[-1].name} adds to live scores; {doubt}")
 
     def _resolve(self, spool: Spool, earlier: Row, row: Row) -> None:
         """Add up a member's rows, or keep the better on a `best` board; reject other conflicts."""
@@ -398,14 +432,10 @@ class Import:
         raise CommandError("\n  ".join(lines), document=document)
 
 
-def _origins(source: Source) -> list[Origin]:
-    lists = source.file.lists if source.file and not source.is_renamed else ()
-    return [origin for origin in lists if origin.regions]
-
-
-def _may_include(live: Score, saved: Score) -> bool:
-    """A total nearer to zero than to `saved` suggests a new ring with the same region names."""
-    return isinstance(live, dict) or isinstance(saved, dict) or abs(live - saved) < abs(live)
+def _saved_lists(source: Source) -> dict[Origin, Pages]:
+    """The source's responses of Tallyring, unless a prefix changes their members."""
+    lists = source.file.lists if source.file and not source.is_renamed else {}
+    return {origin: pages for origin, pages in lists.items() if origin.regions}
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:

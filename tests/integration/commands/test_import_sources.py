@@ -30,6 +30,13 @@ async def agent(request):
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def twin():
+    """The CLI of another ring with the same name and region."""
+    async with LocalRing(("eu",), settings=SETTINGS) as ring:
+        yield Cli(ring["eu"])
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def servers(tmp_path_factory):
     """Two Redis clients by URL. The second URL has a password, and no right to INFO."""
     async with AsyncExitStack() as stack:
@@ -204,12 +211,14 @@ async def test_own_output_does_not_count_twice(agent, cli, saved, name, read):
     assert scores(agent, "counters", name) == {"": 500}
 
 
-@pytest.mark.parametrize("change", [1, -1])
+@pytest.mark.parametrize("change", [1, -499])
 async def test_outdated_list_does_not_count_twice(agent, cli, saved, name, change):
     await cli.says("counter", name, "--by", 500)
     listing = await cli.says("counters", "list", "--prefix", name, "--json")
+    reads = [await cli.says(*read, name, "--json") for read in (["counter"], ["counters", "get"])]
     await cli.says("counter", name, "--by", change)
-    for source in ([saved(listing)], [saved(f"[{listing}]"), "--json-key=counters"]):
+    sources = [[saved(text)] for text in (listing, *reads)]
+    for source in (*sources, [saved(f"[{listing}]"), "--json-key=counters"]):
         assert "--replace" in await cli.fails("counters", "import", *source)
     assert scores(agent, "counters", name) == {"": 500 + change}
 
@@ -228,13 +237,58 @@ async def test_outdated_page_is_rejected_only_by_its_own_window(agent, cli, save
     assert (scores(agent, name), scores(agent, other)) == ({"ann": 501}, {"ann": 1_001})
 
 
-async def test_history_from_a_ring_with_the_same_regions_is_added(agent, cli, saved, name):
-    await cli.says("counter", name, "--by", 1)
-    listing = await cli.answers("counters", "list", "--prefix", name)
-    listing["counters"][0]["value"] = 500
+@pytest.mark.parametrize("live", [60, 100])
+async def test_list_of_a_ring_with_the_same_names_is_added(agent, cli, twin, saved, name, live):
+    await twin.says("counter", name, "--by", 100)
+    await cli.says("counter", name, "--by", live)
+    listing = await twin.says("counters", "list", "--prefix", name, "--json")
     for _ in range(2):
-        await cli.says("counters", "import", saved(json.dumps(listing)))
-        assert scores(agent, "counters", name) == {"": 501}
+        (warning,) = (await cli.answers("counters", "import", saved(listing)))["warnings"]
+        assert "--replace" not in warning
+        assert scores(agent, "counters", name) == {"": 100 + live}
+    renamed = saved(listing.replace('"local:', '"staging:'))
+    assert not (await cli.answers("counters", "import", renamed))["warnings"]
+
+
+async def test_list_without_an_origin_is_rejected_only_if_equal(agent, cli, saved, name):
+    await cli.says("counter", name, "--by", 100)
+    listing = await cli.answers("counters", "list", "--prefix", name)
+    del listing["origin"]
+    command = ("counters", "import", saved(json.dumps(listing)))
+    assert "`as_of`" in await cli.fails(*command)
+    await cli.says("counter", name, "--by", -40)
+    assert "count twice" in await cli.says(*command)
+    assert scores(agent, "counters", name) == {"": 160}
+
+
+async def test_list_from_before_the_ring_was_recreated_is_added(agent, cli, saved, name):
+    await cli.says("counter", name, "--by", 500)
+    listing = await cli.answers("counters", "list", "--prefix", name)
+    listing["as_of"]["eu"] = "2024-06-01T00:00:00.000Z"
+    await cli.says("counter", name, "--by", 1)
+    await cli.says("counters", "import", saved(json.dumps(listing)))
+    assert scores(agent, "counters", name) == {"": 1_001}
+
+
+async def test_page_from_before_a_reset_is_added(agent, cli, saved, name):
+    await cli.says("board", "define", name, "--rule=sum")
+    await cli.says("add", name, "ann", 500)
+    page = saved(await cli.says("top", name, "--json"))
+    await cli.says("add", name, "ann", 1)
+    assert "count twice" in await cli.fails("board", "import", name, page)
+    await cli.says("board", "reset", name, "--yes")
+    await cli.says("add", name, "ann", 400)
+    await cli.says("board", "import", name, page)
+    assert scores(agent, name) == {"ann": 900}
+
+
+async def test_pages_with_a_total_warn_until_all_are_given(cli, saved, name):
+    rows = [{"name": f"{name}-{n}", "value": 9} for n in range(3)]
+    pages = [saved(json.dumps({"total": 3, "rows": [row]})) for row in rows]
+    (warning,) = (await cli.answers("counters", "import", pages[0]))["warnings"]
+    assert "1 of a total of 3" in warning
+    assert (await cli.answers("counters", "import", *pages[:2]))["warnings"]
+    assert not (await cli.answers("counters", "import", *pages))["warnings"]
 
 
 async def test_partial_list_warns_until_its_last_page_is_given(cli, saved, name):
@@ -288,7 +342,7 @@ async def test_long_list_does_not_count_twice(agent, cli, saved, name):
     assert scores(agent, "counters", "a") == {}
 
 
-async def test_list_from_another_ring_is_added(agent, cli, saved, name):
+async def test_list_from_other_regions_is_added(agent, cli, saved, name):
     await cli.says("counter", name, "--by", 1)
     listing = await cli.says("counters", "list", "--prefix", name, "--json")
     await cli.says("counters", "import", saved(listing.replace('"eu"', '"other"')))
