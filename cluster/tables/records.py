@@ -38,7 +38,13 @@ _DELIMITERS = ",;\t|"
 _SPACES = " "  # one or more; the delimiter only if no other fits
 _SEPARATOR = re.compile(f"[{_DELIMITERS}]")
 _JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
-_JSON_ARRAY = re.compile(r'\[\s*([{\]"]|\[\s*["\d]|\d+\s*(,|\]\s*$)|$)')
+_STRING = r'"(?:[^"\\\n]|\\.)*+"'
+# A name may start with a tag such as `["X"]`, so what follows an array of one string decides.
+_JSON_ARRAY = re.compile(
+    rf"(?=\[)(\[\s*{_STRING}\s*\]\s*)*+"
+    rf'($|\[\s*([{{\]]|\[\s*["\d]|{_STRING}\s*(,|$)|\d+\s*(,|\]\s*$)|$))'
+)
+_PADDING = re.compile(r"^ +|(?<! ) +(?=[\r\n]*\Z)")
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 _EXPORT_HEADERS = ({"rank", "member", "reached_at"}, {"member", "tier", "source", "since"})
@@ -59,6 +65,7 @@ class Layout(NamedTuple):
     json_key: the dotted key of the rows in a JSON document; `.` for the document itself.
     header: the comma-separated column names of CSV lines or JSON arrays that have no header.
     keys: whether the keys of a JSON object are `members`, or the `fields` of one row.
+    spaces: `keep` preserves the spaces around each line if `header` names a single column.
     """
 
     quotes: str | None = None
@@ -66,6 +73,7 @@ class Layout(NamedTuple):
     json_key: str | None = None
     header: str | None = None
     keys: str | None = None
+    spaces: str | None = None
 
 
 class Record(NamedTuple):
@@ -125,6 +133,8 @@ class Records:
         self._layout = layout
         self._quote = None if layout.quotes == "literal" else '"'
         self._has_bom = False
+        # Such a list may come from jq, which quotes every line, or from psql, which indents it.
+        self._is_declared_list = layout.header is not None and "," not in layout.header
 
     def __iter__(self) -> Iterator[Record]:
         csv.field_size_limit(max(csv.field_size_limit(), _PIECE_CHARS_MAX))
@@ -227,7 +237,10 @@ class Records:
             header = next(rows)
         else:
             header = self._given_header(names, head)
-            rows = self._csv_rows(chain(head, rest), 1, header[1][0])
+            lines: Iterable[str] = chain(head, rest)
+            if self._is_declared_list and self._layout.spaces != "keep":
+                lines = (_PADDING.sub("", line) for line in lines)
+            rows = self._csv_rows(lines, 1, header[1][0])
         return header, (row for row in rows if "".join(row[2]).strip() and row[2] != header[2])
 
     def _given_names(self) -> list[str] | None:
@@ -263,9 +276,8 @@ class Records:
 
         self.delimiter = max("\t;,|", key=fitting_rows)  # `ann;4,5` has a decimal comma
         first = next((index for index, line in enumerate(head) if line.strip()), 0)
-        if _may_be_spaced(head) and len(self._cells(head[first:], self.delimiter)) == 1 < len(
-            names
-        ):
+        is_undivided = len(self._cells(head[first:], self.delimiter)) == 1
+        if is_undivided and len(names) > 1 and _may_be_spaced(head):
             self.delimiter = _SPACES
         is_spaced = all(f"{self.delimiter} " in line for line in head if line.strip())
         return 1, [(self.delimiter + " " * is_spaced).join(names)], names
@@ -289,7 +301,7 @@ class Records:
             self.warnings["header"] = str(self._error(line, f"{cause}, pass --header"))
         is_export = self.is_export and self.delimiter == ","
         checks_quotes = self._layout.quotes is None and not is_export
-        is_plain_tsv = self.delimiter == "\t" and '"' not in header_text
+        is_plain_tsv = self.delimiter == "\t" and not ('"' in header_text or self._is_declared_list)
         for line, texts, cells in rows:
             if not required_end <= len(cells) <= COLUMNS_MAX or "".join(cells[named:]).strip():
                 raise self._error(line, self._mismatch(named, len(cells)))

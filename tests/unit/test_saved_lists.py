@@ -104,6 +104,20 @@ def test_plain_lists_of_actors(actors, text, header):
     assert actors(text, header=header) == ({"Ann Lee", "[1] Bo", "7"}, "")
 
 
+@pytest.mark.parametrize(
+    ("text", "options", "names"),
+    [
+        ('"bot1"\n"Lee, Ann"\n', {}, {"bot1", "Lee, Ann"}),
+        (" bot1\n Ann Lee \n\n", {}, {"bot1", "Ann Lee"}),
+        ('["X"]bot1\nbot2\n', {}, {'["X"]bot1', "bot2"}),
+        ('"bot1"\n', {"quotes": "literal"}, {'"bot1"'}),
+        (" bot1\n", {"spaces": "keep"}, {" bot1"}),
+    ],
+)
+def test_lines_of_jq_and_psql(actors, text, options, names):
+    assert actors(text, header="actor", **options) == (names, "")
+
+
 @pytest.mark.parametrize("name", ["Actor", "bad actor"])
 def test_name_that_is_read_as_the_header_gets_a_warning(actors, name):
     text = f"bo\n{name}\nAnn Lee\n"
