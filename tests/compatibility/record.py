@@ -15,6 +15,7 @@ from tests.compatibility import (
     record_archive,
     record_chains,
     record_counters,
+    record_lifecycle,
     record_prizes,
 )
 from tests.compatibility.agent_process import INTERFACE, RELEASES, Agent, archive, wait_for
@@ -72,6 +73,8 @@ def main(name, source_tree):
         record_counters.record(tree, target)
     if (tree / "agent/backups/chains.py").exists():
         record_chains.record(tree, target)
+    if (tree / "agent/replica/member_merges.py").exists():  # as old as moved ends and deletions
+        record_lifecycle.record(tree, target)
     with (
         tempfile.TemporaryDirectory() as folder,
         Agent(Path(folder), "eu", history.TUESDAY, tree) as eu,
