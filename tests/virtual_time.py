@@ -37,6 +37,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self):
         self.now_s = time.monotonic()
         self.commit_queues = []
+        self.observers = []  # called before each iteration
         self.process_waits = 0  # while there are any, the clock runs at its real speed
         self._jobs = 0
         self._jobs_lock = threading.Lock()
@@ -77,6 +78,8 @@ class _Selector(selectors.DefaultSelector):
 
     def select(self, timeout=None):
         self._loop.now_s += TICK_S
+        for observer in self._loop.observers:
+            observer()
         # Read this before the sockets: a thread wakes the loop before it stops counting as busy.
         is_busy = self._loop.is_busy()
         events = super().select(0)
@@ -104,6 +107,21 @@ class Gate(threading.Event):
             return True
         with self._loop.blocked():
             return super().wait(timeout)
+
+
+@contextmanager
+def sampling(read):
+    """Collect `read()` before each iteration of the loop, to observe even the briefest state.
+
+    Polling cannot do this: a timer does not fire while there is work, and `sleep(0)` keeps the
+    clock from jumping.
+    """
+    observers, samples = asyncio.get_running_loop().observers, []
+    observers.append(lambda: samples.append(read()))
+    try:
+        yield samples
+    finally:
+        observers.pop()
 
 
 async def idle():

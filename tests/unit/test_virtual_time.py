@@ -6,7 +6,7 @@ import time
 import pytest
 
 from agent.job import run_job
-from tests.virtual_time import Gate
+from tests.virtual_time import Gate, sampling
 
 pytestmark = pytest.mark.virtual_time
 
@@ -30,6 +30,17 @@ async def test_clock_runs_while_a_thread_waits_at_a_gate():
     gate = Gate()
     asyncio.get_running_loop().call_later(DAY_S, gate.set)
     assert await asyncio.to_thread(gate.wait)
+
+
+async def test_sampling_observes_a_state_of_one_iteration_and_lets_the_clock_jump():
+    state = "before"
+    with sampling(lambda: state) as samples:
+        await asyncio.sleep(DAY_S)
+        state = "brief"
+        await asyncio.sleep(0)
+        state = "after"
+        await asyncio.sleep(DAY_S)
+    assert [*dict.fromkeys(samples)] == ["before", "brief", "after"]
 
 
 async def test_clock_runs_while_a_job_waits_for_the_loop():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -35,6 +34,7 @@ from tests.integration.fixtures.api_finals_rig import (
 )
 from tests.integration.fixtures.api_rig import Answer, Api, merge, row_of
 from tests.integration.fixtures.finals_rig import edit_lists
+from tests.virtual_time import sampling
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.virtual_time
@@ -332,15 +332,14 @@ async def test_conflicting_certificates_raise_an_alarm(api: Api, greater: bool) 
 
 
 async def test_late_change_does_not_remove_a_window_from_the_certified_count(api):
-    certifier, counts = api.services.certifier, []
+    certifier = api.services.certifier
     await certified(api, ann=1)
     await eventually(certifier.by_state, equals={"certified": 1})
 
-    def is_late():
-        counts.append((certifier.by_state(), certifier.status().pending))
-        return certifier.status().late
-
-    await asyncio.gather(eventually(is_late, poll_s=0, steady=True), late_row(api, "ann", 1))
+    with sampling(lambda: (certifier.by_state(), certifier.status().pending)) as counts:
+        await late_row(api, "ann", 1)
+        await eventually(lambda: certifier.status().late)
+    assert counts
     assert [each for each in counts if each != ({"certified": 1}, 0)] == []
 
 
