@@ -112,6 +112,20 @@ async def test_not_replicated_lists_the_entries_that_were_rejected_first(monkeyp
     assert raised.value.errors == (rejected,)
 
 
+@pytest.mark.parametrize("unresponsive", [0, 1])
+async def test_write_is_indefinite_if_any_of_its_failed_shards_is(monkeypatch, unresponsive):
+    async def count_in(_region, shard, *_):
+        if shard == unresponsive:
+            raise Indefinite("no response")
+        raise Unavailable("busy", "the disk is full")
+
+    monkeypatch.setattr(writing, "count_in", count_in)
+    batch = BoardEntries("b", [Entry(LOCAL, 1), Entry(REMOTE, 1)], range(2))
+    options = WriteOptions("application/json", False, True, "", None)
+    with pytest.raises(Indefinite):
+        await writing.write(region_with(), None, [batch], options, ())
+
+
 async def test_import_is_indefinite_if_any_of_its_failed_shards_is(monkeypatch):
     async def submit(_operation):
         raise Unavailable("busy", "the disk is full")

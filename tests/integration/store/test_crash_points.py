@@ -211,6 +211,19 @@ def test_a_lost_part_of_the_journal_is_noticed(on_disk: SqliteBench, *, goes_on:
         assert not copy.state().caught_up
 
 
+def test_commits_after_a_flushed_segment_that_was_not_removed_are_replayed(on_disk):
+    store = begun(on_disk)
+    on_disk.add("m", 1)
+    flushed = segment_of(store)
+    content = flushed.read_bytes()
+    store.flush()
+    on_disk.add("m", 10)
+    assert segment_of(store) != flushed
+    flushed.write_bytes(content)
+    with next_process(on_disk, flushed, lambda _unchanged: None) as copy:
+        assert (score_in(copy, on_disk), why_retired(copy)) == (11, "")
+
+
 def test_what_stands_before_a_damaged_part_is_kept(on_disk: SqliteBench) -> None:
     store = begun(on_disk)
     for _ in range(3):
