@@ -11,6 +11,7 @@ from __future__ import annotations
 import codecs
 import hashlib
 import hmac
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
@@ -97,6 +98,8 @@ def _resembles_comment(line: bytes) -> bool:
 class Secrets:
     """The secrets in a file. While it is unreadable or invalid, the previous ones stay in use.
 
+    loaded_ms: when this process last read them, in ms since 1970.
+
     Raises:
         ConfigError: the file is unreadable or invalid at startup.
     """
@@ -105,6 +108,7 @@ class Secrets:
         self._path = path
         self._monotonic_s = monotonic_s
         self._secrets = read_secrets(path)
+        self.loaded_ms = time.time_ns() // 10**6
         self._mtime_ns = path.stat().st_mtime_ns
         self._checked_s = monotonic_s()
 
@@ -121,6 +125,7 @@ class Secrets:
             mtime_ns = self._path.stat().st_mtime_ns
             if mtime_ns != self._mtime_ns:
                 self._secrets = read_secrets(self._path)
+                self.loaded_ms = time.time_ns() // 10**6
                 self._mtime_ns = mtime_ns
                 logger.info("secrets_reloaded", secrets=len(self._secrets))
         except (OSError, ConfigError) as error:

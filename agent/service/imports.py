@@ -84,7 +84,9 @@ class ImportSummary(msgspec.Struct):
     window, with its previous total. `corrected` lists the rows that a correction supersedes.
 
     A saved response with the same `origin` comes from this board, unless its `as_of` precedes
-    `ring_created_at`, when the ring's first agent started. Agents before 0.9.0 omit both.
+    `ring_created_at`, when the ring's first agent started. One with another secret's ID can come
+    from this ring only if it was saved between that time and `secret_since`, which is null during
+    a rotation. Agents before 0.9.0 omit all three.
     """
 
     board: str
@@ -105,6 +107,7 @@ class ImportSummary(msgspec.Struct):
     max_lag_ms: int | None
     origin: Origin | UnsetType = UNSET
     ring_created_at: str | UnsetType = UNSET
+    secret_since: str | UnsetType | None = UNSET
 
 
 class ImportRequest(Request, kw_only=True):
@@ -179,7 +182,8 @@ async def _import(
         board, window, entries, indexes, data_format, dry_run, replace, context.caller.name
     )
     summary, position, fresh = await import_rows(context.services, rows)
-    state = context.services.queue.state
+    state, secrets = context.services.queue.state, context.services.secrets
+    is_rotating = len(secrets.current()) > 1
     return ImportSummary(
         board=board,
         window=window,
@@ -197,5 +201,6 @@ async def _import(
         position=position,
         origin=context.services.origin(state.catalog.board(board)),
         ring_created_at=rfc3339(began_ms(min(state.ring.agent_of, default=state.inc))),
+        secret_since=None if is_rotating else rfc3339(secrets.loaded_ms),
         **fresh._asdict(),
     )

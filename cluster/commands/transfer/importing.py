@@ -28,10 +28,6 @@ SUM_ROWS = "pass --sum-rows to add up each member's rows"
 PAGES = "if these are pages of one list, pass --pages to count only each member's last row"
 REPLACE = "pass --replace to set the scores to those of the source"
 IF_SAVED_HERE = f"if it was saved from this window, its scores count twice, and you must {REPLACE}"
-IF_ROTATED = (
-    "it is from another ring of the same name, unless this ring's secret was rotated after it was"
-    " saved; only then would its scores count twice"
-)
 NOTHING_WRITTEN = "nothing was imported"
 PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
 NOTHING_COUNTS = (
@@ -222,23 +218,17 @@ class Import:
             if origin.regions & response["as_of"].keys():
                 self._check_saved_list(origin, pages, batch, response)
         if source.file and source.file.is_export and not source.is_renamed:
-            self._warn_of_live_scores(IF_SAVED_HERE)
+            self._warn_of_live_scores()
 
     def _check_saved_list(
         self, origin: Origin, pages: Pages, batch: list[Row], response: dict[str, Any]
     ) -> None:
         """Reject a response that includes the live entries to which it would be added."""
-        target = response.get("origin", "")  # older agents omit it
-        theirs, ours = origin.ring.rsplit(":", 2)[:2], target.rsplit(":", 2)[:2]
-        if origin.ring and target and theirs != ours:
-            if theirs[0] == ours[0]:  # the same name with another secret
-                self._warn_of_live_scores(IF_ROTATED)
+        if _is_from_another_ring(origin, pages, response):
             return
-        is_own = (
-            bool(target)
-            and (origin.ring, origin.board, origin.window) == (target, self.board, self.window)
-            and not "" < pages.saved_at < response["ring_created_at"]
-        )
+        target = (response.get("origin"), self.board, self.window)  # older agents omit the first
+        is_own = (origin.ring, origin.board, origin.window) == target
+        is_own = is_own and not _precedes_ring(pages, response)
         for total in response["added_to"]:
             row = batch[total["index"]]
             saved = self._format.show(row.score)
@@ -256,10 +246,10 @@ class Import:
                     " would count twice",
                     f"if it is from another ring, remove its `as_of`; otherwise {REPLACE}",
                 )
-        self._warn_of_live_scores(IF_SAVED_HERE)
+        self._warn_of_live_scores()
 
-    def _warn_of_live_scores(self, doubt: str) -> None:
-        self._warnings.append(f"{self._sources[-1].name} adds to live scores; {doubt}")
+    def _warn_of_live_scores(self) -> None:
+        self._warnings.append(f"{self._sources[-1].name} adds to live scores; {IF_SAVED_HERE}")
 
     def _resolve(self, spool: Spool, earlier: Row, row: Row) -> None:
         """Add up a member's rows, or keep the better on a `best` board; reject other conflicts."""
@@ -436,6 +426,25 @@ def _saved_lists(source: Source) -> dict[Origin, Pages]:
     """The source's responses of Tallyring, unless a prefix changes their members."""
     lists = source.file.lists if source.file and not source.is_renamed else {}
     return {origin: pages for origin, pages in lists.items() if origin.regions}
+
+
+def _is_from_another_ring(origin: Origin, pages: Pages, response: dict[str, Any]) -> bool:
+    """Whether that is certain. Another secret proves nothing if this ring may have had it."""
+    if not origin.ring or "origin" not in response:
+        return False
+    name, *secret_id = origin.ring.rsplit(":", 2)[:2]
+    own_name, *own_secret_id = response["origin"].rsplit(":", 2)[:2]
+    if name != own_name:
+        return True
+    if secret_id == own_secret_id:
+        return False
+    secret_since = response["secret_since"]
+    follows_rotations = secret_since is not None and pages.saved_at >= secret_since
+    return follows_rotations or _precedes_ring(pages, response)
+
+
+def _precedes_ring(pages: Pages, response: dict[str, Any]) -> bool:
+    return "" < pages.saved_at < str(response["ring_created_at"])
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:

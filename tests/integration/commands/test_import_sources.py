@@ -4,6 +4,7 @@ import json
 import shlex
 from collections import Counter
 from contextlib import AsyncExitStack
+from functools import partial
 from itertools import count
 
 import pytest
@@ -15,6 +16,7 @@ from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.regions_rig import SETTINGS
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 NUMBERS = count()
@@ -243,11 +245,33 @@ async def test_list_of_a_ring_with_the_same_names_is_added(agent, cli, twin, sav
     await cli.says("counter", name, "--by", live)
     listing = await twin.says("counters", "list", "--prefix", name, "--json")
     for _ in range(2):
-        (warning,) = (await cli.answers("counters", "import", saved(listing)))["warnings"]
-        assert "--replace" not in warning
+        assert not (await cli.answers("counters", "import", saved(listing)))["warnings"]
         assert scores(agent, "counters", name) == {"": 100 + live}
-    renamed = saved(listing.replace('"local:', '"staging:'))
-    assert not (await cli.answers("counters", "import", renamed))["warnings"]
+
+
+async def test_own_list_from_before_a_rotation_does_not_count_twice(saved, name):
+    async with LocalRing(("eu",), settings=SETTINGS) as ring:
+        cli, file = Cli(ring["eu"]), ring.folder / "ring.secret"
+        await cli.says("counter", name, "--by", 100)
+        listing = await cli.says("counters", "list", "--json")
+
+        async def origin():
+            return (await cli.answers("counters", "list"))["origin"]
+
+        old, new, newest = file.read_text(), "n" * 32, "N" * 32
+        for secrets in (f"{new}\n{old}", newest):
+            earlier = await origin()
+            file.write_text(secrets)
+            await eventually(partial(has_changed, origin, earlier), poll_s=0.1)
+            assert "--replace" in await cli.fails("counters", "import", saved(listing))
+        assert scores(ring["eu"], "counters", name) == {"": 100}
+
+        await cli.says("counters", "import", saved(listing.replace('"local:', '"staging:')))
+        assert scores(ring["eu"], "counters", name) == {"": 200}
+
+
+async def has_changed(read, earlier):
+    return await read() != earlier
 
 
 async def test_list_without_an_origin_is_rejected_only_if_equal(agent, cli, saved, name):
