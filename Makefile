@@ -4,8 +4,9 @@
 #   make try [ARGS="--keep FOLDER"]   run two regions with a simulated game
 #   make puzzle [ARGS="--port 8001"]  play the example game on two regions
 #   make demo [ARGS="--all --keep"]   partition and heal three regions, then verify every score
-#   make check                        lint, then run the unit tests and call every action once
-#   make test                         install dependencies, lint, and run the quick tier of tests
+#   make test                         install dependencies, and run the quick tier of tests
+#   make check                        lint, then run the quick unit tests and call every action once
+#   make test-changed [BASE=HEAD~3]   run all tests of the folders that the changes since main, or BASE, touch
 #   make test-slow                    run the slow tier: rings of processes, browsers and the simulator
 #   make test-all                     lint, and run both tiers
 #   make test-date [DATE="2028-02-29 12:00:00"]   run date-sensitive tests on boundary dates, or on DATE (needs faketime)
@@ -26,8 +27,10 @@ BIN := $(VENV)/bin
 RUN := $(VENV)/.installed-to-run
 STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
+COMPILED_QUICK := $(VENV)/.compiled-quick
 ARGS ?=
 MINUTES ?= 10
+BASE ?= main
 
 # Tests share nothing but the processor (own folders, own ports), so they run in four processes: some always wait.
 # A module stays in one process, which starts its ring once; tests/conftest.py orders the modules.
@@ -49,7 +52,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try puzzle demo check test test-slow test-all test-date test-shards bench soak lint format docs kubernetes typescript pictures clean distclean
+.PHONY: help try puzzle demo check test test-changed test-slow test-all test-date test-shards bench soak lint format docs kubernetes typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -67,10 +70,13 @@ demo: $(RUN)
 # These tests rarely wait, so one process per core is enough.
 check: PYTEST_WORKERS = auto --maxprocesses 4
 check: lint
-	$(PYTEST) tests/integration/api/test_actions.py tests/unit
+	$(PYTEST) -m "not slow" tests/integration/api/test_actions.py tests/unit
 
-test: lint $(COMPILED)
+test: $(COMPILED_QUICK)
 	$(PYTEST) -m "not slow"
+
+test-changed: $(COMPILED)
+	@folders=$$($(BIN)/python -m tests.changed '$(BASE)') && echo "Testing $$folders" && $(PYTEST) $$folders
 
 test-slow: $(COMPILED)
 	$(PYTEST) -m slow
@@ -103,10 +109,15 @@ test-shards: $(STAMP)
 bench: $(STAMP)
 	$(BIN)/python -m bench $(ARGS)
 
+# These folders run most of their agents in the test's process, where delays can be injected.
+IN_PROCESS = $(addprefix tests/integration/,api gossip ranks store workers)
+RANDOM_DELAYS = --delay-seed=$$($(BIN)/python -c 'import random; print(random.randrange(10**6))')
+
 soak: $(STAMP)
 	$(BIN)/tallyring simulate --soak $(MINUTES) $(ARGS)
 	$(PYTEST) -m hypothesis --hypothesis-profile=random tests/property tests/unit
-	$(PYTEST) -m "not slow or virtual_time" --delay-seed=$$($(BIN)/python -c 'import random; print(random.randrange(10**6))')
+	$(PYTEST) -m virtual_time $(RANDOM_DELAYS)
+	$(PYTEST) -m "not virtual_time" $(RANDOM_DELAYS) $(IN_PROCESS)
 	@if command -v faketime >/dev/null; then $(MAKE) test-date DATE="$$($(BIN)/python -c '$(RANDOM_DATE)')"; \
 	else echo "skipped the random date: faketime is not installed" >&2; fi
 
@@ -152,13 +163,14 @@ $(STAMP): $(RUN)
 	$(BIN)/python -m pip install --quiet -e '.[dev]' -c constraints.txt
 	@touch $@
 
-# Write the bytecode once, or every worker of the first run compiles all modules. That run reports any errors.
-$(COMPILED): $(STAMP)
-	@$(BIN)/python -m pytest --collect-only >/dev/null || true
+# Write the bytecode once, or every worker of the first run compiles the same modules. That run reports any errors.
+$(COMPILED_QUICK): MARKERS = not slow
+$(COMPILED) $(COMPILED_QUICK): $(STAMP)
+	@$(BIN)/python -m pytest --collect-only -m "$(MARKERS)" >/dev/null || true
 	@touch $@
 
 clean:
-	rm -rf $(COMPILED) build dist *.egg-info client/build client/*.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf $(COMPILED) $(COMPILED_QUICK) build dist *.egg-info client/build client/*.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find agent client cluster bench examples tests -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
 
 distclean: clean

@@ -1,10 +1,11 @@
-"""The pytest plugin of .ci/run: unexpected skips fail, and the modules' durations are reported."""
+"""The pytest plugin of .ci/run: selects its cases, fails unexpected skips and records durations."""
 
 from collections import Counter
 from pathlib import Path
 
 import pytest
 
+from tests import durations, tiers
 from tests.release_cases import release_cases
 
 # The skip messages that CI accepts, and why. Do not add a dependency that .ci/run could install.
@@ -19,7 +20,7 @@ _module_seconds = Counter()
 
 def pytest_addoption(parser):
     parser.addoption("--ordinary", action="store_true", help="omit the cases for --release")
-    parser.addoption("--module-durations", type=Path, help="append them to this file")
+    parser.addoption("--module-durations", type=Path, help="add them to this file")
 
 
 def pytest_collection_modifyitems(config, items):
@@ -49,13 +50,12 @@ def pytest_make_collect_report():
 
 
 def pytest_runtest_logreport(report):
-    _module_seconds[report.nodeid.partition("::")[0]] += report.duration
+    _module_seconds[tiers.module_of(report.nodeid)] += report.duration
 
 
 def pytest_terminal_summary(terminalreporter, config):
     if (path := config.getoption("module_durations")) and not hasattr(config, "workerinput"):
-        with path.open("a") as file:
-            file.writelines(f"{seconds} {module}\n" for module, seconds in _module_seconds.items())
+        durations.add(path, _module_seconds, is_quick=tiers.runs_quick_tier(config))
     terminalreporter.section(f"slowest modules, of {_module_seconds.total():.0f} s in all workers")
     for module, seconds in _module_seconds.most_common(SLOWEST_MODULES):
         terminalreporter.line(f"{seconds:6.0f} s  {module}")

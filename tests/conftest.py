@@ -13,13 +13,12 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from agent import pace
+from tests import durations, tiers, waiting
 from tests.delays import inject_delays
 from tests.virtual_time import use_virtual_time
 
-# Tests in any other folder are slow, unless they are marked `smoke`.
-QUICK_FOLDERS = {"unit", "property", "api", "gossip", "ranks", "store", "workers"}
-DURATIONS = Path(__file__).with_name("durations.txt")  # seconds and module, longest first
-LONG_MODULES = 40  # these start early, so that no worker runs one alone at the end
+TESTS = Path(__file__).parent
+SHORT_MODULE_S = 20  # longer modules start early, so that no worker runs one alone at the end
 
 settings.register_profile(
     "seeded",
@@ -67,15 +66,32 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: not in `make test`")
-    config.addinivalue_line("markers", "smoke: in `make test`, although it starts agent processes")
-    config.addinivalue_line("markers", "every_case: CI leaves none of its cases to --release")
+    config.addinivalue_line("markers", "every_case: CI also runs its similar cases")
     config.addinivalue_line("markers", "virtual_time(delay_seed=None): runs on a virtual clock")
     config.addinivalue_line("markers", "real_time: overrides the module's `virtual_time`")
 
 
+def _module(path):
+    return path.relative_to(TESTS).as_posix()
+
+
+def _has_quick_time_limit(item):
+    return not item.get_closest_marker("slow") and item.config.getoption("delay_seed") is None
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Each worker of the quick tier would otherwise import the slow modules to deselect them."""
+    if not tiers.runs_quick_tier(config) or not collection_path.match("test_*.py"):
+        return None
+    return None if tiers.is_quick(_module(collection_path)) else True
+
+
 def pytest_itemcollected(item):
-    if item.path.parent.name not in QUICK_FOLDERS and not item.get_closest_marker("smoke"):
+    if not tiers.is_quick(_module(item.path)):
         item.add_marker("slow")
+    if _has_quick_time_limit(item):
+        # As the first marker, it overrides the test's own.
+        item.add_marker(pytest.mark.timeout(tiers.QUICK_TEST_S_MAX), append=False)
 
 
 @pytest.hookimpl(trylast=True)
@@ -93,8 +109,13 @@ def pytest_collection_modifyitems(items):
         for folder, paths in folders.items()
         for index, path in enumerate(paths)
     }
-    short = {Path(name).name for name in DURATIONS.read_text().split()[1::2][LONG_MODULES:]}
-    items.sort(key=lambda item: starts[item.path] * (3 if item.path.name in short else 2))
+    recorded = durations.read()
+    short = {
+        TESTS / module
+        for module in recorded.keys() - tiers.LONG.keys()
+        if recorded[module].total_s <= SHORT_MODULE_S
+    }
+    items.sort(key=lambda item: starts[item.path] * (3 if item.path in short else 2))
 
 
 def pytest_collection_finish():
@@ -117,11 +138,23 @@ def delays_in_real_time(request):
         yield
 
 
+def _virtual_time_marker(item):
+    return None if item.get_closest_marker("real_time") else item.get_closest_marker("virtual_time")
+
+
+@pytest.fixture(autouse=True)
+def waits_end_before_the_time_limit(request):
+    """`eventually` reports the values that it saw, and an interrupted event loop does not."""
+    with pytest.MonkeyPatch.context() as patch:
+        if _has_quick_time_limit(request.node) and not _virtual_time_marker(request.node):
+            patch.setattr(waiting, "default_within_s", tiers.QUICK_TEST_S_MAX * 0.75)
+        yield
+
+
 @pytest.fixture(autouse=True)
 def virtual_time(request):
     """Each marked test has its own delays, so that it can be repeated alone."""
-    marker = request.node.get_closest_marker("virtual_time")
-    if marker is None or request.node.get_closest_marker("real_time"):
+    if (marker := _virtual_time_marker(request.node)) is None:
         yield
         return
     if (number := request.config.getoption("delay_seed")) is None:

@@ -3,6 +3,8 @@
 import re
 from collections import defaultdict
 
+from tests import tiers
+
 # The parameters and fixtures whose value, if it is an integer, is a number of shards.
 SHARD_PARAMETERS = {"shards", "agent", "finals", "game", "region", "regions", "ring", "started"}
 # Oldest first.
@@ -17,12 +19,30 @@ RELEASES = [
     "b6e4c489",
     "1380ced5",
     "c8f97a8e",
+    "0fbbfb56",
 ]
 # These test the simulator's oracles. Its seeds on the unchanged product always run.
 PLANTED_BUGS = re.compile(r"/test_simulator\w*\.py::(\w+_is_detected|test_omitting_a_rule)")
 
 
 def release_cases(items):
+    """The similar cases of all modules, and the cases of long modules that tiers.toml omits.
+
+    A case that it lists with its parameters runs even if it is similar to another.
+    """
+    omitted = _similar_cases(items)
+    for item in items:
+        listed = tiers.LONG.get(tiers.module_of(item.nodeid))
+        if listed is None or not item.get_closest_marker("slow"):
+            continue
+        if item.name in listed:
+            omitted.discard(item)
+        elif item.originalname not in listed:
+            omitted.add(item)
+    return omitted
+
+
+def _similar_cases(items):
     """One-shard twins of sharded cases, the cases of a test's middle releases, and planted bugs."""
     selected, tests = set(), defaultdict(list)
     for item in items:

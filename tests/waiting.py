@@ -14,10 +14,12 @@ POLL_S, POLL_MAX_S = 0.01, 0.1
 REPR_CHARS_MAX = 2_000
 _TRUTHY = object()
 
+default_within_s = 100.0  # conftest.py lowers it for quick tests in real time
+
 
 async def eventually(
     read: Callable[[], object],
-    within_s: float = 100.0,
+    within_s: float | None = None,
     *,
     equals: object = _TRUTHY,
     poll_s: float = POLL_S,
@@ -33,6 +35,8 @@ async def eventually(
     Raises:
         TimeoutError: with the last result and the variables that it was computed from.
     """
+    if within_s is None:
+        within_s = default_within_s
     last: object = "(the first call did not return)"
     last_frame = None
     began_s = time.monotonic()

@@ -5,8 +5,6 @@ import pytest
 from tests.compatibility import history, interface
 from tests.compatibility.agent_process import INTERFACE, ROOT, Agent
 
-pytestmark = pytest.mark.smoke
-
 
 @pytest.fixture(scope="module")
 def current(tmp_path_factory):

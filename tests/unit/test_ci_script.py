@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests import durations
 from tests.release_cases import RELEASES
 from tests.unit.documents import ROOT
 
@@ -61,8 +62,35 @@ def test_upgrade(release): ...
 @mark.parametrize("shards", [1, 2])
 def test_marked(shards): ...
 """
+LONG_MODULE = """
+import pytest
+from pytest import mark
+
+@pytest.fixture(autouse=True)
+def log(request):
+    with open("tests.log", "a") as log:
+        print(request.node.name, file=log)
+
+def test_quick_in_a_long_module(): ...
+
+@mark.slow
+@mark.parametrize("shards", [1, 2, 4])
+def test_listed(shards): ...
+
+@mark.slow
+@mark.parametrize("shards", [1, 2])
+def test_one_case(shards): ...
+
+@mark.slow
+def test_unlisted(): ...
+"""
+TIERS = """
+quick = []
+budget = {}
+long."ring/test_long.py" = ["test_listed", "test_one_case[1]"]
+"""
 STAND_INS = {
-    **dict.fromkeys(("apt-get", "dpkg-deb", "npm", "faketime", "promtool"), ""),
+    **dict.fromkeys(("apt-get", "dpkg-deb", "npm", "faketime", "javac", "promtool"), ""),
     "micromamba": 'mkdir -p "$3/bin"; for it in go pip; do ln -sf /bin/true "$3/bin/$it"; done',
     "git": '[ "$1" != rev-parse ] || echo c0ffee',
     "python3": f'[ "$2" = venv ] || exec {sys.executable} "$@"\n'
@@ -70,7 +98,8 @@ STAND_INS = {
     "make": f"""echo "$*" >>make.log
 case "$*" in
   *" lint "*) test -e fixed ;;
-  *" test" | *2027*) PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 {sys.executable} -m pytest $PYTEST_OPTIONS ;;
+  test | *"test-all PYTEST_ARGS=tests/unit" | *test_client_calls*)
+    PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 {sys.executable} -m pytest $PYTEST_OPTIONS ;;
 esac""",
 }
 
@@ -80,10 +109,11 @@ def run_ci(tmp_path):
     """Returns the exit code, the summary, the calls of make and the tests that ran."""
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     shutil.copy(ROOT / "Makefile", tmp_path)
-    (tmp_path / "tests").mkdir()
-    for name in ("ci_plugin.py", "release_cases.py"):
+    (tmp_path / "tests/unit").mkdir(parents=True)
+    for name in ("ci_plugin.py", "durations.py", "release_cases.py", "tiers.py"):
         shutil.copy(ROOT / "tests" / name, tmp_path / "tests")
-    (tmp_path / "test_x.py").write_text(TESTS)
+    (tmp_path / "tests/tiers.toml").write_text(TIERS)
+    (tmp_path / "tests/unit/test_x.py").write_text(TESTS)
     for name, script in STAND_INS.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o700)
@@ -110,7 +140,8 @@ def test_all_stages_run_and_only_their_failures_are_repeated(run_ci, tmp_path):
     assert "c0ffee" in summary
     assert "lint" in summary
     assert re.findall(r"test_x.py::.*", summary) == ["test_x.py::test_it[bad one]"] * 2
-    assert "2027-01-01" in calls[-1]
+    assert "demo" in calls[-1]
+    assert not (tmp_path / "build/durations.txt").exists()
     repeat = re.search(r"\.ci/run (--failed) (\S+)", summary).groups()
     assert run_ci(*repeat)[0] == 1
 
@@ -125,24 +156,65 @@ def test_all_stages_run_and_only_their_failures_are_repeated(run_ci, tmp_path):
     assert not [*tmp_path.glob("tmp.*")]
 
 
-def test_an_ordinary_run_omits_only_similar_cases_and_the_second_date(run_ci, tmp_path):
+def test_an_ordinary_run_omits_similar_cases_and_unlisted_ones_of_long_modules(run_ci, tmp_path):
     (tmp_path / "fixed").touch()
-    (tmp_path / "test_x.py").write_text(SIMILAR_CASES)
-    code, _, calls, tests = run_ci()
-    release_code, _, release_calls, release_tests = run_ci("--release")
-    assert (code, release_code, len(set(release_tests))) == (0, 0, 12)
-    assert set(release_tests) - set(tests) == {"test_ring[1-kill]", "test_upgrade[b6e4c489]"}
-    assert release_calls[:-1] == calls
-    assert "2028-02-29" in release_calls[-1]
-    assert re.fullmatch(r"\d+ test_x.py\n", (tmp_path / "build/durations.txt").read_text())
+    (tmp_path / "tests/unit/test_x.py").write_text(SIMILAR_CASES)
+    (tmp_path / "tests/ring").mkdir()
+    (tmp_path / "tests/ring/test_long.py").write_text(LONG_MODULE)
+    code, _, _, tests = run_ci()
+    release_code, _, _, release_tests = run_ci("--release")
+    assert (code, release_code, len(set(release_tests))) == (0, 0, 19)
+    assert set(release_tests) - set(tests) == {
+        "test_ring[1-kill]",
+        "test_upgrade[b6e4c489]",
+        "test_listed[1]",
+        "test_one_case[2]",
+        "test_unlisted",
+    }
+    recorded = durations.read(tmp_path / "build/durations.txt")
+    counts = {module: row.tests for module, row in recorded.items()}
+    assert counts == {"unit/test_x.py": 5, "ring/test_long.py": 2}
+
+
+def test_release_stages_run_separately_and_include_every_folder(run_ci, tmp_path):
+    def test_calls(*stages):
+        code, _, calls, _ = run_ci("--release", *stages)
+        assert code == 0
+        return [call.removeprefix("--assume-old=lint ") for call in calls[1:]]
+
+    (tmp_path / "fixed").touch()
+    for folder in ("generated", "ring", "new"):
+        (tmp_path / "tests/integration" / folder).mkdir(parents=True)
+        (tmp_path / "tests/integration" / folder / f"test_{folder}.py").touch()
+    bad_day = "tests/integration/ring/test_bad_day.py"
+    assert test_calls("ring", "new", "generated") == [
+        "test-all PYTEST_WORKERS=2 PYTEST_ARGS=tests/integration/generated",
+        "test-all PYTEST_ARGS=tests/integration/new",
+        f"test-all PYTEST_WORKERS=2 PYTEST_ARGS={bad_day}",
+        f"test-all PYTEST_ARGS=tests/integration/ring --ignore={bad_day}",
+    ]
+    stages = ["generated", "new", "ring", "unit", "newest", "oldest-clients"]
+    stages += ["oldest-cryptography", "four-shards", "dates"]
+    separate_calls = [test_calls(stage) for stage in stages]
+    assert [len(calls) for calls in separate_calls] == [1, 1, 2, 1, 2, 1, 1, 1, 2]
+    assert test_calls() == [call for calls in separate_calls for call in calls]
+
+
+def test_a_repeat_keeps_the_stages_of_its_release_run(run_ci, tmp_path):
+    code, summary, _, _ = run_ci("--release", "unit")
+    assert code == 1
+    (tmp_path / "fixed").touch()
+    code, _, calls, tests = run_ci(*re.search(r"\.ci/run (--failed) (\S+)", summary).groups())
+    assert (code, len(calls), len(tests)) == (0, 2, 1)
 
 
 def test_every_recorded_release_has_its_place():
     assert {path.name for path in (ROOT / "tests/compatibility/releases").iterdir()} == {*RELEASES}
 
 
-def test_folder_that_no_run_left_is_rejected(run_ci, tmp_path):
-    assert run_ci("--failed", tmp_path) == (2, "", [], [])
+def test_unknown_stage_and_folder_that_no_run_left_are_rejected(run_ci, tmp_path):
+    for arguments in (("--failed", tmp_path), ("--release", "unit", "uni"), ("unit",)):
+        assert run_ci(*arguments) == (2, "", [], [])
 
 
 def test_a_skip_fails_unless_it_is_listed(run_ci, tmp_path):
@@ -178,55 +250,9 @@ def test_a_skip_fails_unless_it_is_listed(run_ci, tmp_path):
 )
 def test_a_failed_installation_fails_the_run(run_ci, tmp_path, installer, stages):
     (tmp_path / "fixed").touch()
+    for folder in ("generated", "kubernetes"):
+        (tmp_path / "tests" / folder).mkdir()
+        (tmp_path / "tests" / folder / f"test_{folder}.py").touch()
     (tmp_path / installer).write_text("#!/bin/sh\nexit 1\n")
-    code, summary, _, _ = run_ci()
+    code, summary, _, _ = run_ci("--release", "generated", "kubernetes", "oldest-clients")
     assert (code, set(re.findall(r"set-up: (.*)", summary))) == (1, stages)
-
-
-def test_release_checks_run_on_request_or_when_their_files_differ(run_ci, tmp_path):
-    def write(name, text):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"{text}\n")
-
-    def git(*arguments):
-        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments]
-        return subprocess.check_output(command, cwd=tmp_path, text=True)
-
-    def checks(*arguments):
-        code, _, calls, _ = run_ci(*arguments)
-        assert code == 0
-        selected = " ".join(call for call in calls if not re.search("--ignore|BIN", call))
-        return set(re.findall("generated|test_cluster|test_client_tls|tls_chains", selected))
-
-    (tmp_path / "git").unlink()
-    write("make", '#!/bin/sh\necho "$*" >>make.log')
-    write("pyproject.toml", 'version = "1.2.0"')
-    write("client/pyproject.toml", 'version = "1.2.0"')
-    write("deploy/helm/Chart.yaml", "version: 1.2.0")
-    write("docs/reference/openapi.json", "{}")
-    write("examples/go/main.go", "")
-    write("agent/tls.py", "import cryptography")
-    git("init", "--quiet")
-    git("add", ".")
-    git("commit", "--quiet", "--no-gpg-sign", "--message=Release")
-    every_check = {"generated", "test_cluster", "test_client_tls", "tls_chains"}
-    assert checks() == every_check  # no release is recorded
-
-    write(f"tests/compatibility/releases/{git('rev-parse', 'HEAD')[:8]}/cli.jsonl", "")
-    write("pyproject.toml", 'version = "1.3.0.dev0"')
-    write("client/pyproject.toml", 'version = "1.3.0.dev0"')
-    write("deploy/helm/Chart.yaml", "version: 1.3.0-dev.0")
-    assert checks() == set()
-    assert checks("--release") == every_check
-
-    write("examples/go/main.go", "package main")
-    assert checks() == {"generated"}
-
-    write("examples/go/main.go", "")
-    write("docs/reference/openapi.json", "[]")
-    write("agent/tls.py", "import cryptography.x509")
-    assert checks() == {"generated", "tls_chains"}
-
-    write("client/pyproject.toml", 'version = "1.3.0.dev0"\ndependencies = []')
-    write("deploy/helm/Chart.yaml", "version: 1.3.0-dev.0\nname: other")
-    assert checks() == every_check

@@ -217,6 +217,7 @@ def test_a_token_that_would_be_of_no_use_is_refused(arguments: list[str], says: 
 
 
 @pytest.mark.parametrize("store", ["memory", "sqlite"])
+@pytest.mark.slow
 def test_the_simulator_repeats_a_seed(store: str) -> None:
     options = ("--seed", "3", "--steps", "40", "--store", store, "--json")
     results = [invoke("simulate", *options) for _ in range(2)]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from cluster.demo.departures import AIRPORTS, DEPARTURES_ROWS, KEYED_EVERY, Departures
 from cluster.demo.workload import Retry, Row
 from cluster.expected import Entry, Expectation
@@ -26,6 +28,7 @@ def test_a_part_of_the_year_goes_to_its_end() -> None:
     assert sum(place.score for place in places) == len(rows)
 
 
+@pytest.mark.slow
 def test_the_year_is_whole() -> None:
     year = Departures(every=1)
     by_region = Counter(row.region for row in year.rows())

@@ -48,6 +48,7 @@ class Ring:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_the_outcome_holds_in_every_order(seed: int) -> None:
     taps = plan_taps(REGIONS, "b", seed)
     assert taps.counts.taps > 1_500

@@ -28,6 +28,7 @@ def batch_sizes(arrivals_s, *, sequential):
 
 
 @pytest.mark.parametrize(("clients", "share"), [(1, 1), (3, 1), (4, 0.95), (16, 0.95), (64, 0.95)])
+@pytest.mark.slow
 def test_sequential_clients_keep_their_throughput(clients, share):
     sizes = batch_sizes([number * 0.0001 for number in range(clients)], sequential=True)
     assert sum(sizes) >= share * clients * (RUN_S / COMMIT_S - 1)

@@ -66,6 +66,7 @@ def board(request):
 
 
 @pytest.mark.parametrize("shared", [True, False])
+@pytest.mark.slow
 def test_estimates_are_less_than_1_percent_off(board, shared: bool) -> None:
     (scores, sampled, shards, everything), drawn = board, Random(7)
     histogram = histogram_of(sampled, shared=shared)
@@ -88,6 +89,7 @@ def test_estimates_are_less_than_1_percent_off(board, shared: bool) -> None:
 
 @pytest.mark.parametrize("count", [2, 4, 16, 64])
 @pytest.mark.parametrize("gain", [0, 100, 10**6])  # by every member, since the samples were taken
+@pytest.mark.slow
 def test_every_rank_of_a_staircase_is_within_1_percent(count, gain):
     rows = sorted((-(n + 10**6 * (n // 1000)), shard_of(b"m%d" % n, count)) for n in range(60_000))
     shards = [[row for row in rows if row[1] == shard] for shard in range(count)]

@@ -192,6 +192,7 @@ def test_a_few_actors_in_registers_of_their_own_are_counted_exactly(actors: int)
         (1_000_000, 200),  # here the error is the whole of the theory's, so it is measured closer
     ],
 )
+@pytest.mark.slow
 def test_the_standard_error_and_the_bias(actors: int, sketches: int) -> None:
     chance = Random(actors)
     estimates = []
@@ -206,6 +207,7 @@ def test_the_standard_error_and_the_bias(actors: int, sketches: int) -> None:
     assert abs(fmean(estimates) - actors) < actors * BIAS_MAX + 0.5
 
 
+@pytest.mark.slow
 def test_actors_seen_in_three_regions_by_their_real_hashes_count_once() -> None:
     # Region r sees 8,000 actors, half of them also seen by the next one: 12,000 in all.
     cells: list[dict[int, Value]] = [{}, {}, {}]

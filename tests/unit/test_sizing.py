@@ -356,6 +356,7 @@ def test_the_default_key_limit_is_the_agents():
 @pytest.mark.parametrize("regions", [1, 3, 8])
 @pytest.mark.parametrize("reads", [0, 17, 50])
 @pytest.mark.parametrize("readers", [False, True])
+@pytest.mark.slow
 def test_no_shard_is_planned_above_60_percent_of_the_measured_game(regions, reads, readers):
     costs = measured_costs()
     game_cores = costs.game_per_s * (costs.result_us + 1.75 * costs.read_us) / 1e6
@@ -386,6 +387,7 @@ def test_the_games_own_mix_is_planned_at_60_percent_of_its_rate():
     "load", ["60M", "25M --groupings 4", "900M --matches 100", "1 --facts-max 1"]
 )
 @pytest.mark.parametrize("form", ["", "--json", "--helm", "--estimates"])
+@pytest.mark.slow
 def test_any_load_gets_a_plan(load, form):
     result = CliRunner().invoke(size, f"--players {load} {form}")
     assert (result.exit_code, "shards" in result.output) == (0, True)

@@ -329,6 +329,7 @@ def test_invalid_json_array_names_its_line(tmp_path, end):
     ("start", "repeated"),
     [(b"player_id,score\n", b'"a\n",'), (b"", b'"a\n",'), (b"", b"ab,"), (b'[{"a":[', b"[],\n")],
 )
+@pytest.mark.slow
 def test_endless_row_is_rejected_in_bounded_memory(tmp_path, start, repeated):
     content = gzip.compress(start) + gzip.compress(repeated * ROW_CHARS_MAX) * 20
     tracemalloc.start()

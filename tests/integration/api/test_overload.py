@@ -116,6 +116,7 @@ async def _ask(api: Api) -> None:
 
 
 @pytest.mark.parametrize("load", [_work, _ask], ids=["from inside", "from outside"])
+@pytest.mark.slow
 async def test_writes_are_accepted_during_overload(
     tmp_path: Path, load: Callable[[Api], Coroutine[None, None, None]]
 ) -> None:

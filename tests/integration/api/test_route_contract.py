@@ -21,8 +21,6 @@ from cluster.local_ring.agent import AgentProcess
 from cluster.local_ring.ring import LocalRing
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.smoke
-
 RECORD = Path(__file__).with_name("route_contract.txt")
 TOKENS = {
     "full": 'scopes = ["read", "write", "admin"]',

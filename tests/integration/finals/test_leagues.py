@@ -16,8 +16,6 @@ from tests.integration.finals.test_leagues_ring import until
 from tests.integration.fixtures.examples import run_example
 from tests.unit.documents import fences, page
 
-pytestmark = pytest.mark.smoke
-
 TIERS = [{"name": "low", "promote": 1}, {"name": "high", "relegate": 3}]
 LEAGUE = {"name": "league", "size": 3, "tiers": TIERS}
 

@@ -23,7 +23,7 @@ from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, assert_no_t
 from tests.integration.fixtures.regions_rig import at
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.smoke]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 CUP = {
     "rule": "best",

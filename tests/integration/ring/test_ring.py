@@ -6,15 +6,12 @@ import asyncio
 import random
 
 import aiohttp
-import pytest
 
 from cluster.checker.scores import check_everything
 from cluster.expected import BoardSpec, Entry, Expectation
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import add, define, ring_of, scores, send
 from tests.waiting import eventually
-
-pytestmark = pytest.mark.smoke
 
 # What a proxy refuses is looked for again soon; nothing else is changed.
 SETTINGS = {"gossip": {"backoff_max_s": 0.5, "interval_s": 0.5}}

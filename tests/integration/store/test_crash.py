@@ -12,8 +12,6 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-import pytest
-
 from agent.boards.definition import COUNTERS
 from agent.crdt.cell import Row
 from agent.crdt.fingerprint import fingerprint
@@ -23,8 +21,6 @@ from agent.store.identity import Identity
 from agent.store.runs import Runs, Sums, stored_sums
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
-
-pytestmark = pytest.mark.slow
 
 ROUNDS = 12
 ROOT = Path(__file__).parents[3]
