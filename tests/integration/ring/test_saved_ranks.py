@@ -8,6 +8,7 @@ import signal
 import pytest
 
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
@@ -47,10 +48,12 @@ async def test_resumes_after_a_signal_to_all_processes(session, tmp_path, names,
         await show(session, ring, {"kept-name": 5, "erased-name": 7})
         await send(session, eu, "DELETE", "/v1/members/erased-name")
 
-        async def is_erased():
-            return (await send(session, eu, "GET", "/v1/members/erased-name"))["complete"]
+        async def is_purged():
+            return (await send(session, eu, "GET", "/v1/members/erased-name"))["purged"]
 
-        await eventually(is_erased)
+        # A complete erasure still rewrites its tombstone, and a copy needs that to be projected.
+        await eventually(is_purged)
+        await settled(ring)
         async with writing(session, [eu]) as writes:
             await eventually(lambda: writes.total > 20)
             os.killpg(eu.process.pid, number)
