@@ -1,4 +1,4 @@
-// Made by `make typescript` from 1033891be73bf94f
+// Made by `make typescript` from 86dabd5ef213079f
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./http.js";
@@ -49,7 +49,10 @@ export declare class BaseClient {
      * false` if it is unsafe to retry when the outcome is unknown.
      */
     request(method: string, where: string, options?: Options): Promise<any>;
-    /** Wait until all tallied and queued entries have been sent. */
+    /**
+     * Wait until all tallied and queued entries have been sent. On a serverless host, call this in
+     * every request that uses `tally` or `sendLater`.
+     */
     flush(timeoutMs?: number): Promise<void>;
     /**
      * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they

@@ -1,8 +1,10 @@
-// Made by `make typescript` from 1033891be73bf94f
+// Made by `make typescript` from 86dabd5ef213079f
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
+import { IS_REQUEST_SCOPED } from "./host.js";
 import { withIds } from "./ids.js";
+import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
 import { Transport, isWrite } from "./transport.js";
 export const PAGE = 1_000;
@@ -21,7 +23,8 @@ export class BaseClient {
         this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
         const send = this.sender.sendQueued.bind(this.sender);
-        this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
+        const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;
+        this.delivery = new HostDelivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
         if (outbox)
             void this.delivery.start(); // an earlier process may have left entries
     }
@@ -47,7 +50,10 @@ export class BaseClient {
         const call = this.transport.call({ ...options, writes: isWrite(method, where) });
         return this.transport.answer(call, method, where, options);
     }
-    /** Wait until all tallied and queued entries have been sent. */
+    /**
+     * Wait until all tallied and queued entries have been sent. On a serverless host, call this in
+     * every request that uses `tally` or `sendLater`.
+     */
     flush(timeoutMs = Infinity) {
         return this.delivery.flush(timeoutMs);
     }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 72108f02ec0c995e
+// Made by `make typescript` from 7c5518d0aa042f5f
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -9,6 +9,8 @@ import type { Guard } from "./transport.js";
 import type { Score, Written } from "./types.js";
 export declare const ENTRIES_MAX = 100000;
 export declare const NAMES_MAX = 10000;
+export declare const TALLY_MS = 1000;
+export declare const POLL_MS = 100;
 /** Called with each queued entry that is permanently rejected, and the error. */
 export type OnRefused = (entry: Entry, error: TallyringError) => void | Promise<void>;
 /** Called with each queued entry that missed the closed windows in `written.late`, but counted in others. */
@@ -77,7 +79,10 @@ export declare class Tally {
     #private;
     readonly began: () => void;
     readonly isClosed: () => boolean;
-    /** `began` is called when the first name waits. */
+    /**
+     * `began` schedules the delivery. It is called for the first pending entry, or for every change if
+     * the host may have dropped an earlier request's timer.
+     */
     constructor(began: () => void, isClosed?: () => boolean);
     /** The number of pending entries. */
     get size(): number;
@@ -94,6 +99,7 @@ export declare class Tally {
     /** Put unsent entries back. Likes and unlikes recorded since `take` win. */
     restore(entries: Entry[]): void;
 }
+export declare const sleep: (ms: number) => Promise<unknown>;
 /**
  * Sends entries in the background, oldest first. One leaves the outbox when a region has counted
  * it, or when `onRefused` has returned.
@@ -115,6 +121,18 @@ export declare class Delivery {
     start(): Promise<void>;
     /** Wait until everything is sent that was tallied or put so far. */
     flush(timeoutMs: number): Promise<void>;
+    /** Resolves when the entries up to number `last` are sent. It may give up unless `isWaiting`. */
+    protected sendThrough(last: number, _isWaiting: () => boolean): Promise<void>;
     /** End; what no region took is handed back, unless the outbox `keeps` it. */
     close(keeps: boolean): Promise<void>;
+    protected tallyLater(): void;
+    /** Move the tallies into the outbox; they stay where they are while that is full. */
+    protected putTallies(): Promise<void>;
+    /** The number of the oldest unsent entry, or Infinity. */
+    protected firstUnsent(): Promise<number>;
+    /**
+     * Send the queued entries, unless another process does. Returns the pause before another pass, if
+     * one is needed. Passes must not overlap.
+     */
+    protected sendPass(guard?: Guard): Promise<number | undefined>;
 }

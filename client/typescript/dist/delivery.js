@@ -1,18 +1,19 @@
-// Made by `make typescript` from 72108f02ec0c995e
+// Made by `make typescript` from 7c5518d0aa042f5f
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
 import { OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
+import { IS_REQUEST_SCOPED } from "./host.js";
 import { toId, withIds } from "./ids.js";
 import { nowMs } from "./regions.js";
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
 const DECIMALS_MAX = 6;
 const BATCH = 1_000;
-const TALLY_MS = 1_000;
+export const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // before a temporary rejection is retried, and between checks of a shared outbox
-const POLL_MS = 100; // between checks for new entries and other processes' progress
+export const POLL_MS = 100; // between checks for new entries and other processes' progress
 const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
 /** The tallies, batches and queues that have entries only in memory. */
 const unsaved = new Set();
@@ -94,7 +95,10 @@ export class Tally {
     began;
     isClosed;
     #noted = new Map();
-    /** `began` is called when the first name waits. */
+    /**
+     * `began` schedules the delivery. It is called for the first pending entry, or for every change if
+     * the host may have dropped an earlier request's timer.
+     */
     constructor(began, isClosed = () => false) {
         this.began = began;
         this.isClosed = isClosed;
@@ -156,13 +160,13 @@ export class Tally {
                 entry.add = +entry.add.toFixed(DECIMALS_MAX);
         }
         this.#noted.set(name, entry);
-        if (before || this.size > 1)
+        if ((before || this.size > 1) && !IS_REQUEST_SCOPED)
             return;
         unsaved.add(this);
         this.began();
     }
 }
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const nameOf = ({ board, member, actor }) => JSON.stringify([board, member, actor]);
 /** Divide rows where an actor changes its word: a request may have the first refused alone. */
 function* parts(rows) {
@@ -189,7 +193,7 @@ export class Delivery {
     send;
     onRefused;
     onLate;
-    tally = new Tally(() => this.#tallyLater(), () => this.closed);
+    tally = new Tally(() => this.tallyLater(), () => this.closed);
     closed = false;
     #running;
     #wanted = false;
@@ -202,7 +206,7 @@ export class Delivery {
         this.send = send;
         this.onRefused = onRefused;
         this.onLate = onLate;
-        if (!outbox.claimSending)
+        if (!outbox.claimSending || IS_REQUEST_SCOPED)
             return;
         this.#watch = setInterval(() => void this.start(), AGAIN_MS); // other processes may leave entries
         this.#watch.unref?.();
@@ -246,7 +250,7 @@ export class Delivery {
     async flush(timeoutMs) {
         if (this.closed)
             return;
-        await this.#putTallies();
+        await this.putTallies();
         const last = (await this.outbox.after(0, ENTRIES_MAX)).at(-1)?.[0] ?? 0;
         let timer;
         const late = new Promise((_, fail) => {
@@ -254,16 +258,27 @@ export class Delivery {
             if (timeoutMs < Infinity)
                 timer = setTimeout(() => fail(error), timeoutMs);
         });
+        let isWaiting = true;
+        try {
+            await Promise.race([this.sendThrough(last, () => isWaiting), late]);
+        }
+        finally {
+            isWaiting = false;
+            clearTimeout(timer);
+        }
+    }
+    /** Resolves when the entries up to number `last` are sent. It may give up unless `isWaiting`. */
+    sendThrough(last, _isWaiting) {
         const sent = new Promise((resolve) => this.#flushes.push({ last, resolve }));
         void this.start();
-        await Promise.race([sent, late]).finally(() => clearTimeout(timer));
+        return sent;
     }
     /** End; what no region took is handed back, unless the outbox `keeps` it. */
     async close(keeps) {
         if (this.closed)
             return;
         if (this.tally.size)
-            await this.#putTallies().catch(() => { });
+            await this.putTallies().catch(() => { });
         this.closed = true; // what is being sent now is not waited for
         clearTimeout(this.#timer);
         clearInterval(this.#watch);
@@ -275,15 +290,15 @@ export class Delivery {
             await this.#handBack(entry, new Unreachable("client closed before the entry was sent"));
         await this.outbox.close();
     }
-    #tallyLater() {
+    tallyLater() {
         if (this.closed)
             return;
         this.#timer = setTimeout(() => {
-            this.#putTallies().catch((error) => console.warn(`cannot queue tallies; keeping them in memory: ${error}`));
+            this.putTallies().catch((error) => console.warn(`cannot queue tallies; keeping them in memory: ${error}`));
         }, TALLY_MS);
     }
     /** Move the tallies into the outbox; they stay where they are while that is full. */
-    async #putTallies() {
+    async putTallies() {
         clearTimeout(this.#timer);
         const entries = this.tally.take();
         const batch = { size: entries.length };
@@ -302,11 +317,7 @@ export class Delivery {
     async #run() {
         while (this.#wanted && !this.closed) {
             this.#wanted = false;
-            const pauseMs = await this.#sendIfClaimed().catch((error) => {
-                if (!this.closed)
-                    console.warn(`delivery failed; entries stay queued: ${error}`);
-                return AGAIN_MS;
-            });
+            const pauseMs = await this.sendPass();
             await this.#resolveFlushes().catch(() => { }); // the next pass reports a broken outbox
             if ((pauseMs === undefined && !this.#flushes.length) || this.closed)
                 continue;
@@ -320,16 +331,38 @@ export class Delivery {
     async #resolveFlushes() {
         if (!this.#flushes.length)
             return;
-        const [flushes, done] = [[...this.#flushes], new Set(this.#done)];
-        const rows = await this.outbox.after(0, done.size + 1);
-        const first = rows.find(([number]) => !done.has(number))?.[0] ?? Infinity;
+        const flushes = [...this.#flushes];
+        const first = await this.firstUnsent();
         const finished = new Set(flushes.filter(({ last }) => last < first));
         this.#flushes = this.#flushes.filter((each) => !finished.has(each));
         for (const { resolve } of finished)
             resolve();
     }
-    /** Send unless another process does. Returns the pause before another pass, if one is needed. */
-    async #sendIfClaimed() {
+    /** The number of the oldest unsent entry, or Infinity. */
+    async firstUnsent() {
+        const done = new Set(this.#done);
+        const rows = await this.outbox.after(0, done.size + 1);
+        return rows.find(([number]) => !done.has(number))?.[0] ?? Infinity;
+    }
+    /**
+     * Send the queued entries, unless another process does. Returns the pause before another pass, if
+     * one is needed. Passes must not overlap.
+     */
+    async sendPass(guard) {
+        try {
+            return await this.#sendIfClaimed(async () => {
+                await guard?.();
+                if ((await this.outbox.holdsClaim?.()) === false)
+                    throw new TallyringError("this process stalled, and another took over the outbox");
+            });
+        }
+        catch (error) {
+            if (!this.closed)
+                console.warn(`delivery failed; entries stay queued: ${error}`);
+            return AGAIN_MS;
+        }
+    }
+    async #sendIfClaimed(guard) {
         if (!this.#done.size && !(await this.outbox.after(0, 1)).length)
             return undefined;
         try {
@@ -337,12 +370,12 @@ export class Delivery {
                 return POLL_MS;
             await this.#removeDone();
             const [again, retryAt] = [new Set(), nowMs() + AGAIN_MS];
-            let number = await this.#sendAfter(0, again);
+            let number = await this.#sendAfter(0, again, guard);
             while ((again.size || this.#done.size) && nowMs() < retryAt && !this.closed) {
                 await this.#resolveFlushes();
                 await sleep(POLL_MS); // new entries do not wait for those that were rejected temporarily
                 if (!this.closed)
-                    number = await this.#sendAfter(number, again);
+                    number = await this.#sendAfter(number, again, guard);
             }
             return again.size || this.#done.size ? 0 : undefined;
         }
@@ -352,13 +385,13 @@ export class Delivery {
         }
     }
     /** Send each later entry once, and return the last number. See `#sendPart`. */
-    async #sendAfter(number, again) {
+    async #sendAfter(number, again, guard) {
         for (;;) {
             const rows = await this.outbox.after(number, BATCH);
             number = rows.at(-1)?.[0] ?? number;
             for (const part of parts(rows.filter(([number]) => !this.#done.has(number))))
                 if (!this.closed)
-                    await this.#sendPart(part, again);
+                    await this.#sendPart(part, again, guard);
             if (this.closed || rows.length < BATCH)
                 return number;
             await this.#resolveFlushes();
@@ -368,14 +401,11 @@ export class Delivery {
      * Send entries in one request, and add the names of those that are to be sent again. An actor's
      * later word waits for the earlier one, which would else come last and stand.
      */
-    async #sendPart(part, again) {
+    async #sendPart(part, again, guard) {
         const ready = part.filter(([, entry]) => entry.actor == null || !again.has(nameOf(entry)));
         if (!ready.length)
             return;
-        const answers = await this.send(ready.map(([, entry]) => entry), async () => {
-            if ((await this.outbox.holdsClaim?.()) === false)
-                throw new TallyringError("this process stalled, and another took over the outbox");
-        });
+        const answers = await this.send(ready.map(([, entry]) => entry), guard);
         const late = [];
         for (const [index, [number, entry]] of ready.entries()) {
             const answer = answers[index];

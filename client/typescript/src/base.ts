@@ -1,8 +1,10 @@
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox, VolatileOutbox } from "./delivery.js";
 import { type Entry, Refused, TallyringError } from "./errors.js";
+import { IS_REQUEST_SCOPED } from "./host.js";
 import type { Fetch } from "./http.js";
 import { type Id, withIds } from "./ids.js";
+import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
 import { type Options, type Query, Transport, isWrite } from "./transport.js";
 import type { Reading } from "./types.js";
@@ -47,7 +49,8 @@ export class BaseClient {
     this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
     const send = this.sender.sendQueued.bind(this.sender);
-    this.delivery = new Delivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
+    const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;
+    this.delivery = new HostDelivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
     if (outbox) void this.delivery.start(); // an earlier process may have left entries
   }
 
@@ -76,7 +79,10 @@ export class BaseClient {
     return this.transport.answer(call, method, where, options);
   }
 
-  /** Wait until all tallied and queued entries have been sent. */
+  /**
+   * Wait until all tallied and queued entries have been sent. On a serverless host, call this in
+   * every request that uses `tally` or `sendLater`.
+   */
   flush(timeoutMs = Infinity): Promise<void> {
     return this.delivery.flush(timeoutMs);
   }

@@ -3,6 +3,7 @@
  * client/tallyring/delivery.py and tally.py.
  */
 import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
+import { IS_REQUEST_SCOPED } from "./host.js";
 import { type Id, type WithIds, toId, withIds } from "./ids.js";
 import { nowMs } from "./regions.js";
 import type { Guard } from "./transport.js";
@@ -12,9 +13,9 @@ export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
 const DECIMALS_MAX = 6;
 const BATCH = 1_000;
-const TALLY_MS = 1_000;
+export const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // before a temporary rejection is retried, and between checks of a shared outbox
-const POLL_MS = 100; // between checks for new entries and other processes' progress
+export const POLL_MS = 100; // between checks for new entries and other processes' progress
 const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
 
 /** Called with each queued entry that is permanently rejected, and the error. */
@@ -128,7 +129,10 @@ export function made(given: WithIds<Entry>): Entry {
 export class Tally {
   #noted = new Map<string, Entry>();
 
-  /** `began` is called when the first name waits. */
+  /**
+   * `began` schedules the delivery. It is called for the first pending entry, or for every change if
+   * the host may have dropped an earlier request's timer.
+   */
   constructor(
     readonly began: () => void,
     readonly isClosed: () => boolean = () => false,
@@ -194,13 +198,13 @@ export class Tally {
       if (before && !Number.isInteger(entry.add)) entry.add = +entry.add.toFixed(DECIMALS_MAX);
     }
     this.#noted.set(name, entry);
-    if (before || this.size > 1) return;
+    if ((before || this.size > 1) && !IS_REQUEST_SCOPED) return;
     unsaved.add(this);
     this.began();
   }
 }
 
-const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const nameOf = ({ board, member, actor }: Entry): string => JSON.stringify([board, member, actor]);
 
 /** Divide rows where an actor changes its word: a request may have the first refused alone. */
@@ -224,7 +228,7 @@ function* parts(rows: [number, Entry][]): Generator<[number, Entry][]> {
  * it, or when `onRefused` has returned.
  */
 export class Delivery {
-  readonly tally: Tally = new Tally(() => this.#tallyLater(), () => this.closed);
+  readonly tally: Tally = new Tally(() => this.tallyLater(), () => this.closed);
   closed = false;
   #running: Promise<void> | undefined;
   #wanted = false;
@@ -239,7 +243,7 @@ export class Delivery {
     readonly onRefused: OnRefused,
     readonly onLate?: OnLate,
   ) {
-    if (!outbox.claimSending) return;
+    if (!outbox.claimSending || IS_REQUEST_SCOPED) return;
     this.#watch = setInterval(() => void this.start(), AGAIN_MS); // other processes may leave entries
     (this.#watch as any).unref?.();
   }
@@ -282,22 +286,33 @@ export class Delivery {
   /** Wait until everything is sent that was tallied or put so far. */
   async flush(timeoutMs: number): Promise<void> {
     if (this.closed) return;
-    await this.#putTallies();
+    await this.putTallies();
     const last = (await this.outbox.after(0, ENTRIES_MAX)).at(-1)?.[0] ?? 0;
     let timer: ReturnType<typeof setTimeout> | undefined;
     const late = new Promise<never>((_, fail) => {
       const error = new TallyringError(`flush timed out after ${timeoutMs} ms`);
       if (timeoutMs < Infinity) timer = setTimeout(() => fail(error), timeoutMs);
     });
+    let isWaiting = true;
+    try {
+      await Promise.race([this.sendThrough(last, () => isWaiting), late]);
+    } finally {
+      isWaiting = false;
+      clearTimeout(timer);
+    }
+  }
+
+  /** Resolves when the entries up to number `last` are sent. It may give up unless `isWaiting`. */
+  protected sendThrough(last: number, _isWaiting: () => boolean): Promise<void> {
     const sent = new Promise<void>((resolve) => this.#flushes.push({ last, resolve }));
     void this.start();
-    await Promise.race([sent, late]).finally(() => clearTimeout(timer));
+    return sent;
   }
 
   /** End; what no region took is handed back, unless the outbox `keeps` it. */
   async close(keeps: boolean): Promise<void> {
     if (this.closed) return;
-    if (this.tally.size) await this.#putTallies().catch(() => {});
+    if (this.tally.size) await this.putTallies().catch(() => {});
     this.closed = true; // what is being sent now is not waited for
     clearTimeout(this.#timer);
     clearInterval(this.#watch);
@@ -309,15 +324,15 @@ export class Delivery {
     await this.outbox.close();
   }
 
-  #tallyLater(): void {
+  protected tallyLater(): void {
     if (this.closed) return;
     this.#timer = setTimeout(() => {
-      this.#putTallies().catch((error) => console.warn(`cannot queue tallies; keeping them in memory: ${error}`));
+      this.putTallies().catch((error) => console.warn(`cannot queue tallies; keeping them in memory: ${error}`));
     }, TALLY_MS);
   }
 
   /** Move the tallies into the outbox; they stay where they are while that is full. */
-  async #putTallies(): Promise<void> {
+  protected async putTallies(): Promise<void> {
     clearTimeout(this.#timer);
     const entries = this.tally.take();
     const batch = { size: entries.length };
@@ -335,10 +350,7 @@ export class Delivery {
   async #run(): Promise<void> {
     while (this.#wanted && !this.closed) {
       this.#wanted = false;
-      const pauseMs = await this.#sendIfClaimed().catch((error) => {
-        if (!this.closed) console.warn(`delivery failed; entries stay queued: ${error}`);
-        return AGAIN_MS;
-      });
+      const pauseMs = await this.sendPass();
       await this.#resolveFlushes().catch(() => {}); // the next pass reports a broken outbox
       if ((pauseMs === undefined && !this.#flushes.length) || this.closed) continue;
       this.#wanted = true;
@@ -350,26 +362,48 @@ export class Delivery {
 
   async #resolveFlushes(): Promise<void> {
     if (!this.#flushes.length) return;
-    const [flushes, done] = [[...this.#flushes], new Set(this.#done)];
-    const rows = await this.outbox.after(0, done.size + 1);
-    const first = rows.find(([number]) => !done.has(number))?.[0] ?? Infinity;
+    const flushes = [...this.#flushes];
+    const first = await this.firstUnsent();
     const finished = new Set(flushes.filter(({ last }) => last < first));
     this.#flushes = this.#flushes.filter((each) => !finished.has(each));
     for (const { resolve } of finished) resolve();
   }
 
-  /** Send unless another process does. Returns the pause before another pass, if one is needed. */
-  async #sendIfClaimed(): Promise<number | undefined> {
+  /** The number of the oldest unsent entry, or Infinity. */
+  protected async firstUnsent(): Promise<number> {
+    const done = new Set(this.#done);
+    const rows = await this.outbox.after(0, done.size + 1);
+    return rows.find(([number]) => !done.has(number))?.[0] ?? Infinity;
+  }
+
+  /**
+   * Send the queued entries, unless another process does. Returns the pause before another pass, if
+   * one is needed. Passes must not overlap.
+   */
+  protected async sendPass(guard?: Guard): Promise<number | undefined> {
+    try {
+      return await this.#sendIfClaimed(async () => {
+        await guard?.();
+        if ((await this.outbox.holdsClaim?.()) === false)
+          throw new TallyringError("this process stalled, and another took over the outbox");
+      });
+    } catch (error) {
+      if (!this.closed) console.warn(`delivery failed; entries stay queued: ${error}`);
+      return AGAIN_MS;
+    }
+  }
+
+  async #sendIfClaimed(guard: Guard): Promise<number | undefined> {
     if (!this.#done.size && !(await this.outbox.after(0, 1)).length) return undefined;
     try {
       if ((await this.outbox.claimSending?.()) === false) return POLL_MS;
       await this.#removeDone();
       const [again, retryAt] = [new Set<string>(), nowMs() + AGAIN_MS];
-      let number = await this.#sendAfter(0, again);
+      let number = await this.#sendAfter(0, again, guard);
       while ((again.size || this.#done.size) && nowMs() < retryAt && !this.closed) {
         await this.#resolveFlushes();
         await sleep(POLL_MS); // new entries do not wait for those that were rejected temporarily
-        if (!this.closed) number = await this.#sendAfter(number, again);
+        if (!this.closed) number = await this.#sendAfter(number, again, guard);
       }
       return again.size || this.#done.size ? 0 : undefined;
     } finally {
@@ -378,12 +412,12 @@ export class Delivery {
   }
 
   /** Send each later entry once, and return the last number. See `#sendPart`. */
-  async #sendAfter(number: number, again: Set<string>): Promise<number> {
+  async #sendAfter(number: number, again: Set<string>, guard: Guard): Promise<number> {
     for (;;) {
       const rows = await this.outbox.after(number, BATCH);
       number = rows.at(-1)?.[0] ?? number;
       for (const part of parts(rows.filter(([number]) => !this.#done.has(number))))
-        if (!this.closed) await this.#sendPart(part, again);
+        if (!this.closed) await this.#sendPart(part, again, guard);
       if (this.closed || rows.length < BATCH) return number;
       await this.#resolveFlushes();
     }
@@ -393,13 +427,10 @@ export class Delivery {
    * Send entries in one request, and add the names of those that are to be sent again. An actor's
    * later word waits for the earlier one, which would else come last and stand.
    */
-  async #sendPart(part: [number, Entry][], again: Set<string>): Promise<void> {
+  async #sendPart(part: [number, Entry][], again: Set<string>, guard: Guard): Promise<void> {
     const ready = part.filter(([, entry]) => entry.actor == null || !again.has(nameOf(entry)));
     if (!ready.length) return;
-    const answers = await this.send(ready.map(([, entry]) => entry), async () => {
-      if ((await this.outbox.holdsClaim?.()) === false)
-        throw new TallyringError("this process stalled, and another took over the outbox");
-    });
+    const answers = await this.send(ready.map(([, entry]) => entry), guard);
     const late: Parameters<OnLate>[] = [];
     for (const [index, [number, entry]] of ready.entries()) {
       const answer = answers[index]!;
