@@ -6,20 +6,24 @@ import asyncio
 from collections.abc import Sequence
 from functools import cache
 from hashlib import sha1
+from time import monotonic
 from typing import Any
 
 from redis.asyncio import ConnectionPool, Redis, RedisCluster
 from redis.asyncio.cluster import ClusterNode
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
-from redis.exceptions import NoScriptError, RedisClusterException, RedisError
+from redis.exceptions import NoScriptError, RedisClusterException, RedisError, ResponseError
 
-from tallyring.errors import TallyringError
+from tallyring.errors import Refused, TallyringError
 from tallyring.redis.layout import error
 from tallyring.redis.sentinel import RememberingSentinel
+from tallyring.redis.stalls import StallWatch
 from tallyring.redis.url import RedisUrl
 
 COMMANDS_MAX = 16  # in flight
+WAIT_S = 30.0  # for a place among them, while Redis keeps replying to other commands
+ATTEMPTS_MAX = 3  # of a command that fails while the caller's event loop stalls
 # Its connections accept these options, but the constructor of RedisCluster does not.
 _NOT_CLUSTER_ARGUMENTS = ("db", "ssl_ca_path", "ssl_password")
 _FAILURES = (RedisError, RedisClusterException, OSError)
@@ -33,7 +37,7 @@ _HINTS = {  # by a part of the error's text
 
 
 class Connection:
-    """Runs scripts with a deadline. It connects on first use."""
+    """Runs read-only scripts, a few at a time and each with a deadline. Connects on first use."""
 
     def __init__(self, url: str, timeout_s: float) -> None:
         self._url = parsed = RedisUrl.parse(url)
@@ -42,25 +46,60 @@ class Connection:
         self._timeout_s = timeout_s
         self._slots = asyncio.Semaphore(min(COMMANDS_MAX, parsed.connections_max or COMMANDS_MAX))
         self._is_closed = False
+        self._replies = 0
+        self._outage: Exception | None = None  # the last failure that waiting commands share
 
     async def run(self, script: str, keys: Sequence[str], *arguments: str) -> Any:
-        """Run a script on keys of one shard, or raise RankStoreDown."""
-        if self._is_closed:
-            raise TallyringError("this reader is closed")
-        try:
-            async with asyncio.timeout(self._timeout_s), self._slots:
-                redis = self._redis
+        """Run a script on keys of one shard. The deadline starts after the wait for a place.
+
+        Raises:
+            RankStoreDown: Redis has failed this command, or an earlier one while this one waited.
+            Refused: (`busy`) it has waited for longer than both WAIT_S and the deadline.
+        """
+        queued_s, earlier_outage = monotonic(), self._outage
+        async with self._slots:
+            if self._is_closed:
+                raise TallyringError("this reader is closed")
+            if self._outage is not None and self._outage is not earlier_outage:
+                raise _store_down(self._outage) from self._outage
+            waited_s = monotonic() - queued_s
+            if waited_s > max(WAIT_S, self._timeout_s):
+                detail = f"this reader is overloaded: a read has waited for {waited_s:.0f} seconds"
+                raise error("busy", 503, detail, hint="reduce the number of concurrent reads")
+            replies_before = self._replies
+            try:
+                reply = await self._run_despite_stalls(script, keys, arguments)
+            except _FAILURES as cause:
+                # If another command has had a reply meanwhile, only this connection has failed.
+                if self._replies == replies_before and not isinstance(cause, ResponseError):
+                    self._outage = cause
+                raise _store_down(cause) from cause
+            self._replies += 1
+            return reply
+
+    async def _run_despite_stalls(
+        self, script: str, keys: Sequence[str], arguments: Sequence[str]
+    ) -> Any:
+        """Repeat an attempt that failed during a stall, which can expire its timers by itself."""
+        for _ in range(ATTEMPTS_MAX - 1):
+            with StallWatch(self._timeout_s / 4) as watch:  # less than the socket's timeout
                 try:
-                    return await _evaluate(redis, script, keys, arguments)
+                    return await self._attempt(script, keys, arguments)
                 except _FAILURES:
-                    await self._reload_tls()
-                    if self._redis is redis:
+                    if not watch.has_stalled() or self._is_closed:
                         raise
-                return await _evaluate(self._redis, script, keys, arguments)
-        except _FAILURES as cause:
-            detail = f"cannot read from Redis: {type(cause).__name__} {cause}".strip()
-            hint = next((hint for text, hint in _HINTS.items() if text in detail), "")
-            raise error("rank_store_down", 503, detail, hint=hint) from cause
+        return await self._attempt(script, keys, arguments)
+
+    async def _attempt(self, script: str, keys: Sequence[str], arguments: Sequence[str]) -> Any:
+        async with asyncio.timeout(self._timeout_s):
+            redis = self._redis
+            try:
+                return await _evaluate(redis, script, keys, arguments)
+            except _FAILURES:
+                await self._reload_tls()
+                if self._redis is redis:
+                    raise
+            return await _evaluate(self._redis, script, keys, arguments)
 
     async def _reload_tls(self) -> None:
         """Replace the clients if TLS files have changed, because redis-py reads them only once."""
@@ -83,6 +122,12 @@ async def _evaluate(redis: Any, script: str, keys: Sequence[str], arguments: Seq
         return await redis.evalsha(_digest(script), len(keys), *keys, *arguments)
     except NoScriptError:
         return await redis.eval(script, len(keys), *keys, *arguments)
+
+
+def _store_down(cause: Exception) -> Refused:
+    detail = f"cannot read from Redis: {type(cause).__name__} {cause}".strip()
+    hint = next((hint for text, hint in _HINTS.items() if text in detail), "")
+    return error("rank_store_down", 503, detail, hint=hint)
 
 
 @cache

@@ -54,7 +54,8 @@ class AsyncReader:
 
     Args:
         url: the agents' `redis.url`, for a single server, Sentinel or Cluster.
-        timeout_s: the deadline for each round trip, including reconnecting.
+        timeout_s: the deadline for each round trip, including reconnecting. At most 16 are in
+            flight, and the wait of the others does not count.
         clock: selects the current window for names such as `day`, and measures `max_lag_ms`.
     """
 
