@@ -5,7 +5,8 @@ meanwhile share the next. Large reads queue separately from small ones. A read r
 rather than return rolled-back, foreign or incomplete data. Scores are written by agent/projection.
 
 client.py adds pooling, timeouts and failover to connection.py. It replaces connections after errors
-and every 5 seconds, because an address may now lead to another primary.
+and every 5 seconds, because an address may now lead to another primary. Commands wait for a
+connection in places.py. Their timeout excludes that wait and, by countdown.py, a late event loop.
 
 Start with reads.py, then read sorted_sets.py and ranks.lua.
 """

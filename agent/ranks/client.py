@@ -16,10 +16,13 @@ from typing import Any
 
 from redis.asyncio.connection import parse_url
 from redis.exceptions import ClusterCrossSlotError, NoScriptError, RedisError, ResponseError
+from redis.exceptions import ConnectionError as RedisConnectionError
 
 from agent.errors import words_of
 from agent.ranks.connection import Address, Command, Connection, Endpoint
+from agent.ranks.countdown import time_limit
 from agent.ranks.keys import TAGS, Keys
+from agent.ranks.places import WAIT_S, Places
 from agent.ranks.primary import Finder, Servers
 
 READ_CONNECTIONS_MAX = 16  # each serves thousands of reads per second
@@ -78,8 +81,9 @@ def _decoded(command: Command, reply: Any) -> Any:
 class RankClient:
     """A client that connects with its first command.
 
-    Every command raises redis.exceptions.RedisError or OSError (TimeoutError is one) after
-    `timeout_s` at the latest. Then it is unknown whether Redis executed it.
+    A command first waits for one of `connections_max` places; see `Places`. Redis then has
+    `timeout_s` to accept a connection and reply. A command that fails raises RedisError or OSError
+    (TimeoutError is one), and it is unknown whether Redis executed it.
 
     Args:
         url: `redis.url`: of one server, or of Sentinels or a cluster.
@@ -108,9 +112,9 @@ class RankClient:
         self._timed_out = False  # of the last command
         self._blocked_until_s: dict[tuple[str, ...], float] = {}
         self.renewal = renewal or Renewal()
-        self._connections_max: int = options.get("max_connections", connections_max)
+        wait_s = max(WAIT_S, timeout_s)  # a long timeout is meant to outlast stalls of Redis
+        self._places = Places(options.get("max_connections", connections_max), wait_s)
         self._opened_s: dict[Connection, float] = {}  # idle, in use or being opened
-        self._released = asyncio.Event()
         self._idle: list[Connection] = []
         self.finder = finder
         if finder is None and (servers.kind or (replica and self.endpoint.path is None)):
@@ -150,12 +154,9 @@ class RankClient:
         if self.finder is None or not self.is_cluster:
             return [(self, list(shards))]
         tags = [TAGS[shard] for shard in shards]
-        try:
-            async with asyncio.timeout(self._limit_s):
-                nodes = await self.finder.primaries(tags, self.renewal.since_s)
-        except (RedisError, OSError) as error:
-            self._failed(error)
-            raise
+        nodes = self.finder.known_primaries(tags, self.renewal.since_s)
+        if nodes is None:
+            nodes = await self._discover(self.finder, tags)
         groups: dict[object, list[int]] = {}
         for shard, node in zip(shards, nodes, strict=True):
             groups.setdefault(node, []).append(shard)
@@ -164,6 +165,28 @@ class RankClient:
                 self._siblings[first] = self._new_sibling(shard=first)
                 self._siblings[first].skip(self.finder.skipped)
         return [(self._siblings[group[0]], group) for group in groups.values()]
+
+    async def _discover(self, finder: Finder, tags: Sequence[str]) -> list[Address | None]:
+        """Find the primaries in a cluster. This opens connections, so it needs a place."""
+        if not self._places.take_free():
+            await self._places.wait()
+        began_s = time.monotonic()
+        try:
+            async with time_limit(self._limit_s):
+                nodes = await finder.primaries(tags, self.renewal.since_s)
+        except (RedisError, OSError) as error:
+            self._failed(error, began_s, is_unreachable=True)
+            raise
+        else:
+            self._places.replied_s = time.monotonic()
+            return nodes
+        finally:
+            self._places.release()
+
+    def backlog_s(self, *, in_batch: bool) -> float:
+        """How long commands wait for a place; see `Places.backlog_s`."""
+        clients = self, *self._siblings.values()
+        return max(client._places.backlog_s(in_batch=in_batch) for client in clients)
 
     def skip(self, replicas: set[Address]) -> None:
         """Set the replicas to avoid, and fail the commands that are waiting for them."""
@@ -193,31 +216,49 @@ class RankClient:
         self, commands: Sequence[Command], harmless: type[RedisError] = NoScriptError
     ) -> list[Any]:
         """Make one round trip. Any error but a `harmless` one replaces all connections."""
-        deadline_s = asyncio.get_running_loop().time() + self._limit_s
+        if not self._places.take_free():
+            await self._places.wait()
+        began_s, limit_s, connection = time.monotonic(), self._limit_s, None
         try:
-            connection = self._take_idle() or await self._acquire(deadline_s)
-            try:
-                replies = await connection.send(commands, deadline_s)
-            finally:
-                self._idle.append(connection)
-                self._released.set()
+            connection = self._take_idle()
+            if connection is None:
+                async with time_limit(limit_s) as countdown:
+                    connection = await self._connect()
+                limit_s = countdown.left_s
+            replies = await connection.send(commands, limit_s)
         except harmless:
-            self._timed_out = False
+            self._replied()
             raise
         except (RedisError, OSError) as error:
-            self._failed(error)
+            is_unreachable = connection is None or isinstance(error, TimeoutError)
+            self._failed(error, began_s, is_unreachable=is_unreachable)
             raise
-        self._timed_out = False
-        return replies
+        else:
+            self._replied()
+            return replies
+        finally:
+            if connection is not None:
+                self._idle.append(connection)
+            self._places.release()
 
     @property
     def _limit_s(self) -> float:
         """The time limit. It is short after a timeout, so that reads fail fast during an outage."""
         return min(AFTER_TIMEOUT_S, self._timeout_s) if self._timed_out else self._timeout_s
 
-    def _failed(self, error: Exception) -> None:
+    def _replied(self) -> None:
+        self._timed_out = False
+        self._places.replied_s = time.monotonic()
+
+    def _failed(self, error: Exception, began_s: float, *, is_unreachable: bool) -> None:
+        """Note a failure. In an outage the waiting commands share it, instead of trying in turn.
+
+        If another command has had a reply since `began_s`, only this connection has failed.
+        """
         self._timed_out = isinstance(error, TimeoutError)
         self.renewal.demand()
+        if is_unreachable and self._places.replied_s <= began_s:
+            self._places.fail_waiting(error)
 
     def _take_idle(self) -> Connection | None:
         """An idle connection that is newer than both the last error and CONNECTION_S."""
@@ -228,16 +269,6 @@ class RankClient:
                 return connection
             self._discard(connection)
         return None
-
-    async def _acquire(self, deadline_s: float) -> Connection:
-        """Open a connection, or wait for one if there are too many."""
-        async with asyncio.timeout_at(deadline_s):
-            while len(self._opened_s) >= self._connections_max:
-                self._released.clear()
-                await self._released.wait()
-                if connection := self._take_idle():
-                    return connection
-            return await self._connect()
 
     async def _connect(self) -> Connection:
         connection, endpoint, finder = Connection(), self.endpoint, self.finder
@@ -256,10 +287,10 @@ class RankClient:
     def _discard(self, connection: Connection) -> None:
         connection.close()
         del self._opened_s[connection]
-        self._released.set()
 
     async def close(self) -> None:
-        """Close the connections, including those in use."""
+        """Close the connections, including those in use, and fail the commands that are waiting."""
+        self._places.fail_waiting(RedisConnectionError("the client was closed"))
         for connection in self._opened_s:
             connection.close()
         await asyncio.sleep(0)  # transports release their sockets in the next turn
@@ -292,6 +323,7 @@ _HINTS = {
     "ClusterDownError": "the cluster has lost a primary; ranks resume after failover",
     "MovedError": _CLUSTER,
     "ClusterCrossSlotError": _CLUSTER,
+    "QueueTimeoutError": "this process is overloaded with reads, or Redis is slow",
     "AskError": _MOVING,
     "TryAgainError": _MOVING,
 }

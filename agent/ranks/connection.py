@@ -20,6 +20,7 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import InvalidResponse, RedisError, ResponseError
 
 from agent.errors import words_of
+from agent.ranks.countdown import Countdown, time_limit
 from agent.ranks.tls_files import RedisTls
 from agent.tls import describe
 
@@ -73,7 +74,7 @@ class Endpoint:
 class Connection(asyncio.Protocol):
     """A connection for one caller at a time.
 
-    The caller must limit how long `open` and `call` take; `send` has its own deadline.
+    The caller must limit how long `open` and `call` take; `send` has its own limit.
     """
 
     def __init__(self) -> None:
@@ -85,9 +86,7 @@ class Connection(asyncio.Protocol):
         self._expected = 0
         self._waiter: asyncio.Future[None] | None = None
         self._error: Exception | None = None
-        self._deadline_s = math.inf
-        self._timer: asyncio.TimerHandle | None = None  # outlives calls, as timers are costly
-        self._timer_s = math.inf
+        self._countdown = Countdown(self._time_out)
 
     async def open(self, endpoint: Endpoint) -> None:
         """Connect, authenticate and select the database. The caller closes it, even on failure."""
@@ -97,7 +96,7 @@ class Connection(asyncio.Protocol):
         except (OSError, ValueError) as error:
             raise TlsError(f"cannot load the TLS files: {describe(error)}") from error
         try:
-            async with asyncio.timeout(endpoint.connect_timeout_s):
+            async with time_limit(endpoint.connect_timeout_s):
                 if endpoint.path is not None:
                     await loop.create_unix_connection(lambda: self, endpoint.path)
                 else:
@@ -129,22 +128,21 @@ class Connection(asyncio.Protocol):
         """Send one command and return its reply."""
         return (await self.send([command]))[0]
 
-    async def send(self, commands: Sequence[Command], deadline_s: float = math.inf) -> list[Any]:
+    async def send(self, commands: Sequence[Command], limit_s: float = math.inf) -> list[Any]:
         """Send commands in one round trip and return their replies.
 
         Raises:
             RedisError: the first error reply, or the loss of the connection.
-            TimeoutError: the event loop's clock reached `deadline_s`.
+            TimeoutError: Redis did not reply within `limit_s`; see `Countdown`.
         """
         if self._transport is None or not self.is_ready:
             raise self._error or self._closed()
         if self._endpoint and self._endpoint.reply_timeout_s:
-            deadline_s = min(deadline_s, self._loop.time() + self._endpoint.reply_timeout_s)
+            limit_s = min(limit_s, self._endpoint.reply_timeout_s)
         self._transport.write(b"".join(map(_pack, commands)))
         replies = self._replies = []
-        self._expected, self._deadline_s = len(commands), deadline_s
-        if deadline_s < self._timer_s:
-            self._set_timer(deadline_s)
+        self._expected = len(commands)
+        self._countdown.start(limit_s)
         self._waiter = self._loop.create_future()
         try:
             await self._waiter
@@ -183,27 +181,19 @@ class Connection(asyncio.Protocol):
             self._error = error
             self.close()
         if not self._expected:
+            self._countdown.stop()
             self._wake()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail the current call."""
         self._transport = None
         self._error = self._error or self._closed(exc)
-        self._set_timer(math.inf)
+        self._countdown.close()
         self._wake()
 
-    def _set_timer(self, at_s: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = None if at_s == math.inf else self._loop.call_at(at_s, self._check_deadline)
-        self._timer_s = at_s
-
-    def _check_deadline(self) -> None:
-        if self._expected and self._deadline_s <= self._timer_s:
-            self._error = TimeoutError()
-            self.close()
-        else:
-            self._set_timer(self._deadline_s if self._expected else math.inf)
+    def _time_out(self) -> None:
+        self._error = TimeoutError()
+        self.close()
 
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():

@@ -25,6 +25,7 @@ from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.histogram import EXACT_RANKS, Histogram
 from agent.ranks.keys import least_as_of
+from agent.ranks.places import IN_BATCH
 from agent.ranks.reads import READS_MAX, Ranks
 from agent.ranks.samples import AGE_MAX_MS, Sampled, fetch_samples
 from agent.ranks.sorted_sets import Source
@@ -69,7 +70,10 @@ class EstimatingRanks(Ranks):
         self._client, self._clock = client, clock
         self._windows: TTLCache[Hashable, _Window] = TTLCache(WINDOWS_MAX, AGE_MAX_MS / 1000, clock)
         self._due: asyncio.Queue[_Window] = asyncio.Queue(WINDOWS_MAX)
-        self._local = Coalescer(self._read_homes, READS_MAX, at_once=True)
+        self._local: Coalescer[tuple[Source, bool], Step, View]  # by source and IN_BATCH
+        self._local = Coalescer(
+            lambda queue, steps: self._read_homes(queue[0], steps), READS_MAX, at_once=True
+        )
 
     async def run(self) -> None:
         """Also refresh the samples of the windows that are being read."""
@@ -88,8 +92,8 @@ class EstimatingRanks(Ranks):
         """A member and nearby ones of its shard, if estimates are within 1%; otherwise exact."""
         now_s = self._clock()
         if window := await self._usable(board_window, 1, now_s):
-            source = self.sets.source(board_window, profiles)
-            local = await self._local.ask(source, self._local_step(member, neighbors))
+            queue = self.sets.source(board_window, profiles), IN_BATCH.get()
+            local = await self._local.ask(queue, self._local_step(member, neighbors))
             if view := self._estimated(window, local, member):
                 return view
         view = await self.member(board_window, member, neighbors, profiles=profiles)

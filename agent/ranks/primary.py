@@ -23,6 +23,7 @@ from redis.exceptions import ConnectionError as NoServerError
 
 from agent.errors import words_of
 from agent.ranks.connection import REDIS_PORT, Address, Connection, Endpoint, TlsError
+from agent.ranks.countdown import time_limit
 
 SLOTS = 16_384
 ASK_S = 1.0  # timeout of a discovery request to one server
@@ -185,8 +186,18 @@ class Finder:
 
     async def primaries(self, tags: Sequence[str], since_s: float) -> list[Address | None]:
         """The cluster primary of each hash tag, as reported after `since_s`; raises as `find`."""
-        if self._reported_s <= since_s or not self._owners:
+        if self._is_outdated(since_s):
             await self.find(since_s)
+        return self._primaries_of(tags)
+
+    def known_primaries(self, tags: Sequence[str], since_s: float) -> list[Address | None] | None:
+        """As `primaries`, but None if that would need a request."""
+        return None if self._is_outdated(since_s) else self._primaries_of(tags)
+
+    def _is_outdated(self, since_s: float) -> bool:
+        return self._reported_s <= since_s or not self._owners
+
+    def _primaries_of(self, tags: Sequence[str]) -> list[Address | None]:
         return [nodes[0] if nodes else None for nodes in self._nodes_of(tags)]
 
     async def replicas(self, tags: Sequence[str]) -> list[Address]:
@@ -243,9 +254,9 @@ class Finder:
     async def _request(self, address: Address) -> list[Address]:
         server = Connection()
         try:
-            async with asyncio.timeout(ASK_S):
+            async with time_limit(ASK_S):
                 await server.open(replace(self._endpoint, address=address))
-            async with asyncio.timeout(ASK_S):
+            async with time_limit(ASK_S):
                 return await self._query(server, address)
         finally:
             server.close()

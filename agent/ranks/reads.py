@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
@@ -20,6 +20,7 @@ from agent.errors import Malformed, Unavailable
 from agent.ranks.client import RankClient
 from agent.ranks.coalesce import Coalescer
 from agent.ranks.keys import least_as_of
+from agent.ranks.places import IN_BATCH
 from agent.ranks.replica_health import ReplicaHealth
 from agent.ranks.shard_set import rebuilding
 from agent.ranks.sorted_sets import OwnShard, SortedSets, Source, Watermarks
@@ -37,6 +38,9 @@ AMONG_MAX = 5_000  # members of one call; Lua's `unpack` takes 8,000
 INDEX_TRIES, INDEX_RETRY_S = 20, 0.05
 
 Result = TypeVar("Result")
+# Reads share a call if they agree in their source, in being large, and in belonging to a batch.
+# A single read that joined the call of a batch would wait behind all other batches.
+_Queue: TypeAlias = tuple[Source, bool, bool]
 
 
 class Cursor(NamedTuple):
@@ -64,7 +68,7 @@ class Ranks:
     ) -> None:
         self.sets = SortedSets(config, client, own, watermarks, replica)
         self.replicas = ReplicaHealth(replica, self.sets.shards) if replica else None
-        self._coalescer: Coalescer[tuple[Source, bool], Step, View]
+        self._coalescer: Coalescer[_Queue, Step, View]
         self._coalescer = Coalescer(
             lambda queue, steps: self._views(queue[0], steps), READS_MAX, at_once=True
         )
@@ -77,8 +81,8 @@ class Ranks:
             await self.sets.health.run()
 
     def backlog_s(self) -> float:
-        """How long reads wait for their turn at Redis; see `Coalescer.backlog_s`."""
-        return self._coalescer.backlog_s()
+        """How long reads wait for their window's turn, or single reads for a connection."""
+        return max(self._coalescer.backlog_s(), self.sets.backlog_s(in_batch=False))
 
     def page(
         self,
@@ -197,7 +201,7 @@ class Ranks:
     def _run(self, board_window: BoardWindow, step: Step, profiles: bool) -> Awaitable[View]:
         """Run a step together with the concurrent ones of its window."""
         source = self.sets.source(board_window, profiles, step.group is not None)
-        queue = source, _rows_of(step) > SMALL_ROWS_MAX
+        queue = source, _rows_of(step) > SMALL_ROWS_MAX, IN_BATCH.get()
         if step.group is None:
             return self._coalescer.ask(queue, step)
         return when_indexed(board_window, partial(self._coalescer.ask, queue, step))

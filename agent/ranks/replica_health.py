@@ -19,6 +19,7 @@ from redis.exceptions import RedisError, ResponseError
 from agent.errors import words_of
 from agent.ranks.client import RankClient
 from agent.ranks.connection import Address, Connection
+from agent.ranks.countdown import time_limit
 from agent.ranks.keys import TAGS
 
 PROBE_S, TIMEOUT_S = 0.5, 1.0
@@ -89,8 +90,8 @@ class ReplicaHealth:
     async def _ping(self, address: Address, probe: Probe) -> None:
         if not probe.connection.is_ready:
             probe.connection = Connection()
-            async with asyncio.timeout(2 * TIMEOUT_S):  # TLS and the login take several round trips
+            async with time_limit(2 * TIMEOUT_S):  # TLS and the login take several round trips
                 await probe.connection.open(replace(self._client.endpoint, address=address))
         with suppress(ResponseError):  # an ACL may lack PING
-            async with asyncio.timeout(TIMEOUT_S):
+            async with time_limit(TIMEOUT_S):
                 await probe.connection.call("PING")

@@ -26,6 +26,7 @@ from agent.ranks.client import RankClient, is_cross_slot
 from agent.ranks.details import needs_details
 from agent.ranks.group_index import index_keys
 from agent.ranks.keys import DETAILS_SUFFIX, Keys, Watermark, least_as_of, watermark_in
+from agent.ranks.places import QueueTimeoutError
 from agent.ranks.profiles import profile_keys
 from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
@@ -233,8 +234,8 @@ class SortedSets:
         The read is also split if the server requires it; see `Reading.is_split`.
 
         Raises:
-            Unavailable: `rank_store_down`, `rebuilding`, or `busy` if a shard's process is needed
-                and unreachable.
+            Unavailable: `rank_store_down`, `rebuilding`, or `busy` if the read waited too long
+                for a connection, or a shard's process is needed and unreachable.
         """
         shards = shards or self.shards
         for _ in range(TRIES_MAX):
@@ -250,6 +251,11 @@ class SortedSets:
             if await self._is_complete(source.board_window, reading.sets):
                 return reading
         raise rebuilding(f"{_name(source.board_window)} is being rebuilt")
+
+    def backlog_s(self, *, in_batch: bool) -> float:
+        """How long reads wait for a connection to the primary or a replica."""
+        clients = filter(None, (self._client, self._replica))
+        return max(client.backlog_s(in_batch=in_batch) for client in clients)
 
     def require_newest(self) -> None:
         """From now on, serve nothing older than what this shard has projected so far."""
@@ -310,6 +316,9 @@ class SortedSets:
 
     def _fail(self, error: Exception, read: Callable[[], Awaitable[object]]) -> NoReturn:
         """Have a failed read repeated in the background, and raise the client's error."""
+        if isinstance(error, QueueTimeoutError):
+            detail = "agent is overloaded (no connection to Redis became free in time)"
+            raise Unavailable("busy", detail, hint="retry in a few seconds or use another agent")
         self.health.failed(read)
         if isinstance(error, Unavailable):
             raise error

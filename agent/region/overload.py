@@ -21,6 +21,7 @@ from agent.errors import Unavailable
 logger = structlog.get_logger()
 
 SAMPLE_S, SAMPLES = 0.1, 10
+BATCH_WAIT_FACTOR = 10  # of `api.late_ms_max`; the wait of batches delays no other read
 
 
 class Reads(float, Enum):
@@ -70,11 +71,16 @@ class Overload:
             Unavailable: (`busy`)
         """
         if self.gives_way(reads):
-            raise Unavailable(
-                "busy",
-                f"agent is overloaded (queueing delay {self.late_s * 1_000:.0f} ms)",
-                hint="retry in a few seconds or use another agent; writes are still accepted",
-            )
+            raise _busy(self.late_s)
+
+    def check_batch(self, backlog_s: float) -> None:
+        """Reject a large batch if the reads of earlier ones have been waiting for too long.
+
+        Raises:
+            Unavailable: (`busy`)
+        """
+        if backlog_s > BATCH_WAIT_FACTOR * self._late_s_max:
+            raise _busy(backlog_s)
 
     async def run(self) -> NoReturn:
         """Take samples until cancelled."""
@@ -82,3 +88,11 @@ class Overload:
             due_s = time.monotonic() + SAMPLE_S
             await asyncio.sleep(SAMPLE_S)
             self.add(max(time.monotonic() - due_s, self._backlog_s()))
+
+
+def _busy(delay_s: float) -> Unavailable:
+    return Unavailable(
+        "busy",
+        f"agent is overloaded (queueing delay {delay_s * 1_000:.0f} ms)",
+        hint="retry in a few seconds or use another agent; writes are still accepted",
+    )

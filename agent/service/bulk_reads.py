@@ -120,12 +120,14 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
         groups.setdefault(subject if read.is_plain_rank else at, []).append(at)
     answers: list[object] = [None] * len(reads)
     rows = sum(read.rows for read in reads)
-    async with context.services.room_for(rows), asyncio.TaskGroup() as group:
-        tasks = []
-        for key, places in groups.items():
-            answer = _one if isinstance(key, int) else _members
-            task = group.create_task(answer(context, [reads[at] for at in places], request.after))
-            tasks.append((places, task))
+    tasks = []
+    async with context.services.room_for(rows):
+        with context.services.batch_of(len(groups)):
+            async with asyncio.TaskGroup() as group:
+                for key, places in groups.items():
+                    answer = _one if isinstance(key, int) else _members
+                    reading = answer(context, [reads[at] for at in places], request.after)
+                    tasks.append((places, group.create_task(reading)))
     for places, task in tasks:
         for at, result in zip(places, task.result(), strict=True):
             answers[at] = result

@@ -77,7 +77,8 @@ async def list_member_ranks(context: RankContext, request: ListMemberRanks) -> M
     read, rows = partial(_board_rank, context, request, is_projected=is_projected), []
     async with context.services.room_for(ROWS_PER_BOARD * len(names)):
         context.services.overload.check(Reads.RANKS)  # again, because a large page may have waited
-        results = await asyncio.gather(*map(read, names), return_exceptions=True)
+        with context.services.batch_of(len(names)):
+            results = await asyncio.gather(*map(read, names), return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):
             raise result
@@ -125,8 +126,7 @@ async def _board_rank(
         window = await shown_after(services, after, board, request.window, context.until_s)
     exact = must_be_exact(services, request.exact, after)
     try:
-        async with services.board_reads:
-            (result,) = await member_answers(services, window, [request.member], None, exact=exact)
+        (result,) = await member_answers(services, window, [request.member], None, exact=exact)
     except Unavailable as error:
         if error.code == "rebuilding" and after is not None and is_projected:
             return await _board_rank(context, request, board, is_projected=False)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -25,6 +25,7 @@ from agent.finals.supply import Supply
 from agent.gossip.exchange_server import ExchangeServer
 from agent.gossip.leaving import Leaving
 from agent.leagues.loop import Leagues
+from agent.ranks.places import IN_BATCH
 from agent.region.counting import count_in
 from agent.region.counts import SAMPLES_MAX, Sample
 from agent.region.gathering import Gathering, wait_s_of
@@ -43,7 +44,7 @@ from agent.store.disk_room import DiskRoom
 StateT = TypeVar("StateT")
 LARGE_ANSWER_ROWS = 100
 LARGE_ANSWERS_MAX = 16  # made at once: each holds megabytes until it is written
-BOARD_READS_MAX = 200  # for pages of boards, at once: thousands would exceed the Redis timeout
+SMALL_BATCH_READS_MAX = 16  # concurrent reads of a request that still queue as single reads
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,9 +56,6 @@ class RankServices(RankRegion):
 
     profiles: ProfileLookup
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
-    board_reads: asyncio.Semaphore = field(
-        default_factory=lambda: asyncio.Semaphore(BOARD_READS_MAX)
-    )
     large_answers: asyncio.Semaphore = field(
         default_factory=lambda: asyncio.Semaphore(LARGE_ANSWERS_MAX)
     )
@@ -74,6 +72,23 @@ class RankServices(RankRegion):
     def room_for(self, rows: int) -> AbstractAsyncContextManager[None]:
         """Wait until an answer of so many rows may be made: of large ones only a few at once."""
         return self.large_answers if rows > LARGE_ANSWER_ROWS else nullcontext()
+
+    @contextmanager
+    def batch_of(self, reads: int) -> Iterator[None]:
+        """Admit a request's concurrent reads. If they are many, they queue apart from single reads.
+
+        Raises:
+            Unavailable: (`busy`) that queue is too long. A batch is rejected before its first read,
+                because rejecting some of its reads would waste the others.
+        """
+        is_large = reads > SMALL_BATCH_READS_MAX
+        if is_large:
+            self.overload.check_batch(self.ranks.sets.backlog_s(in_batch=True))
+        token = IN_BATCH.set(is_large)
+        try:
+            yield
+        finally:
+            IN_BATCH.reset(token)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -153,7 +153,7 @@ async def test_an_unusable_reply_is_a_redis_error(reply, error):
             await client.command("PING")
 
 
-async def test_socket_timeout_limits_a_reply_but_not_the_wait_for_a_connection():
+async def test_socket_timeout_ends_a_command_and_those_that_wait_for_its_connection():
     received = []
 
     async def never_reply(reader, _):
@@ -164,4 +164,4 @@ async def test_socket_timeout_limits_a_reply_but_not_the_wait_for_a_connection()
             commands = [client.command("PING") for _ in range(3)]
             outcomes = await asyncio.gather(*commands, return_exceptions=True)
         assert [type(each) for each in outcomes] == [TimeoutError] * 3
-        await eventually(lambda: len(received) == 3)
+        await eventually(lambda: len(received) == 1)
