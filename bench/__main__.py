@@ -27,7 +27,7 @@ from bench.counters import counters
 from bench.design_load.parts import PARTS, design_load, parse_parts
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
-from bench.failover import failover
+from bench.failover import failover, failover_busy
 from bench.feeds import feeds
 from bench.figures import Figure, show
 from bench.finals import finals
@@ -41,6 +41,7 @@ from bench.leagues import leagues
 from bench.load import LoadError
 from bench.match import match
 from bench.outage import outage
+from bench.overload import overload
 from bench.profiles import profiles
 from bench.rank_change import rank_change, yesterday
 from bench.readers import readers
@@ -57,6 +58,8 @@ from cluster.processes import log_warnings_only
 GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "game": game,
     "failover": failover,
+    "failover-busy": failover_busy,
+    "overload": overload,
     "background": background,
     "backups": backups,
     "continuous": continuous,

@@ -12,7 +12,8 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from math import nan
 from pathlib import Path
 from random import Random
@@ -21,7 +22,7 @@ from typing import Any
 import psutil
 from tallyring import Entry
 
-from bench.failover_load import RATES, GameServer, Outcome, Request, audit, plan
+from bench.failover_load import RATES, Capacity, GameServer, Outcome, Request, audit, plan
 from bench.figures import Figure
 from bench.load import Clients, LoadError, percentile_ms
 from bench.mix import WRITE
@@ -42,6 +43,7 @@ READ_WAIT = "failover: longest wait of a read"
 P99_BEFORE = "failover: p99 before the death"
 P99_AFTER = "failover: p99 after the switch"
 SEND_DELAY = "failover: p99 of the generator's delay"
+CAPACITY = "failover: capacity of a game server"
 NOTES = {
     MISSING: "in the survivor; replication has no network delay here",
     P99_BEFORE: "all requests of the game server that loses its region",
@@ -55,6 +57,10 @@ WINDOWS = ("all", "day", "week")  # reads default to the first
 PLAYERS, FILL_BATCH = 100_000, 1_000
 RATE = RATES[WRITE]  # their peak
 WARM, DEATH, SWITCHED, RESTART, END = 1, 5, 10, 15, 23  # a round's times, in `scale.seconds`
+CAPACITY_TIME = 5  # after `WARM`, in the same unit
+BUSY_SHARE = 0.7  # of its capacity, at which a busy game server runs
+CAPACITY_PLAYERS = 0.2  # the share of players whose results only measure the capacity
+CAPACITY_RESULTS = 5_000  # planned for that measurement, which repeats them
 LEAD_S = 0.5  # for the game servers to receive their plans
 BUCKET_S = 0.5
 FORMAT = 1  # of failover.json
@@ -106,6 +112,10 @@ class _Death:
         }
 
 
+def _by_home(players: range) -> dict[str, range]:
+    return {home: players[index :: len(PEERS)] for index, home in enumerate(PEERS)}
+
+
 def _p99_ms(waits_s: Iterable[float]) -> float:
     return percentile_ms(sorted(waits_s) or [nan], 0.99)
 
@@ -129,7 +139,13 @@ class _Run:
     ready_files: dict[str, Path]
     window_ids: set[str] = field(default_factory=set)
 
-    async def populate(self, home: str, players: range) -> None:
+    async def populate(self, players: range) -> None:
+        """Give each player a first score in its home region, and wait until both rank them."""
+        homes = _by_home(players)
+        await asyncio.gather(*map(self._populate_home, homes, homes.values()))
+        await self.settle()
+
+    async def _populate_home(self, home: str, players: range) -> None:
         async with self.ring.operator(home) as client:
             for first in range(0, len(players), FILL_BATCH):
                 batch = players[first : first + FILL_BATCH]
@@ -160,11 +176,37 @@ class _Run:
                     scores.update({row.member: row.score for row in page})
         return scores
 
-    async def play(self, home: str, requests: Sequence[Request], began_s: float) -> list[Outcome]:
+    def _server(self, home: str, requests: Sequence[Request], began_s: float) -> GameServer:
         ring, ready = self.ring, self.ready_files[home]
         regions = {ring.urls[region]: region for region in (home, PEERS[home])}
-        server = GameServer(regions, ring.token("game"), ring.ca_file, requests, began_s, ready)
+        return GameServer(regions, ring.token("game"), ring.ca_file, requests, began_s, ready)
+
+    async def play(self, home: str, requests: Sequence[Request], began_s: float) -> list[Outcome]:
+        server = self._server(home, requests, began_s)
         return await self.processes[home].run(GameServer.play, server)
+
+    async def capacity(
+        self, home: str, players: range, peer_rate: float, unit_s: float
+    ) -> Capacity:
+        """Measure one game server while the other sends `peer_rate` results per second."""
+
+        def requests(rate: float, seconds: float) -> list[Request]:
+            planned = plan(Random(1), players, rate, seconds, Counter())
+            return [each._replace(amount=1) for each in planned]  # the oracle ignores these players
+
+        own_requests = requests(CAPACITY_RESULTS, 1)
+        peer_requests = requests(peer_rate, (WARM + CAPACITY_TIME) * unit_s)
+        measure = partial(
+            GameServer.measure_capacity, warm_up_s=WARM * unit_s, seconds=CAPACITY_TIME * unit_s
+        )
+        began_s = time.monotonic()
+        capacity, _ = await asyncio.gather(
+            self.processes[home].run(measure, self._server(home, own_requests, began_s)),
+            self.play(PEERS[home], peer_requests, began_s),
+        )
+        if not capacity.results_per_s:
+            raise LoadError(f"no write to {home} succeeded while its capacity was measured")
+        return capacity
 
     async def death(self, victim: str, plans: dict[str, list[Request]], unit_s: float) -> _Death:
         ring, began_s, playing = self.ring, time.monotonic() + LEAD_S, {}
@@ -196,14 +238,23 @@ class _Run:
         return death
 
 
-async def failover(
+async def failover_busy(
     folder: Path, scale: Scale, victims: Sequence[str] = VICTIMS
 ) -> AsyncIterator[Figure]:
-    """Yield figures with one value per death, and save the timelines as failover.json."""
+    """Like `failover`, but the game server that loses its region is at 70% of its capacity."""
+    async for figure in failover(folder, scale, victims, is_busy=True):
+        yield replace(figure, name=figure.name.replace("failover:", "failover-busy:"))
+
+
+async def failover(
+    folder: Path, scale: Scale, victims: Sequence[str] = VICTIMS, *, is_busy: bool = False
+) -> AsyncIterator[Figure]:
+    """Yield figures with one value per death, and save the timelines in `scale.data_dir`."""
     rate, round_s = scale.rate or RATE, END * scale.seconds
     # A player's amounts grow exponentially, so each must have few results.
     players = max(min(PLAYERS, scale.mix_population), int(rate * round_s * len(victims)))
-    homes = {home: range(index, players, len(PEERS)) for index, home in enumerate(PEERS)}
+    homes = _by_home(range(players))
+    usual_rate = victim_rate = rate / len(PEERS)
     ring, random, played = ProductionRing(folder, [*PEERS]), Random(1), Counter[int]()
     deaths, reported = list[_Death](), set[Request]()
     with ExitStack() as stack:
@@ -218,11 +269,22 @@ async def failover(
             async with ring.operator(region) as client:
                 await client.define(BOARD, rule="sum", windows=WINDOWS)
         await run.settle()
-        await asyncio.gather(*map(run.populate, homes, homes.values()))
-        await run.settle()
+        await run.populate(range(players))
+        if is_busy:
+            reserved = int(CAPACITY_PLAYERS * players)
+            capacity = await run.capacity(victims[0], range(reserved), usual_rate, scale.seconds)
+            note = f"it then uses {capacity.cores:.0%} of a core"
+            yield Figure(CAPACITY, "results/s", (capacity.results_per_s,), note=note)
+            victim_rate = BUSY_SHARE * capacity.results_per_s
+            results = int((victim_rate + usual_rate) * round_s * len(victims))
+            extra_players = range(players, max(players, reserved + results))
+            await run.populate(extra_players)
+            players += len(extra_players)
+            homes = _by_home(range(reserved, players))
         for victim in victims:
+            rates = {victim: victim_rate, PEERS[victim]: usual_rate}
             plans = {
-                home: [*plan(random, own, rate / len(PEERS), round_s, played)]
+                home: [*plan(random, own, rates[home], round_s, played)]
                 for home, own in homes.items()
             }
             deaths.append(await run.death(victim, plans, scale.seconds))
@@ -236,10 +298,12 @@ async def failover(
             reported |= lost | doubled
     document = {"format": FORMAT, "bucket_s": BUCKET_S, "deaths": [*map(_Death.timeline, deaths)]}
     scale.data_dir.mkdir(parents=True, exist_ok=True)
-    (scale.data_dir / "failover.json").write_text(json.dumps(document))
+    file_name = "failover-busy.json" if is_busy else "failover.json"
+    (scale.data_dir / file_name).write_text(json.dumps(document))
     errors = Counter(each.error for death in deaths for each in death.requests if each.error)
+    load = f"{victim_rate:.0f} and {usual_rate:.0f}" if is_busy else rate
     notes = NOTES | {
-        SENT: f"{players:,} players; {rate} results per second for {round_s:g} s per death",
+        SENT: f"{players:,} players; {load} results per second for {round_s:g} s per death",
         FAILED: "; ".join(f"{error} ({count} in total)" for error, count in errors.most_common()),
     }
     rounds = [death.values(scale.seconds) for death in deaths]

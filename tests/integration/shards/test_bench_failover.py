@@ -1,10 +1,10 @@
-"""A tiny run of `bench failover`. It checks counts, but no times."""
+"""Tiny runs of `bench failover` and `bench failover-busy`. They check counts, but no times."""
 
 import json
 from dataclasses import replace
 from xml.etree import ElementTree as ET
 
-from bench.failover import DEATH, DOUBLED, FAILED, LOST, SENT, failover
+from bench.failover import DEATH, DOUBLED, FAILED, LOST, SENT, failover, failover_busy
 from bench.failover_plot import draw
 from bench.scale import FULL
 
@@ -27,3 +27,12 @@ async def test_one_death_loses_no_result_and_is_plotted(tmp_path, monkeypatch):
     assert figures[SENT] == (total(servers, "eu", "us", "reads", "failed"),)
     assert figures[FAILED] == (total(servers, "failed"),)
     assert "eu stops responding" in ET.XML(draw(document)).itertext()
+
+
+async def test_busy_run_measures_the_capacity_and_loses_no_result(tmp_path):
+    scale = replace(FULL, seconds=0.1, mix_population=200, rate=20, data_dir=tmp_path / "kept")
+    figures = {each.name: each.middle async for each in failover_busy(tmp_path, scale, ["eu"])}
+    assert figures["failover-busy: capacity of a game server"] > 0
+    assert figures["failover-busy: results lost after the return"] == 0
+    assert figures["failover-busy: results counted twice after the return"] == 0
+    assert [file.name for file in scale.data_dir.iterdir()] == ["failover-busy.json"]
