@@ -34,7 +34,10 @@ public class UnavailableException(IEnumerable<string> failures) : Exception($"un
 /// <summary>Safe for concurrent use. Share one, so that all calls skip a failed region.</summary>
 public sealed class TallyringClient : IDisposable
 {
+    const int ConnectionsPerRegion = 64; // limits the attempts in flight; further calls wait for a place
+
     readonly string[] regions;
+    readonly Dictionary<string, SemaphoreSlim> places = [];
     readonly TimeSpan timeout;
     readonly HttpClient http;
     readonly ConcurrentDictionary<string, long> failedAt = new();
@@ -44,10 +47,14 @@ public sealed class TallyringClient : IDisposable
     public TallyringClient(IEnumerable<string> urls, string? token, string? caFile, TimeSpan timeout)
     {
         regions = [.. urls.Select(url => url.TrimEnd('/'))];
-        if (Array.Find(regions, url => !url.StartsWith("http://") && !url.StartsWith("https://")) is { } invalid)
-            throw new ArgumentException($"{invalid} must start with http:// or https://");
+        foreach (var url in regions)
+        {
+            if (!url.StartsWith("http://") && !url.StartsWith("https://")) throw new ArgumentException($"{url} must start with http:// or https://");
+            if (!Uri.TryCreate(url, UriKind.Absolute, out _)) throw new ArgumentException($"{url} is not a valid URL");
+            places[url] = new(ConnectionsPerRegion);
+        }
         this.timeout = timeout;
-        var handler = new SocketsHttpHandler { AllowAutoRedirect = false, ConnectTimeout = timeout };
+        var handler = new SocketsHttpHandler { AllowAutoRedirect = false, ConnectTimeout = timeout, MaxConnectionsPerServer = ConnectionsPerRegion };
         if (!string.IsNullOrEmpty(caFile))
         {
             // Unlike a validation callback, a policy leaves the host name check in place.
@@ -144,15 +151,26 @@ public sealed class TallyringClient : IDisposable
 
         async Task<Reply> SendAsync(string region, TimeSpan limit)
         {
-            var left = TimeLeft();
-            if (left <= TimeSpan.Zero) return new(0, new(Detail: "deadline exceeded"));
-            var query = after is null ? "" : $"{(path.Contains('?') ? '&' : '?')}after={Uri.EscapeDataString(after)}";
-            var reply = await AttemptAsync(region + path + query, body, left < limit ? left : limit, cancellation);
-            if (reply.Ok) failedAt.TryRemove(region, out _);
-            else if (reply.RegionFailed) failedAt[region] = Stopwatch.GetTimestamp();
-            return reply with { After = after };
+            var wait = TimeLeft() / 2; // leaves time for the attempt
+            if (wait <= TimeSpan.Zero) return NotSent("deadline exceeded");
+            if (!await places[region].WaitAsync(wait, cancellation)) return NotSent("too many concurrent calls");
+            try
+            {
+                if (!UsableRegions().Contains(region)) return NotSent("another call has failed there");
+                var left = TimeLeft();
+                if (left <= TimeSpan.Zero) return NotSent("deadline exceeded");
+                var isShortened = left < limit; // then a timeout says nothing about the region
+                var query = after is null ? "" : $"{(path.Contains('?') ? '&' : '?')}after={Uri.EscapeDataString(after)}";
+                var reply = await AttemptAsync(region + path + query, body, isShortened ? left : limit, cancellation);
+                if (reply.Ok) failedAt.TryRemove(region, out _);
+                else if (reply.RegionFailed && !isShortened) failedAt[region] = Stopwatch.GetTimestamp();
+                return reply with { After = after };
+            }
+            finally { places[region].Release(); }
         }
     }
+
+    static Reply NotSent(string reason) => new(0, new(Detail: $"not sent: {reason}", Definite: true));
 
     // Omits those that failed recently, unless all did.
     string[] UsableRegions()

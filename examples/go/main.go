@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -58,22 +59,31 @@ func (e *RejectedError) Error() string { return "rejected " + e.Code + ": " + e.
 // ErrUnavailable means that the outcome is unknown. Store the Result, and submit it again later.
 var ErrUnavailable = errors.New("unavailable")
 
+// connectionsPerRegion limits the attempts in flight. Further calls wait for a place.
+const connectionsPerRegion = 64
+
 // A Client is safe for concurrent use. Share one, so that all calls skip a failed region.
 type Client struct {
 	regions  []string
 	token    string
 	timeout  time.Duration
 	http     *http.Client
-	failedAt sync.Map // region URL to time.Time
+	places   map[string]chan struct{} // by region URL; holds one item per attempt in flight
+	failedAt sync.Map                 // region URL to time.Time
 }
 
 // NewClient takes the regions' URLs, nearest first. The token and caFile may be empty.
 // The timeout limits one attempt, and must exceed the agents' api.after_wait_s (2 s).
 func NewClient(regions []string, token, caFile string, timeout time.Duration) (*Client, error) {
+	places := map[string]chan struct{}{}
 	for _, region := range regions {
 		if !strings.HasPrefix(region, "http://") && !strings.HasPrefix(region, "https://") {
 			return nil, fmt.Errorf("%s must start with http:// or https://", region)
 		}
+		if !isValidURL(region) {
+			return nil, fmt.Errorf("%s is not a valid URL", region)
+		}
+		places[region] = make(chan struct{}, connectionsPerRegion)
 	}
 	config := &tls.Config{}
 	if caFile != "" {
@@ -86,12 +96,22 @@ func NewClient(regions []string, token, caFile string, timeout time.Duration) (*
 			return nil, fmt.Errorf("%s contains no certificate", caFile)
 		}
 	}
-	return &Client{regions: slices.Clone(regions), token: token, timeout: timeout, http: &http.Client{
+	return &Client{regions: slices.Clone(regions), token: token, timeout: timeout, places: places, http: &http.Client{
 		Transport: &http.Transport{
-			TLSClientConfig: config, TLSHandshakeTimeout: timeout, MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute,
+			DialContext: (&net.Dialer{Timeout: timeout}).DialContext, TLSClientConfig: config, TLSHandshakeTimeout: timeout,
+			MaxConnsPerHost: connectionsPerRegion, MaxIdleConnsPerHost: connectionsPerRegion, IdleConnTimeout: time.Minute,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}, nil
+}
+
+func isValidURL(text string) bool {
+	parsed, err := url.Parse(text)
+	if err != nil || parsed.Hostname() == "" {
+		return false
+	}
+	_, err = strconv.ParseUint(cmp.Or(parsed.Port(), "0"), 10, 16)
+	return err == nil
 }
 
 // Submit returns once a region has stored the result.
@@ -161,14 +181,30 @@ type reply struct {
 func (c *Client) call(ctx context.Context, method, path string, query url.Values, body []byte) (reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.regions)+3)*c.timeout)
 	defer cancel()
+	deadline, _ := ctx.Deadline()
+	hasWaited := false
 	send := func(region string, timeout time.Duration) reply {
 		if err := ctx.Err(); err != nil {
 			return reply{Detail: err.Error()}
 		}
+		select {
+		case c.places[region] <- struct{}{}:
+		default:
+			hasWaited = true
+			if !c.waitForPlace(ctx, region, time.Until(deadline)/2) { // leaves time for the attempt
+				return reply{Detail: "not sent: too many concurrent calls", Definite: true}
+			}
+		}
+		defer func() { <-c.places[region] }()
+		if !slices.Contains(c.usableRegions(), region) {
+			return reply{Detail: "not sent: another call has failed there", Definite: true}
+		}
 		r := c.attempt(ctx, method, strings.TrimRight(region, "/")+path+"?"+query.Encode(), body, timeout)
+		// A cancellation says nothing about the region, nor does a deadline that was partly spent waiting.
+		wasCutShort := ctx.Err() == context.Canceled || (hasWaited && time.Until(deadline) <= 0)
 		if r.ok {
 			c.failedAt.Delete(region)
-		} else if r.regionFailed() && ctx.Err() != context.Canceled {
+		} else if r.regionFailed() && !wasCutShort {
 			c.failedAt.Store(region, time.Now())
 		}
 		return r
@@ -209,7 +245,7 @@ rounds:
 			maybeStored = maybeStored || (body != nil && !r.Definite)
 		}
 		query.Del("after") // the write may never arrive
-		if deadline, _ := ctx.Deadline(); time.Until(deadline) <= pause {
+		if time.Until(deadline) <= pause {
 			break
 		}
 		select {
@@ -219,6 +255,17 @@ rounds:
 		}
 	}
 	return reply{}, fmt.Errorf("%w: %s", ErrUnavailable, strings.Join(failures, "; "))
+}
+
+func (c *Client) waitForPlace(ctx context.Context, region string, limit time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	select {
+	case c.places[region] <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // regionFailed includes errors without a code, which come from the network or a proxy.

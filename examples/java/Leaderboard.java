@@ -99,7 +99,10 @@ final class TallyringClient {
     }
   }
 
+  private static final int CONNECTIONS_PER_REGION = 64; // limits the attempts in flight; further calls wait for a place
+
   private final List<String> regions;
+  private final Map<String, Semaphore> places = new HashMap<>();
   private final String token;
   private final long timeoutNanos;
   private final HttpClient http;
@@ -112,8 +115,11 @@ final class TallyringClient {
   public TallyringClient(List<String> urls, String token, String caFile, Duration timeout) throws IOException, GeneralSecurityException {
     for (var url : urls) {
       if (!url.matches("https?://.+")) throw new IllegalArgumentException(url + " must start with http:// or https://");
+      var uri = URI.create(url); // it has no host if the port is not a number
+      if (uri.getHost() == null || uri.getPort() > 65535) throw new IllegalArgumentException(url + " is not a valid URL");
     }
     this.regions = urls.stream().map(url -> url.replaceAll("/+$", "")).toList();
+    for (var region : regions) places.put(region, new Semaphore(CONNECTIONS_PER_REGION, true));
     this.token = token;
     this.timeoutNanos = timeout.toNanos();
     this.http = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).connectTimeout(timeout)
@@ -180,6 +186,10 @@ final class TallyringClient {
       return new Reply(0, new Json(Map.of("detail", reason)), false, 0, null);
     }
 
+    static Reply notSent(String reason) {
+      return new Reply(0, new Json(Map.of("detail", "not sent: " + reason, "definite", true)), false, 0, null);
+    }
+
     String code() { return body.get("code").text(); }
     String detail() { return body.has("detail") ? body.get("detail").text() : "unexpected response with status " + status; }
     boolean ok() { return (status == 200 && (body.has("entries") || body.has("rank"))) || code().equals("not_ranked"); }
@@ -233,12 +243,20 @@ final class TallyringClient {
   }
 
   private Reply send(String region, Request request, long limitNanos) throws InterruptedException {
-    long leftNanos = request.deadline() - System.nanoTime();
-    if (leftNanos <= 0) return Reply.none("deadline exceeded");
-    var reply = attempt(region, request, Math.min(limitNanos, leftNanos));
-    if (reply.ok()) skippedUntil.remove(region);
-    else if (reply.regionFailed()) skippedUntil.put(region, System.nanoTime() + 2 * timeoutNanos);
-    return reply;
+    long waitNanos = (request.deadline() - System.nanoTime()) / 2; // leaves time for the attempt
+    if (!places.get(region).tryAcquire(waitNanos, TimeUnit.NANOSECONDS)) return Reply.notSent("too many concurrent calls");
+    try {
+      if (!usableRegions().contains(region)) return Reply.notSent("another call has failed there");
+      long leftNanos = request.deadline() - System.nanoTime();
+      if (leftNanos <= 0) return Reply.notSent("deadline exceeded");
+      boolean isShortened = leftNanos < limitNanos; // then a timeout says nothing about the region
+      var reply = attempt(region, request, Math.min(limitNanos, leftNanos));
+      if (reply.ok()) skippedUntil.remove(region);
+      else if (reply.regionFailed() && !isShortened) skippedUntil.put(region, System.nanoTime() + 2 * timeoutNanos);
+      return reply;
+    } finally {
+      places.get(region).release();
+    }
   }
 
   private Reply attempt(String region, Request request, long limitNanos) throws InterruptedException {

@@ -4,7 +4,7 @@ import asyncio
 import os
 import shutil
 import time
-from collections import deque
+from collections import Counter, deque
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -14,7 +14,7 @@ from subprocess import PIPE, STDOUT
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from tests.integration.generated.toolchains import ENVIRONMENT, require, run
+from tests.integration.generated.toolchains import ENVIRONMENT, HERE, require, run
 from tests.unit.documents import ROOT
 
 SOURCES = {"go": "main.go", "csharp": "Leaderboard.cs", "java": "Leaderboard.java"}
@@ -56,20 +56,42 @@ class Example:
                 process.kill()
             await process.communicate(b"")
 
+    async def submit_at_once(self, count, *urls, timeout_s=GENEROUS_S):
+        """Submit results concurrently through one client, and count the outcomes."""
+        command = *self.command, str(count), str(timeout_s), *urls
+        process = await asyncio.create_subprocess_exec(
+            *command, env=os.environ | ENVIRONMENT, stdout=PIPE
+        )
+        try:
+            output = await asyncio.wait_for(process.stdout.read(), GENEROUS_S)
+        finally:
+            if process.returncode is None:
+                process.kill()
+            await process.communicate()
+        return Counter(line.partition(":")[0] for line in output.decode().splitlines())
 
-def build_example(language, folder):
-    """Compile a copy once, so that each test starts it quickly."""
+
+def build_example(language, folder, *, burst=False):
+    """Compile a copy once, so that each test starts it quickly.
+
+    With `burst`, the example's client gets a program for `Example.submit_at_once` instead.
+    """
     source = Path(shutil.copy(ROOT / "examples" / language / SOURCES[language], folder))
     if language == "go":
         require("go")
-        run(folder, "go", "build", "-o", "example", source.name)
+        programs = [shutil.copy(HERE / "burst.go", folder)] if burst else []
+        run(folder, "go", "build", "-o", "example", source, *programs)
         return Example(source, [folder / "example"])
     if language == "java":
         require("java", "javac")
-        run(folder, "javac", "--release", "17", "-d", "out", source.name)
+        program = HERE / "Burst.java" if burst else source
+        run(folder, "javac", "--release", "17", "-d", "out", *{source, program})
         options = (*ENVIRONMENT["JAVA_TOOL_OPTIONS"].split(), *JAVA_LOCALE)
-        return Example(source, ["java", *options, "-cp", folder / "out", source.stem])
+        return Example(source, ["java", *options, "-cp", folder / "out", program.stem])
     require("dotnet")
+    if burst:
+        client, _ = source.read_text().split("// Replace this class")
+        source.write_text(client + (HERE / "Burst.cs").read_text())
     (folder / "nuget.config").write_text(NO_NUGET)
     run(folder, "dotnet", "build", source.name, "-o", "out")
     return Example(source, ["dotnet", folder / "out/Leaderboard.dll"])

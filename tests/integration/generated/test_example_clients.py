@@ -11,6 +11,7 @@ import os
 import re
 import ssl
 import subprocess
+from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -51,11 +52,17 @@ NAMES = [
 ADD = "add 30 match-77 2026-11-30T13:00:00Z ann"
 STORED = ["stored duplicate=false late=[]"]
 POSITION = "a-1-1,b-2-2"
+PLACES = 64  # per region
 
 
 @pytest.fixture(scope="module", params=SOURCES)
 def example(request, tmp_path_factory):
     return build_example(request.param, tmp_path_factory.mktemp(request.param))
+
+
+@pytest.fixture(scope="module", params=SOURCES)
+def burst(request, tmp_path_factory):
+    return build_example(request.param, tmp_path_factory.mktemp(request.param), burst=True)
 
 
 @pytest.fixture
@@ -405,8 +412,59 @@ async def test_call_ends_when_every_region_is_down(example):
     assert output.startswith(f"unavailable: {url}: ")
 
 
-def test_a_backup_url_without_a_scheme_fails_before_any_failover(example):
-    command = [*example.command, "b", "http://127.0.0.1:1", "localhost:2"]
+async def test_calls_wait_for_a_place_and_leave_a_region_that_fails_meanwhile(burst, mocks):
+    """One request to eu fails. The others keep their places until us has served all other calls."""
+    calls, is_finished, connections = 3 * PLACES, asyncio.Event(), set()
+
+    async def respond(region, request):
+        connections.add((region, request.transport))
+        if region == "us":
+            if len(mocks.requests) == calls + 1:
+                is_finished.set()
+        elif len(mocks.requests) == PLACES:
+            return problem(503, "busy")
+        else:
+            await is_finished.wait()
+        return receipt()
+
+    mocks.fallback = respond
+    assert await burst.submit_at_once(calls, *mocks.urls) == {"stored": calls}
+    assert mocks.visited.split() == ["eu"] * PLACES + ["us"] * (calls - PLACES + 1)
+    assert max(Counter(region for region, _ in connections).values()) == PLACES
+
+
+async def test_wait_for_a_place_does_not_use_up_the_timeout(burst):
+    """The last calls wait for at least five seconds. The other regions extend their deadline."""
+    calls = 6 * PLACES
+
+    async def respond_slowly(_region, _request):
+        await asyncio.sleep(1)
+        return receipt()
+
+    async with scripted_regions("eu", *"abcdefg") as mocks:
+        mocks.fallback = respond_slowly
+        assert await burst.submit_at_once(calls, *mocks.urls, timeout_s=5) == {"stored": calls}
+    assert mocks.visited.split() == ["eu"] * calls
+
+
+async def test_waiting_calls_end_when_the_only_region_is_frozen(burst, mocks):
+    calls = 8 * PLACES  # twice as many as can be attempted before the deadline
+    mocks.fallback = lambda _region, _request: asyncio.Future()
+    assert await burst.submit_at_once(calls, mocks.urls[0], timeout_s=1) == {"unavailable": calls}
+
+
+@pytest.mark.parametrize(
+    ("url", "reason"),
+    [
+        ("localhost:2", "must start with http"),
+        ("http://127.0.0.1:74o2", "is not a valid URL"),
+        ("http://127.0.0.1:74020", "is not a valid URL"),
+        ("http://:7402", "is not a valid URL"),
+    ],
+    ids=["scheme", "port", "port range", "host"],
+)
+def test_an_invalid_backup_url_fails_before_any_failover(example, url, reason):
+    command = [*example.command, "b", "http://127.0.0.1:1", url]
     env = os.environ | ENVIRONMENT
     done = subprocess.run(
         command,
@@ -418,4 +476,4 @@ def test_a_backup_url_without_a_scheme_fails_before_any_failover(example):
         cwd=example.source.parent,
     )
     assert done.returncode != 0
-    assert "localhost:2 must start with http" in done.stderr
+    assert f"{url} {reason}" in done.stderr
