@@ -42,7 +42,7 @@ class AsyncClient(
             The default logs it. A synchronous function runs in a thread.
         on_late: called likewise with each queued entry that missed a closed window but counted in
             others, and its Written. A warning is always logged. A failed call is not repeated.
-        timeout_s: the deadline for one call, including retries.
+        timeout_s: the deadline for one call, including retries and any wait in the client.
         after_s: how long a rank read waits for its `after` write before returning with
             `includes_after=False`. Other reads wait for `timeout_s`, then raise TooStale.
         tls: an SSL context, for a private certificate authority or a client certificate.

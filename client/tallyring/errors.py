@@ -2,7 +2,8 @@
 
 TallyringError
 |-- Unreachable      no region responded in time
-|   `-- BadCertificate
+|   |-- BadCertificate
+|   `-- Overloaded   the call waited in this client until its time was up
 |-- OutboxFull       the entries were not queued
 `-- Refused          a region rejected the request
     |-- NotRanked, UnknownBoard, KeyExpired ...     permanent
@@ -51,6 +52,10 @@ class Unreachable(TallyringError):
 
 class BadCertificate(Unreachable):
     """A region's TLS certificate is expired, untrusted or issued for another name."""
+
+
+class Overloaded(Unreachable):
+    """This client had more calls than it could send in time, and this one was still waiting."""
 
 
 class Refused(TallyringError):

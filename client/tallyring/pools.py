@@ -11,7 +11,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 import httpx2
 
@@ -51,11 +50,6 @@ class Pools:
             if not pool.requests and pool in pools[KEPT_POOLS:]:
                 pools.remove(pool)
                 await asyncio.shield(pool.client.aclose())  # the request's timeout may end
-
-    async def request(self, method: str, url: str, **options: Any) -> httpx2.Response:
-        """Send a request, and read its whole response."""
-        async with self.borrow() as pool:
-            return await pool.request(method, url, **options)
 
     async def close(self) -> None:
         """Close the running loop's pools, and reject further requests from any loop."""

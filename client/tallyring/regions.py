@@ -2,7 +2,8 @@
 
 The first region of the list is the home: it is preferred whenever it answers. A failure is followed
 by one more try there at once, since most are a connection that broke; the next one holds the region
-off, and the call goes on in another. So do calls that follow, until the region may be tried again.
+off, and the call goes on in another. So do calls that follow, until a background probe finds the
+region responsive or no other region is available. Then one call at a time tries it again.
 A region without ranks, or without the write that a read is to include, still takes all else: where
 another one did better, reads of ranks that follow ask that one first for a while.
 
@@ -33,6 +34,7 @@ BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 5.0
 ELSEWHERE_S = 0.05  # in which another region is tried first, if there is one
 PROBE_S = 1.0  # between two calls that try a region which has failed: others go elsewhere
 IN_PROGRESS_S = 900.0  # the longest extension of a call whose work continues in the agent
+RESERVE_MAX_S = 5.0  # see `Call.reserve_s`
 RETURN_S = 4.0  # before a stream checks nearer regions, so that its first page does not wait
 FAILED_MOVE_S = 30.0  # in which a stream does not move to a region that has rejected it
 
@@ -42,11 +44,14 @@ class Region:
     """A region's URL, and what all calls know of it."""
 
     url: str
+    takes_writes: bool = False  # reads and writes judge a region separately
     failures: int = 0  # in a row
     failed_at: float = -inf
     free_at: float = -inf
     ranks_at: float = -inf  # until then reads of ranks ask others first
     alternative_at: float = -inf  # until then it is not tried as an alternative
+    needs_probe: bool = False  # calls prefer other regions until it responds
+    probe_at: float = -inf  # until then a probe may still be running
 
     def failed(self, now: float, began: float, *, timed_out: bool) -> None:
         """Note that a try failed which began at `began`; those that failed together are one."""
@@ -58,16 +63,26 @@ class Region:
             growing = min(BACKOFF_MIN_S * 2.0 ** min(self.failures, 30), BACKOFF_MAX_S)
             pause = BACKOFF_MAX_S if timed_out else growing  # each try there takes seconds
             self.free_at = now + pause * random.uniform(0.5, 1.0)  # noqa: S311 -- spreads load
+            self.needs_probe = True
+
+    def was_held_off(self, since: float, now: float) -> bool:
+        """Whether it is held off because of a failure after `since`."""
+        return self.failed_at > since and self.free_at > now
+
+    def reopen(self) -> None:
+        """Let a call try it, after a probe."""
+        self.needs_probe, self.probe_at = False, -inf
 
     def no_alternative(self, now: float, *, timed_out: bool) -> None:
-        """Note that it had no current ranks to offer. This does not affect other attempts."""
+        """Note that it had no current ranks to offer. This does not hold it off."""
+        self.needs_probe |= timed_out
         self.alternative_at = now + (BACKOFF_MAX_S if timed_out else PROBE_S)
 
 
 def alternatives(regions: Sequence[Region], now: float) -> Iterator[Region]:
     """Yield the regions that may have current ranks. Those that had none come last."""
     for region in sorted(regions, key=lambda region: region.alternative_at):
-        if max(region.free_at, region.alternative_at) <= now:
+        if not region.needs_probe and max(region.free_at, region.alternative_at) <= now:
             if region.alternative_at > -inf:  # concurrent calls do not wait for it too
                 region.alternative_at = now + BACKOFF_MAX_S
             yield region
@@ -110,6 +125,8 @@ class Call:
         first: the URL of the region that is preferred to the home.
 
     region: of the last try.
+    reserve_s: the end of the call's time, in which it no longer waits in a queue. A try that began
+        then would probably be served too late, and waste the work.
     """
 
     def __init__(
@@ -138,6 +155,7 @@ class Call:
         self._is_definite = True  # no try of it may have been carried out
         self._began = now
         self.region = self._regions[0]
+        self.reserve_s = min(timeout_s / 10, RESERVE_MAX_S)
 
     def left_s(self, now: float) -> float:
         """How long a try that begins now may take."""
@@ -146,7 +164,8 @@ class Call:
     def share_s(self, left_s: float, now: float) -> float:
         """How much of this time a try may wait, so that others that can be asked have some, too."""
         others = [its for its in self._regions if its is not self.region]
-        return left_s / (1 + sum(self._wait_s(its, now) == 0 for its in others))
+        available = sum(self._wait_s(its, now) == 0 and not its.needs_probe for its in others)
+        return left_s / (1 + available)
 
     def elsewhere_s(self, now: float) -> float:
         """How long it is until another region than that of the last try may be asked."""
@@ -160,8 +179,9 @@ class Call:
             TallyringError: the last try's error, where there is no time for another one.
         """
 
-        def order(region: Region) -> tuple[float, bool]:
-            return self._wait_s(region, now), self.ranks and region.ranks_at > now
+        def order(region: Region) -> tuple[float, bool, bool]:
+            lacks_ranks = self.ranks and region.ranks_at > now
+            return self._wait_s(region, now), region.needs_probe, lacks_ranks
 
         region = min(self._regions, key=order)  # of equal ones the first
         pause = self._wait_s(region, now)
@@ -174,8 +194,31 @@ class Call:
             region.ranks_at = self._began + BACKOFF_MAX_S
         return region, pause
 
+    def begin(self, now: float) -> None:
+        """Note that the try leaves, after any wait in a queue."""
+        self._began = now
+
+    def take_probes(self, now: float) -> list[Region]:
+        """The regions that this call passed over and that are due for a probe, now reserved."""
+        others = (region for region in self._regions if region is not self.region)
+        due = [its for its in others if its.needs_probe and max(its.free_at, its.probe_at) <= now]
+        for region in due:
+            region.probe_at = now + BACKOFF_MAX_S
+        return due
+
     def _wait_s(self, region: Region, now: float) -> float:
         return max(region.free_at, self._refused_until.get(region.url, now), now) - now
+
+    def note(self, error: TallyringError) -> TallyringError:
+        """Record an error without judging any region. Returns the error to raise for the call."""
+        if not isinstance(self._error, NotReplicated):  # it tells the caller that a copy exists
+            self._error = error
+        self._is_definite = error.definite = self._is_definite and error.definite
+        return self._error
+
+    def is_fair_try(self, own_s: float) -> bool:
+        """Whether a try that the deadline ended gave its region enough time to judge it."""
+        return own_s >= self._timeout_s / 2
 
     def failed(self, region: Region, error: TallyringError, now: float) -> None:
         """Note why a try failed.
@@ -183,9 +226,7 @@ class Call:
         Raises:
             TallyringError: another try would not help, or count twice.
         """
-        if not isinstance(self._error, NotReplicated):  # it tells the caller that a copy exists
-            self._error = error
-        self._is_definite = error.definite = self._is_definite and error.definite
+        self.note(error)
         if not (self.repeatable or error.definite):
             raise error
         match error:
@@ -225,7 +266,7 @@ class Call:
 
     def succeeded(self, region: Region, now: float) -> None:
         """Note that a region answers, and which ones it did better than."""
-        region.failures, region.free_at = 0, -inf
+        region.failures, region.free_at, region.needs_probe = 0, -inf, False
         if self.ranks:
             for worse in self._worse:
                 worse.ranks_at = now + BACKOFF_MAX_S

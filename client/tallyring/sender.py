@@ -21,6 +21,7 @@ from tallyring.errors import (
     Unavailable,
     refusal,
 )
+from tallyring.lanes import Kind
 from tallyring.regions import Call
 from tallyring.transport import Guard, Transport, path_of
 
@@ -129,7 +130,7 @@ class Sender:
         call = self._transport.call(self._timeout_s, writes=True)
         try:
             response = await self._transport.answer(
-                call, "POST", ENTRIES_PATH, body, query, guard=guard
+                call, "POST", ENTRIES_PATH, body, query, guard=guard, kind=Kind.OUTBOX
             )
         except (Malformed, TooLarge) as error:  # one entry can invalidate the whole request
             if len(entries) == 1:

@@ -8,7 +8,6 @@ import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from copy import copy
-from functools import partial
 from math import inf
 from time import monotonic
 from types import MappingProxyType
@@ -21,6 +20,7 @@ from tallyring.answers import Written
 from tallyring.batch_reads import region_failure, with_fallback
 from tallyring.errors import (
     NotRanked,
+    Overloaded,
     RateLimited,
     Refused,
     TallyringError,
@@ -33,15 +33,15 @@ from tallyring.errors import (
     refusal,
 )
 from tallyring.events import events_in
+from tallyring.exchange import Connections, OutOfTime, Request, Response
 from tallyring.ids import Id, to_id
-from tallyring.pools import Pools
+from tallyring.lanes import Kind, Lane, Lanes
+from tallyring.probes import Probes, Submit
 from tallyring.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
-from tallyring.tls import handshake_error
+from tallyring.timer import Timer
 
-CONNECT_S = 2.0
 ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
 REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits 5 s by default
-IDLE_MAX = 20  # connections of each pool that are kept open for later calls
 ALTERNATIVE_S = 1.5  # of one try for current ranks, while stale ones are at hand
 SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
 OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
@@ -49,6 +49,7 @@ STALE_S = 15.0  # between two looks at a region that had no ranks for a live str
 STREAM_STATES = ("current", "stale")  # the text of its keep-alive comments
 POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
 JSON_BODY = {"Content-Type": "application/json"}
+STREAM_HEADERS = {"Accept": "text/event-stream", "Cache-Control": "no-store"}
 
 Query = Mapping[str, str | int | None]
 Guard = Callable[[], Awaitable[None]]  # runs before each attempt, and raises to prevent it
@@ -63,6 +64,7 @@ class Transport:
         token: str | None,
         timeout_s: float,
         tls: ssl.SSLContext | None,
+        submit: Submit,
     ) -> None:
         for url in urls:
             if not url.startswith(("http://", "https://")):
@@ -71,19 +73,12 @@ class Transport:
             raise ValueError("at least one agent URL is required")
         self._regions = [Region(url.rstrip("/")) for url in urls]
         # A region whose disk stalls still serves reads, which must not end the writes' back-off.
-        self._write_regions = [Region(region.url) for region in self._regions]
+        self._write_regions = [Region(region.url, takes_writes=True) for region in self._regions]
         self._timeout_s = timeout_s
         self._player_header: dict[str, str] = {}
-        new_pool = partial(
-            httpx2.AsyncClient,
-            headers=httpx2.Headers({"Authorization": f"Bearer {token}"} if token else None),
-            timeout=httpx2.Timeout(ANSWER_S, connect=CONNECT_S),
-            # Without a limit: live tops would else take the connections that writes need.
-            limits=httpx2.Limits(max_connections=None, max_keepalive_connections=IDLE_MAX),
-            verify=tls or httpx2.create_ssl_context(),
-            event_hooks={"request": [_close_failed_handshake]},
-        )
-        self._pools = Pools(new_pool)
+        self._connections = Connections(token, tls)
+        self._lanes = Lanes()
+        self._probes = Probes(self._connections, submit)
 
     def for_player(self, player: Id) -> Transport:
         """A transport with the same connections and regions, whose requests name a player."""
@@ -158,14 +153,16 @@ class Transport:
             except (Unreachable, Unavailable) as error:
                 if self._is_players_limit(error):
                     raise
+                if isinstance(error, Overloaded) and not ranks:
+                    raise _too_stale(str(error), definite=True) from error
                 call.deadline = ends
                 call.begin_again(monotonic())
         if not ranks:
-            raise _late()
+            raise _too_stale()
         try:
             return await self.answer(call, method, path, body, query), False
         except (NotRanked, UnknownBoard, UnknownWindow) as error:
-            raise _late() from error  # the write may change that
+            raise _too_stale() from error  # the write may change that
 
     async def answer(
         self,
@@ -176,54 +173,126 @@ class Transport:
         query: Query = MappingProxyType({}),
         *,
         guard: Guard | None = None,
+        kind: Kind | None = None,
     ) -> Any:
         """Try until there is an answer; returns its JSON."""
         # In ASCII, so that a name which is no valid Unicode is refused by the agent, as others are.
         content = None if body is None else json.dumps(body).encode()
-        answer_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
-        send = partial(
-            self._pools.request,
-            method,
-            content=content,
-            params=_given(query),
-            headers=self._player_header | ({} if content is None else JSON_BODY),
-            timeout=httpx2.Timeout(answer_s, connect=CONNECT_S),
-        )
+        headers = self._player_header | ({} if content is None else JSON_BODY)
+        silence_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
+        request = Request(method, path, silence_s, _given(query), headers, content)
+        kind = kind or _kind_of(request)
         while True:
-            region, wait_s = call.next(monotonic())
-            await asyncio.sleep(wait_s)
-            if guard is not None:
-                await guard()
-            now = monotonic()
-            left_s = call.left_s(now)
+            lane = await self._take_place(call, kind)
+            region = call.region
             try:
-                async with asyncio.timeout(
-                    call.share_s(left_s, now) if "after" in query else left_s
-                ):
-                    response = await send(region.url + path)
-                document, error = _outcome(path, response)
-                # A stale 404 may be about a member or board that other regions have by now.
-                if (
-                    call.ranks
-                    and _is_stale(response)
-                    and (not error or response.status_code == 404)
-                ):
-                    others = [each for each in self._regions if each is not region]
-                    if current := await _read_current(call, others, send, path):
-                        if isinstance(current[1], NotRanked):
-                            raise current[1]
-                        return with_fallback(path, current[1], document)
-                if error is None:
-                    call.succeeded(region, monotonic())
-                    return document
-            except TimeoutError as broken:  # the call's own time is up
-                # With `after` the region may be well, and wait for the write.
-                error = _late() if "after" in query else _unreachable(region, broken)
-            except (httpx2.RequestError, ValueError) as broken:  # also a page where JSON should be
-                error = _unreachable(region, broken)
+                if guard is not None:
+                    await guard()
+                response = await self._attempt(call, lane, request)
+            finally:
+                lane.leave()
+            if response is None:
+                continue
+            document, error = _outcome(region, path, response)
+            # A stale 404 may be about a member or board that other regions have by now.
+            if call.ranks and _is_stale(response) and (not error or response.status == 404):
+                others = [each for each in self._regions if each is not region]
+                if current := await self._read_current(call, others, request):
+                    if isinstance(current[1], NotRanked):
+                        raise current[1]
+                    return with_fallback(path, current[1], document)
+            if error is None:
+                call.succeeded(region, monotonic())
+                return document
             call.failed(region, error, monotonic())
             if self._is_players_limit(error):
                 raise error
+
+    async def _take_place(self, call: Call, kind: Kind) -> Lane:
+        """Choose `call.region`, and wait for a place in its lane, which the caller must leave.
+
+        Raises:
+            TallyringError: the call has no time left for an attempt.
+        """
+        while True:
+            region, pause_s = call.next(monotonic())
+            self._probes.start_due(call)
+            if pause_s:
+                await asyncio.sleep(pause_s)
+            lane, queued_at = self._lanes.of(region.url, kind), monotonic()
+            if not await lane.enter(call.left_s(queued_at) - call.reserve_s):
+                is_responding = lane.has_responded_within(monotonic() - queued_at + call.reserve_s)
+                raise call.note(_unsent(region, is_responding=is_responding))
+            if not region.was_held_off(queued_at, monotonic()):
+                call.begin(monotonic())
+                return lane
+            lane.leave()
+
+    async def _attempt(self, call: Call, lane: Lane, request: Request) -> Response | None:
+        """Send to `call.region`. If it does not respond, note that in `call` and return None."""
+        region, now = call.region, monotonic()
+        left_s, waits_for_write = call.left_s(now), "after" in request.query
+        timer = Timer(left_s, call.share_s(left_s, now) if waits_for_write else inf)
+        try:
+            response = await self._connections.send(region.url, request, timer)
+        except Unreachable as error:
+            call.failed(region, error, monotonic())
+        except OutOfTime as error:
+            text = f"{region.url} did not respond before the call's timeout"
+            late = Unreachable(text, definite=not error.is_sent)
+            if waits_for_write:  # the region may be healthy
+                call.failed(region, _too_stale(), monotonic())
+            elif call.is_fair_try(timer.own_s):
+                call.failed(region, late, monotonic())
+            else:
+                raise call.note(late) from None
+        else:
+            lane.note_response(monotonic() - now, is_busy=response.status >= 500)
+            return response
+        return None
+
+    async def _read_current(
+        self, call: Call, regions: Sequence[Region], request: Request
+    ) -> tuple[Region, Any] | None:
+        """Try each region briefly. Returns the first current one, and its JSON or NotRanked."""
+        self._probes.start_due(call)  # a client that only follows streams starts no other calls
+        for region in alternatives(regions, monotonic()):
+            response = await self._try_alternative(call, region, request)
+            if response is None:
+                continue
+            document, error = _outcome(region, request.path, response)
+            if _is_stale(response) or response.status >= 500 or isinstance(error, Unreachable):
+                region.no_alternative(monotonic(), timed_out=False)
+                continue
+            region.alternative_at = -inf
+            if error is None or isinstance(error, NotRanked):
+                call.succeeded(region, monotonic())
+                return region, error or document
+        return None
+
+    async def _try_alternative(
+        self, call: Call, region: Region, request: Request
+    ) -> Response | None:
+        lane = self._lanes.of(region.url, _kind_of(request))
+        if not await lane.enter(call.left_s(monotonic()) - call.reserve_s):
+            return None
+        now = monotonic()
+        timer = Timer(call.left_s(now), ALTERNATIVE_S)
+        try:
+            if region.needs_probe:  # it failed while this call waited
+                return None
+            response = await self._connections.send(region.url, request, timer)
+            lane.note_response(monotonic() - now, is_busy=response.status >= 500)
+        except Unreachable:
+            region.no_alternative(monotonic(), timed_out=False)
+        except OutOfTime:
+            if timer.own_s >= ALTERNATIVE_S or call.is_fair_try(timer.own_s):
+                region.no_alternative(monotonic(), timed_out=True)
+        else:
+            return response
+        finally:
+            lane.leave()
+        return None
 
     def _is_players_limit(self, error: TallyringError) -> bool:
         """Retrying would keep a flooding player's requests waiting in the backend."""
@@ -244,25 +313,24 @@ class Transport:
         page_path = path.removesuffix("live") + "entries"  # shows whether a move would help
         call, moves = self.call(inf, ranks=True, first=first), Moves(self._regions)
         while True:
-            region, pause_s = call.next(monotonic())
-            await asyncio.sleep(pause_s)
-            left_s = late_at - monotonic()
+            lane = await self._take_place(call, Kind.STREAM)
+            region, left_s = call.region, late_at - monotonic()
             including = position if left_s > 0 else None
             params, better = _given({**query, "after": including}), None
-            send = partial(self._pools.request, "GET", params=params)
+            headers = STREAM_HEADERS | self._player_header
+            if newest:
+                headers["Last-Event-ID"] = newest
+            request = Request("GET", path, OLDER_SILENCE_S, params, headers)
+            page_request = Request("GET", page_path, ANSWER_S, params)
+            waits_s = SILENCE_S if including is None else call.share_s(left_s, monotonic())
             error: TallyringError = Unreachable(f"{region.url} closed the stream")
             try:
                 async with AsyncExitStack() as stack:
-                    pool = await stack.enter_async_context(self._pools.borrow())
-                    opening = pool.sse(
-                        region.url + path,
-                        params=params,
-                        headers=self._player_header | ({"Last-Event-ID": newest} if newest else {}),
-                        timeout=httpx2.Timeout(OLDER_SILENCE_S, connect=CONNECT_S),
-                    )
-                    waits_s = SILENCE_S if including is None else call.share_s(left_s, monotonic())
-                    async with asyncio.timeout(waits_s):
-                        response = (await stack.enter_async_context(opening)).response
+                    try:
+                        opening = self._connections.open(region.url, request, Timer(inf, waits_s))
+                        response = await stack.enter_async_context(opening)
+                    finally:
+                        lane.leave()
                     events = await stack.enter_async_context(aclosing(self._events(call, response)))
                     async for event in events:
                         if event.get("event") == "top":
@@ -270,14 +338,12 @@ class Transport:
                             yield json.loads(event["data"]), after is None or including is not None
                         elif (state := event.get("")) in STREAM_STATES:
                             regions = moves.due(region, monotonic(), is_stale=state == "stale")
-                            if better := await _read_current(call, regions, send, page_path):
+                            if better := await self._read_current(call, regions, page_request):
                                 break
             except TimeoutError:
-                error = _late()
-            except httpx2.RequestError as broken:
-                error = _unreachable(region, broken)
-            except TallyringError as refused:
-                error = refused
+                error = _too_stale()
+            except TallyringError as failure:
+                error = failure
             if better is None:
                 call.failed(region, error, monotonic())
                 continue
@@ -327,7 +393,7 @@ class Transport:
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._pools.close()
+        await self._connections.close()
 
     def call(self, timeout_s: float, *, writes: bool = False, **options: Any) -> Call:
         """The tries of a call that begins now; `options` are those of `Call`."""
@@ -335,54 +401,28 @@ class Transport:
         return Call(regions, monotonic(), timeout_s=timeout_s, **options)
 
 
-async def _read_current(
-    call: Call,
-    regions: Sequence[Region],
-    send: Callable[[str], Awaitable[httpx2.Response]],
-    path: str,
-) -> tuple[Region, Any] | None:
-    """Try each region once, briefly. Returns the first current one, and its JSON or NotRanked."""
-    for region in alternatives(regions, monotonic()):
-        try:
-            async with asyncio.timeout(min(ALTERNATIVE_S, call.left_s(monotonic()))):
-                response = await send(region.url + path)
-            document, error = _outcome(path, response)
-        except (TimeoutError, httpx2.RequestError, ValueError) as broken:
-            region.no_alternative(monotonic(), timed_out=isinstance(broken, TimeoutError))
-            continue
-        if _is_stale(response) or response.is_server_error:
-            region.no_alternative(monotonic(), timed_out=False)
-            continue
-        region.alternative_at = -inf
-        if error is None or isinstance(error, NotRanked):
-            call.succeeded(region, monotonic())
-            return region, error or document
-    return None
+def _kind_of(request: Request) -> Kind:
+    if request.query.get("ack") == "replicated":
+        return Kind.REPLICATED
+    if is_write(request.method, request.path):
+        return Kind.WRITE_AFTER if "after" in request.query else Kind.WRITE
+    return Kind.READ_AFTER if "after" in request.query else Kind.READ
 
 
-async def _close_failed_handshake(request: httpx2.Request) -> None:
-    """The HTTP library leaves the socket open if a request is cancelled in its TLS handshake."""
-    connections = []
-
-    async def trace(event: str, details: Mapping[str, Any]) -> None:
-        if event == "connection.connect_tcp.complete":
-            connections.append(details["return_value"])
-        elif event == "connection.start_tls.failed":
-            await connections.pop().aclose()
-
-    if request.url.scheme == "https":
-        request.extensions["trace"] = trace
+def _is_stale(response: Response) -> bool:
+    return response.headers.get("Tallyring-Stale") == "true"
 
 
-def _is_stale(response: httpx2.Response) -> bool:
-    return bool(response.headers.get("Tallyring-Stale") == "true")
-
-
-def _outcome(path: str, response: httpx2.Response) -> tuple[Any, Refused | Unreachable | None]:
-    """A response's JSON if it succeeded, and its error. Raises ValueError if it is not JSON."""
-    if not response.is_success:
-        return None, error_of(response.status_code, response.headers, response.content)
-    document = response.json()
+def _outcome(
+    region: Region, path: str, response: Response
+) -> tuple[Any, Refused | Unreachable | None]:
+    """A response's JSON if it succeeded, and its error."""
+    if not 200 <= response.status < 300:
+        return None, error_of(response.status, response.headers, response.content)
+    try:
+        document = json.loads(response.content)
+    except ValueError as error:  # such as a proxy's sign-in page
+        return None, Unreachable(f"{region.url} did not respond: {error}")
     return document, region_failure(path, document)
 
 
@@ -407,15 +447,16 @@ def sought(after: Written | str | None) -> tuple[str | None, str]:
     return (after.position, after.region) if isinstance(after, Written) else (after, "")
 
 
-def _late() -> TooStale:
-    return TooStale({"code": "too_stale", "detail": "timed out waiting for the write"}, 503, 1.0)
+def _too_stale(
+    detail: str = "timed out waiting for the write", *, definite: bool = False
+) -> TooStale:
+    document = {"code": "too_stale", "detail": detail, "definite": definite}
+    return TooStale(document, 503, 1.0)
 
 
-def _unreachable(region: Region, error: Exception) -> Unreachable:
-    if isinstance(error, httpx2.ConnectError) and (cause := handshake_error(region.url, error)):
-        return cause
-    return Unreachable(
-        f"{region.url} did not respond: {str(error) or type(error).__name__}",
-        definite=isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout),
-        timed_out=isinstance(error, httpx2.TimeoutException),  # not where the call's time was up
-    )
+def _unsent(region: Region, *, is_responding: bool) -> Unreachable:
+    """The error of a call that waited for a place until its time was up."""
+    if not is_responding:
+        return Unreachable(f"{region.url} did not respond to earlier requests", definite=True)
+    text = f"this client is overloaded: the call timed out in its queue for {region.url}"
+    return Overloaded(text, definite=True)

@@ -105,6 +105,11 @@ def test_other_calls_avoid_a_region_that_fails_and_return_to_it() -> None:
     shared = regions()
     tries(Call(shared, 0, timeout_s=60), BROKEN, 2)
     assert Call(shared, 0, timeout_s=60).next(0.01) == (shared[1], 0)
+    passing = Call(shared, 9, timeout_s=60)
+    assert passing.next(9) == (shared[1], 0)
+    assert passing.take_probes(9) == [shared[0]]
+    assert passing.take_probes(9) == [], "one probe at a time"
+    shared[0].reopen()
     probe = Call(shared, 9, timeout_s=60)
     assert probe.next(9) == (shared[0], 0)
     assert Call(shared, 9, timeout_s=60).next(9)[0] is shared[1], "one call tries it, not all"
@@ -145,6 +150,7 @@ def test_calls_fail_over_throughout_a_long_outage():
     down, up = shared = [Region("eu"), Region("us")]
     for attempt in range(2_000):
         now = attempt * BACKOFF_MAX_S
+        down.reopen()
         call = Call(shared, now, timeout_s=60)
         assert call.next(now) == (down, 0)
         call.failed(down, BROKEN, now)

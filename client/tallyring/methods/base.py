@@ -58,12 +58,12 @@ class BaseClient:
             "retry_rate_limited": retry_rate_limited,
         }
         urls = [urls] if isinstance(urls, str) else list(urls)
-        self._transport = Transport(urls, token, timeout_s, tls)
+        self._background = Background()
+        self._transport = Transport(urls, token, timeout_s, tls, self._background.submit)
         self._sender = Sender(self._transport, timeout_s, retry_rate_limited)
         self._outbox = None if outbox is None else Path(outbox)
         self._timeout_s, self._after_s = timeout_s, after_s
         self._retry_rate_limited = retry_rate_limited
-        self._background = Background()
         self._delivery = Delivery(
             self._background,
             self._sender.send_queued,

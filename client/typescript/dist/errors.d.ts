@@ -1,4 +1,4 @@
-// Made by `make typescript` from 49dd7dced1f51ccc
+// Made by `make typescript` from 64e4b3d9821afa8b
 /** Error types, and which errors are retryable. */
 import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];
@@ -11,6 +11,11 @@ export declare class TallyringError extends Error {
 }
 /** No region responded in time. */
 export declare class Unreachable extends TallyringError {
+    /** True if nothing was stored; false if that is unknown, or only some entries were. */
+    definite: boolean;
+}
+/** This client had more calls than it could send in time, and this one was still waiting. */
+export declare class Overloaded extends Unreachable {
 }
 /** A region's TLS certificate is expired, untrusted or issued for another name. Node only. */
 export declare class BadCertificate extends Unreachable {
@@ -36,3 +41,5 @@ export declare function refusal(problem: Partial<Schemas["Problem"]>): Refused;
 export declare function invalid(field: string, expected: string, value: unknown): Refused;
 /** The error of a read whose `after` write did not arrive in time. */
 export declare function late(): Refused;
+/** The error of a call that waited for a place until its time was up. */
+export declare function unsent(url: string, isResponding: boolean): Unreachable;

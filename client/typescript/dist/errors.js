@@ -1,4 +1,4 @@
-// Made by `make typescript` from 49dd7dced1f51ccc
+// Made by `make typescript` from 64e4b3d9821afa8b
 /**
  * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
  * each 5xx; but a refused entry of a batch has a code alone.
@@ -18,6 +18,11 @@ export class TallyringError extends Error {
 }
 /** No region responded in time. */
 export class Unreachable extends TallyringError {
+    /** True if nothing was stored; false if that is unknown, or only some entries were. */
+    definite = false;
+}
+/** This client had more calls than it could send in time, and this one was still waiting. */
+export class Overloaded extends Unreachable {
 }
 /** A region's TLS certificate is expired, untrusted or issued for another name. Node only. */
 export class BadCertificate extends Unreachable {
@@ -63,4 +68,12 @@ export function invalid(field, expected, value) {
 export function late() {
     const problem = { code: "too_stale", detail: "timed out waiting for the write" };
     return new Refused(problem, 503, 1_000);
+}
+/** The error of a call that waited for a place until its time was up. */
+export function unsent(url, isResponding) {
+    const error = isResponding
+        ? new Overloaded(`this client is overloaded: the call timed out in its queue for ${url}`)
+        : new Unreachable(`${url} did not respond to earlier requests`);
+    error.definite = true;
+    return error;
 }

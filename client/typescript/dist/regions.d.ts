@@ -1,4 +1,4 @@
-// Made by `make typescript` from 92601987b91a79a3
+// Made by `make typescript` from 064735ac54a97325
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
@@ -6,6 +6,7 @@ export declare const ELSEWHERE_MS = 50;
 export declare const nowMs: () => number;
 export declare class Region {
     readonly url: string;
+    readonly takesWrites: boolean;
     failures: number;
     failedAt: number;
     freeAt: number;
@@ -13,8 +14,19 @@ export declare class Region {
     ranksAt: number;
     /** Until then it is not tried as an alternative. */
     alternativeAt: number;
-    constructor(url: string);
-    /** Note that it had no current ranks to offer. This does not affect other attempts. */
+    /** Calls prefer other regions until it responds. */
+    needsProbe: boolean;
+    /** Until then a probe may still be running. */
+    probeAt: number;
+    /** Reads and writes judge a region separately. */
+    constructor(url: string, takesWrites?: boolean);
+    /** Note that a try failed which began at `began`. Those that failed together count as one. */
+    failed(began: number, timedOut: boolean): void;
+    /** Whether it is held off because of a failure after `since`. */
+    wasHeldOff(since: number): boolean;
+    /** Let a call try it, after a probe. */
+    reopen(): void;
+    /** Note that it had no current ranks to offer. This does not hold it off. */
     noAlternative(timedOut: boolean): void;
 }
 /** Yield the regions that may have current ranks. Those that had none come last. */
@@ -42,6 +54,11 @@ export declare class Call {
     /** Whether to wait for a rate limit, instead of throwing at once. */
     retryRateLimited: boolean;
     /**
+     * The end of the call's time, in which it no longer waits in a queue. A try that began then would
+     * probably be served too late, and waste the work.
+     */
+    readonly reserveMs: number;
+    /**
      * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
      */
@@ -52,6 +69,14 @@ export declare class Call {
     elsewhereMs(): number;
     /** Wait until the next try may begin; returns where. Throws the last error if time is up. */
     next(): Promise<Region>;
+    /** Note that the try leaves, after any wait in a queue. */
+    begin(): void;
+    /** The regions that this call passed over and that are due for a probe, now reserved. */
+    takeProbes(): Region[];
+    /** Record an error without judging any region. Returns the error to throw for the call. */
+    note(error: TallyringError): TallyringError;
+    /** Whether a try that the deadline ended gave its region enough time to judge it. */
+    isFairTry(ownMs: number): boolean;
     /** Note why a try failed. Throws where another one would not help, or count twice. */
     failed(region: Region, error: TallyringError, timedOut?: boolean): void;
     /**

@@ -1,10 +1,11 @@
-// Made by `make typescript` from 92601987b91a79a3
+// Made by `make typescript` from 064735ac54a97325
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
 const PROBE_MS = 1_000;
 const IN_PROGRESS_MS = 900_000; // the longest extension of a call whose work continues in the agent
+const RESERVE_MAX_MS = 5_000; // see `Call.reserveMs`
 const RETURN_MS = 4_000; // before a stream checks nearer regions, so that its first page does not wait
 const FAILED_MOVE_MS = 30_000; // in which a stream does not move to a region that has rejected it
 export const ELSEWHERE_MS = 50; // in which another region is tried first, if there is one
@@ -14,6 +15,7 @@ const LACKS = ["rank_store_down", "too_stale"];
 export const nowMs = () => Math.floor(performance.now());
 export class Region {
     url;
+    takesWrites;
     failures = 0;
     failedAt = -Infinity;
     freeAt = -Infinity;
@@ -21,18 +23,47 @@ export class Region {
     ranksAt = -Infinity;
     /** Until then it is not tried as an alternative. */
     alternativeAt = -Infinity;
-    constructor(url) {
+    /** Calls prefer other regions until it responds. */
+    needsProbe = false;
+    /** Until then a probe may still be running. */
+    probeAt = -Infinity;
+    /** Reads and writes judge a region separately. */
+    constructor(url, takesWrites = false) {
         this.url = url;
+        this.takesWrites = takesWrites;
     }
-    /** Note that it had no current ranks to offer. This does not affect other attempts. */
+    /** Note that a try failed which began at `began`. Those that failed together count as one. */
+    failed(began, timedOut) {
+        if (began < this.failedAt)
+            return;
+        this.failedAt = nowMs();
+        this.failures += 1;
+        if (this.failures > 1 || timedOut) {
+            const growing = Math.min(BACKOFF_MIN_MS * 2 ** this.failures, BACKOFF_MAX_MS);
+            const pause = timedOut ? BACKOFF_MAX_MS : growing;
+            this.freeAt = this.failedAt + pause * (0.5 + Math.random() / 2);
+            this.needsProbe = true;
+        }
+    }
+    /** Whether it is held off because of a failure after `since`. */
+    wasHeldOff(since) {
+        return this.failedAt > since && this.freeAt > nowMs();
+    }
+    /** Let a call try it, after a probe. */
+    reopen() {
+        this.needsProbe = false;
+        this.probeAt = -Infinity;
+    }
+    /** Note that it had no current ranks to offer. This does not hold it off. */
     noAlternative(timedOut) {
+        this.needsProbe ||= timedOut;
         this.alternativeAt = nowMs() + (timedOut ? BACKOFF_MAX_MS : PROBE_MS);
     }
 }
 /** Yield the regions that may have current ranks. Those that had none come last. */
 export function* alternatives(regions) {
     for (const region of [...regions].sort((a, b) => a.alternativeAt - b.alternativeAt || 0)) {
-        if (Math.max(region.freeAt, region.alternativeAt) > nowMs())
+        if (region.needsProbe || Math.max(region.freeAt, region.alternativeAt) > nowMs())
             continue;
         // Concurrent calls do not wait for it too.
         if (region.alternativeAt > -Infinity)
@@ -71,7 +102,7 @@ export class Call {
     waitMaxMs;
     ranks;
     #began = nowMs();
-    #error = new Unreachable("all regions failed recently");
+    #error;
     #refusedUntil = new Map();
     #worse = []; // could not read what another one may
     #untrusted = new Set();
@@ -84,6 +115,11 @@ export class Call {
     /** Whether to wait for a rate limit, instead of throwing at once. */
     retryRateLimited = true;
     /**
+     * The end of the call's time, in which it no longer waits in a queue. A try that began then would
+     * probably be served too late, and waste the work.
+     */
+    reserveMs;
+    /**
      * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
      */
@@ -95,6 +131,7 @@ export class Call {
         this.regions = [...regions].sort((a, b) => +(b.url === first) - +(a.url === first));
         this.region = this.regions[0];
         this.#timeoutMs = endsAt - this.#began;
+        this.reserveMs = Math.min(this.#timeoutMs / 10, RESERVE_MAX_MS);
         this.#latest = endsAt + IN_PROGRESS_MS;
     }
     #freeAt(region, now) {
@@ -104,8 +141,8 @@ export class Call {
     shareMs(leftMs) {
         const now = nowMs();
         const others = this.regions.filter((its) => its !== this.region);
-        const free = others.filter((its) => this.#freeAt(its, now) === now).length;
-        return Math.floor(leftMs / (1 + free)); // `AbortSignal.timeout` takes whole numbers alone
+        const available = others.filter((its) => this.#freeAt(its, now) === now && !its.needsProbe);
+        return leftMs / (1 + available.length);
     }
     /** How long it is until another region than that of the last try may be asked. */
     elsewhereMs() {
@@ -117,11 +154,11 @@ export class Call {
     async next() {
         const now = nowMs();
         const lacks = (region) => +(this.ranks && region.ranksAt > now);
-        const order = (a, b) => this.#freeAt(a, now) - this.#freeAt(b, now) || lacks(a) - lacks(b);
+        const order = (a, b) => this.#freeAt(a, now) - this.#freeAt(b, now) || +a.needsProbe - +b.needsProbe || lacks(a) - lacks(b);
         const region = this.regions.reduce((best, its) => (order(its, best) < 0 ? its : best));
         this.#began = this.#freeAt(region, now);
         if (this.#began > this.endsAt || this.#began - now > this.waitMaxMs)
-            throw this.#error;
+            throw this.#error ?? Object.assign(new Unreachable("all regions failed recently"), { definite: true });
         this.region = region;
         // Those that wait go together.
         if (region.freeAt > -Infinity && this.#began === now)
@@ -132,15 +169,43 @@ export class Call {
             await new Promise((done) => setTimeout(done, this.#began - now));
         return region;
     }
+    /** Note that the try leaves, after any wait in a queue. */
+    begin() {
+        this.#began = nowMs();
+    }
+    /** The regions that this call passed over and that are due for a probe, now reserved. */
+    takeProbes() {
+        const now = nowMs();
+        const others = this.regions.filter((its) => its !== this.region);
+        const due = others.filter((its) => its.needsProbe && Math.max(its.freeAt, its.probeAt) <= now);
+        for (const region of due)
+            region.probeAt = now + BACKOFF_MAX_MS;
+        return due;
+    }
+    /** Record an error without judging any region. Returns the error to throw for the call. */
+    note(error) {
+        if (error instanceof Refused) {
+            this.#isDefinite &&= error.problem.definite === true;
+            error.problem.definite = this.#isDefinite;
+        }
+        else if (error instanceof Unreachable) {
+            this.#isDefinite &&= error.definite;
+            error.definite = this.#isDefinite;
+        }
+        // `not_replicated` tells the caller that a copy exists, so later errors do not replace it.
+        if (this.#error instanceof Refused && this.#error.code === "not_replicated")
+            return this.#error;
+        this.#error = error;
+        return error;
+    }
+    /** Whether a try that the deadline ended gave its region enough time to judge it. */
+    isFairTry(ownMs) {
+        return ownMs >= this.#timeoutMs / 2;
+    }
     /** Note why a try failed. Throws where another one would not help, or count twice. */
     failed(region, error, timedOut = false) {
         const now = nowMs();
-        // `not_replicated` tells the caller that a copy exists, so later errors do not replace it.
-        if (this.#error.code !== "not_replicated")
-            this.#error = error;
-        this.#isDefinite &&= error instanceof Refused && error.problem.definite === true;
-        if (error instanceof Refused)
-            error.problem.definite = this.#isDefinite;
+        this.note(error);
         if (!(error instanceof Refused)) {
             if (error instanceof BadCertificate)
                 this.#untrusted.add(region); // nothing was sent
@@ -151,15 +216,7 @@ export class Call {
             // The region's own back-off may have ended meanwhile.
             if (timedOut)
                 this.#refusedUntil.set(region, now + ELSEWHERE_MS);
-            if (this.#began < region.failedAt)
-                return; // those that failed together are one
-            region.failedAt = now;
-            region.failures += 1;
-            if (region.failures > 1 || timedOut) {
-                const growing = Math.min(BACKOFF_MIN_MS * 2 ** region.failures, BACKOFF_MAX_MS);
-                const pause = timedOut ? BACKOFF_MAX_MS : growing;
-                region.freeAt = now + pause * (0.5 + Math.random() / 2);
-            }
+            region.failed(this.#began, timedOut);
         }
         else if (!passes(error) || !(this.repeatable || error.problem.definite)) {
             throw error;
@@ -193,6 +250,7 @@ export class Call {
     succeeded(region) {
         region.failures = 0;
         region.freeAt = -Infinity;
+        region.needsProbe = false;
         if (!this.ranks)
             return;
         for (const its of this.#worse)

@@ -1,6 +1,6 @@
-// Made by `make typescript` from 4f30809a8cbfacd9
+// Made by `make typescript` from 7e81bae0ee2630b1
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
-import { Refused, passes, refusal } from "./errors.js";
+import { Refused, Unreachable, passes, refusal } from "./errors.js";
 import { nowMs } from "./regions.js";
 import { path } from "./transport.js";
 const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
@@ -65,6 +65,8 @@ export class Sender {
                     call.failed(call.region, decisive(response.refused));
             }
             catch (error) {
+                if (error instanceof Unreachable)
+                    error.definite &&= isDefinite;
                 if (!(error instanceof Refused))
                     throw error;
                 error.problem.definite = isDefinite &&= error.problem.definite === true;
@@ -78,7 +80,7 @@ export class Sender {
     /** Send entries from the outbox. Each is accepted or rejected independently. */
     async sendQueued(entries, guard) {
         const documents = entries.map((entry) => this.#document(entry));
-        const options = { body: { entries: documents }, query: { partial: "true" } };
+        const options = { body: { entries: documents }, query: { partial: "true" }, kind: "outbox" };
         try {
             const call = this.#transport.call({ writes: true });
             const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);

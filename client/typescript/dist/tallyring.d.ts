@@ -1,4 +1,4 @@
-// Made by `make typescript` from bb77e9a4fe2d250a
+// Made by `make typescript` from 621ced82aff779bd
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -15,7 +15,7 @@ export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counter
 export type { PeriodScore, Periods } from "./counters.js";
 export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
-export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
+export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
 export type { Review, Revision } from "./finals.js";
 export type { Fetch } from "./http.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from bb77e9a4fe2d250a
+// Made by `make typescript` from 621ced82aff779bd
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -7,7 +7,7 @@
  * chain from base.ts to boards.ts; each uses only `BaseClient`.
  */
 import { BoardMethods } from "./boards.js";
-export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
+export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
 /**
  * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and
  * returns to the first when it recovers.

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 48a7681891486e6c
+// Made by `make typescript` from 8661b3b2af41d2fe
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
+import { type Kind } from "./lanes.js";
 import { Call } from "./regions.js";
 import type { After, Reading, Written } from "./types.js";
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -36,7 +37,9 @@ export declare class Transport {
     /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
     call(options?: CallOptions, first?: string): Call;
     /** Try until there is an answer; returns its JSON. */
-    answer(call: Call, method: string, where: string, options: Options, guard?: Guard): Promise<any>;
+    answer(call: Call, method: string, where: string, options: Options & {
+        kind?: Kind;
+    }, guard?: Guard): Promise<any>;
     /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
     read({ after }: After, method: string, where: string, options: Options, ranks?: boolean): Promise<any>;
     /** Yield each `top` event of a live stream, once it includes `write` or `afterMs` has passed. */

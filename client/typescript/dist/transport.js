@@ -1,8 +1,11 @@
-// Made by `make typescript` from 48a7681891486e6c
+// Made by `make typescript` from 8661b3b2af41d2fe
 /** Requests and live streams, with retries and failover between regions. */
-import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
+import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
+import { Lanes } from "./lanes.js";
+import { startProbes } from "./probes.js";
 import { Call, ELSEWHERE_MS, Moves, Region, alternatives, nowMs } from "./regions.js";
+import { Timer } from "./timer.js";
 const ANSWER_MS = 5_000; // of one try
 const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
 const ALTERNATIVE_MS = 1_500; // of one try for current ranks, while stale ones are at hand
@@ -19,6 +22,7 @@ export class Transport {
     #regions;
     // A region whose disk stalls still serves reads, which must not end the writes' back-off.
     #writeRegions;
+    #lanes = new Lanes();
     #headers;
     #timeoutMs;
     #afterMs;
@@ -27,7 +31,7 @@ export class Transport {
     constructor(urls, settings, checkOpen) {
         const { token, timeoutMs, afterMs, fetch } = settings;
         this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
-        this.#writeRegions = this.#regions.map(({ url }) => new Region(url));
+        this.#writeRegions = this.#regions.map(({ url }) => new Region(url, true));
         if (!this.#regions.length)
             throw new TypeError("at least one agent URL is required");
         this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
@@ -48,6 +52,7 @@ export class Transport {
         const transport = new Transport(urls, settings, this.#checkOpen);
         transport.#regions = this.#regions;
         transport.#writeRegions = this.#writeRegions;
+        transport.#lanes = this.#lanes;
         transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
         return transport;
     }
@@ -66,48 +71,101 @@ export class Transport {
     async answer(call, method, where, options, guard) {
         const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
         const body = options.body === undefined ? null : JSON.stringify(options.body);
-        const answerMs = options.query?.ack === "replicated" ? REPLICATED_MS : ANSWER_MS;
-        const attempt = ({ url }, signal) => send(this.#fetch, url + where + search(options.query ?? {}), { method, headers, body, signal });
+        const query = options.query ?? {};
+        const request = {
+            kind: options.kind ?? kindOf(method, where, query),
+            where,
+            send: ({ url }, signal) => send(this.#fetch, url + where + search(query), { method, headers, body, signal }),
+        };
+        for (;;) {
+            const lane = await this.#takePlace(call, request.kind);
+            const { region } = call;
+            let outcome;
+            try {
+                await guard?.();
+                this.#checkOpen();
+                outcome = await attempt(call, lane, request, query.after !== undefined);
+            }
+            finally {
+                lane.leave();
+            }
+            if (!outcome)
+                continue;
+            let { answer, error } = outcome;
+            // A stale 404 may be about a member or board that other regions have by now.
+            if (call.ranks && outcome.isStale && (!error || outcome.status === 404)) {
+                const others = this.#regions.filter((each) => each !== region);
+                const current = await this.#readCurrent(call, others, request);
+                if (current?.error)
+                    error = current.error;
+                else if (current)
+                    return withFallback(where, current.answer, answer);
+            }
+            if (!error) {
+                call.succeeded(region);
+                return answer;
+            }
+            call.failed(region, error);
+            if (this.#isPlayersLimit(error))
+                throw error;
+        }
+    }
+    /** Choose `call.region`, and wait for a place in its lane, which the caller must leave. */
+    async #takePlace(call, kind) {
         for (;;) {
             const region = await call.next();
-            await guard?.();
             this.#checkOpen();
-            let failure;
-            let timedOut = false;
-            const including = options.query?.after !== undefined;
-            const allMs = Math.max(0, call.endsAt - nowMs());
-            const leftMs = including ? call.shareMs(allMs) : allMs;
-            try {
-                const response = await attempt(region, AbortSignal.timeout(Math.min(answerMs, leftMs)));
-                let { answer, error } = await outcome(where, response);
-                // A stale 404 may be about a member or board that other regions have by now.
-                if (call.ranks && isStale(response) && (!error || response.status === 404)) {
-                    const others = this.#regions.filter((each) => each !== region);
-                    const current = await readCurrent(call, others, attempt, where);
-                    if (current?.error)
-                        error = current.error;
-                    else if (current)
-                        return withFallback(where, current.answer, answer);
-                }
-                if (!error) {
-                    call.succeeded(region);
-                    return answer;
-                }
-                failure = error;
+            startProbes(this.#fetch, call);
+            const lane = this.#lanes.of(region.url, kind);
+            const queuedAt = nowMs();
+            if (!(await lane.enter(call.endsAt - call.reserveMs)))
+                throw call.note(unsent(region.url, lane.respondedAt >= queuedAt - call.reserveMs));
+            if (!region.wasHeldOff(queuedAt)) {
+                call.begin();
+                return lane;
             }
-            catch (error) {
-                failure = unreachable(region.url, error);
-                timedOut = error instanceof DOMException && error.name === "TimeoutError";
-                if (timedOut && leftMs < answerMs) {
-                    // The call's own time is up. The region may be well, and wait for the write of `after`.
-                    if (including)
-                        failure = late();
-                    timedOut = false;
-                }
+            lane.leave();
+        }
+    }
+    /** Try each region briefly. Returns the first current one, and its JSON or `not_ranked`. */
+    async #readCurrent(call, regions, request) {
+        startProbes(this.#fetch, call); // a client that only follows streams starts no other calls
+        for (const region of alternatives(regions)) {
+            const outcome = await this.#tryAlternative(call, region, request);
+            if (!outcome)
+                continue;
+            if (outcome.isStale || outcome.status >= 500) {
+                region.noAlternative(false);
+                continue;
             }
-            call.failed(region, failure, timedOut);
-            if (this.#isPlayersLimit(failure))
-                throw failure;
+            region.alternativeAt = -Infinity;
+            if (outcome.error && outcome.error.code !== "not_ranked")
+                continue;
+            call.succeeded(region);
+            return { ...outcome, region };
+        }
+        return undefined;
+    }
+    async #tryAlternative(call, region, request) {
+        const lane = this.#lanes.of(region.url, request.kind);
+        if (!(await lane.enter(call.endsAt - call.reserveMs)))
+            return undefined;
+        const timer = new Timer(ALTERNATIVE_MS, call.endsAt);
+        try {
+            if (region.needsProbe)
+                return undefined; // it failed while this call waited
+            return await exchange(lane, region, request, timer.signal);
+        }
+        catch {
+            if (!timer.signal.aborted)
+                region.noAlternative(false);
+            else if (timer.isOverdue || call.isFairTry(timer.ownMs))
+                region.noAlternative(true);
+            return undefined;
+        }
+        finally {
+            timer.stop();
+            lane.leave();
         }
     }
     /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
@@ -126,6 +184,8 @@ export class Transport {
             catch (error) {
                 if (!passes(error) || this.#isPlayersLimit(error))
                     throw error;
+                if (error instanceof Overloaded && !ranks)
+                    throw overloadedAfter(error);
                 call.endsAt = endsAt;
                 call.beginAgain();
             }
@@ -151,12 +211,16 @@ export class Transport {
         let lateAt = nowMs() + this.#afterMs;
         let newest = "";
         for (;;) {
-            const region = await call.next();
-            this.#checkOpen();
+            const lane = await this.#takePlace(call, "stream");
+            const { region } = call;
             const silence = new AbortController();
             const leftMs = lateAt - nowMs();
             const after = leftMs > 0 ? position : undefined;
-            const attempt = ({ url }, signal) => this.#fetch(url + pagePath + search({ ...query, after }), { headers: pageHeaders, signal });
+            const pageRequest = {
+                kind: after === undefined ? "read" : "readAfter",
+                where: pagePath,
+                send: ({ url }, signal) => this.#fetch(url + pagePath + search({ ...query, after }), { headers: pageHeaders, signal }),
+            };
             let better;
             let silenceMs = OLDER_SILENCE_MS;
             let timer;
@@ -164,22 +228,30 @@ export class Transport {
                 clearTimeout(timer);
                 timer = setTimeout(() => silence.abort(), Math.min(ms, silenceMs));
             };
-            waitAtMost(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
+            const opening = new Timer(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
+            opening.signal.addEventListener("abort", () => silence.abort());
             let failure = new Unreachable(`${region.url} closed the stream`);
             let lacks; // why it has no ranks
             try {
-                const url = region.url + where + search({ ...query, after });
-                const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
-                const response = await this.#fetch(url, { headers, signal: silence.signal });
+                let response;
+                try {
+                    const url = region.url + where + search({ ...query, after });
+                    const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
+                    response = await this.#fetch(url, { headers, signal: silence.signal });
+                }
+                finally {
+                    opening.stop();
+                    lane.leave();
+                }
+                waitAtMost(response.ok ? silenceMs : ANSWER_MS);
                 if (!response.ok || !response.body)
                     throw await errorOf(response);
-                waitAtMost(silenceMs);
                 for await (const event of events(response.body)) {
                     clearTimeout(timer);
                     if (["current", "stale"].includes(event.comment)) {
                         silenceMs = SILENCE_MS;
                         const regions = moves.due(region, event.comment === "stale");
-                        better = (await readCurrent(call, regions, attempt, pagePath))?.region;
+                        better = (await this.#readCurrent(call, regions, pageRequest))?.region;
                         if (better)
                             break;
                     }
@@ -222,40 +294,60 @@ export class Transport {
         }
     }
 }
-/** Try each region once, briefly. Returns the first current one, and its JSON or `not_ranked`. */
-async function readCurrent(call, regions, attempt, where) {
-    for (const region of alternatives(regions)) {
-        const signal = AbortSignal.timeout(Math.max(0, Math.min(ALTERNATIVE_MS, call.endsAt - nowMs())));
-        try {
-            const response = await attempt(region, signal);
-            const { answer, error } = await outcome(where, response);
-            if (isStale(response) || response.status >= 500) {
-                region.noAlternative(false);
-                continue;
-            }
-            region.alternativeAt = -Infinity;
-            if (error && error.code !== "not_ranked")
-                continue;
-            call.succeeded(region);
-            return { region, answer, error };
-        }
-        catch {
-            region.noAlternative(signal.aborted);
-        }
+/** Send to `call.region`. If it does not respond, note that in `call` and return undefined. */
+async function attempt(call, lane, request, waitsForWrite) {
+    const { region } = call;
+    const answerMs = request.kind === "replicated" ? REPLICATED_MS : ANSWER_MS;
+    const shareMs = waitsForWrite ? call.shareMs(call.endsAt - nowMs()) : Infinity;
+    const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt);
+    try {
+        return await exchange(lane, region, request, timer.signal);
     }
-    return undefined;
+    catch (cause) {
+        const error = unreachable(region.url, cause);
+        if (!timer.signal.aborted)
+            call.failed(region, error);
+        else if (timer.isOverdue && answerMs <= shareMs)
+            call.failed(region, error, true);
+        else if (waitsForWrite)
+            call.failed(region, late()); // the region may be healthy
+        else if (call.isFairTry(timer.ownMs))
+            call.failed(region, error);
+        else
+            throw call.note(error);
+        return undefined;
+    }
+    finally {
+        timer.stop();
+    }
 }
-function isStale(response) {
-    return response.headers.get("Tallyring-Stale") === "true";
-}
-/** A response's JSON, or its error. */
-async function outcome(where, response) {
-    if (!response.ok)
-        return { error: await errorOf(response) };
-    const answer = await response.json();
+/** Send a request, read its whole response, and tell the lane how long that took. */
+async function exchange(lane, region, request, signal) {
+    const began = nowMs();
+    const response = await request.send(region, signal);
+    const { status, headers } = response;
+    const outcome = { status, isStale: headers.get("Tallyring-Stale") === "true" };
+    if (response.ok)
+        outcome.answer = await response.json();
+    else
+        outcome.error = await errorOf(response);
+    lane.noteResponse(nowMs() - began, status >= 500);
     // If every read of a batch failed temporarily, another region may serve it.
-    const hasFailed = where === READS_PATH && answer.reads.every((read) => read.status >= 500);
-    return hasFailed ? { error: refusal(answer.reads[0]) } : { answer };
+    const reads = response.ok && request.where === READS_PATH ? outcome.answer.reads : undefined;
+    if (reads?.every((read) => read.status >= 500))
+        return { status, isStale: outcome.isStale, error: refusal(reads[0]) };
+    return outcome;
+}
+function kindOf(method, where, query) {
+    if (query.ack === "replicated")
+        return "replicated";
+    if (isWrite(method, where))
+        return query.after === undefined ? "write" : "writeAfter";
+    return query.after === undefined ? "read" : "readAfter";
+}
+/** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */
+function overloadedAfter(error) {
+    return new Refused({ code: "too_stale", detail: error.message, definite: true }, 503, 1_000);
 }
 /** A current response, in which the failed reads of a batch keep their stale results. */
 function withFallback(where, current, stale) {

@@ -23,7 +23,13 @@ export class TallyringError extends Error {
 }
 
 /** No region responded in time. */
-export class Unreachable extends TallyringError {}
+export class Unreachable extends TallyringError {
+  /** True if nothing was stored; false if that is unknown, or only some entries were. */
+  definite = false;
+}
+
+/** This client had more calls than it could send in time, and this one was still waiting. */
+export class Overloaded extends Unreachable {}
 
 /** A region's TLS certificate is expired, untrusted or issued for another name. Node only. */
 export class BadCertificate extends Unreachable {}
@@ -70,4 +76,13 @@ export function invalid(field: string, expected: string, value: unknown): Refuse
 export function late(): Refused {
   const problem = { code: "too_stale", detail: "timed out waiting for the write" };
   return new Refused(problem, 503, 1_000);
+}
+
+/** The error of a call that waited for a place until its time was up. */
+export function unsent(url: string, isResponding: boolean): Unreachable {
+  const error = isResponding
+    ? new Overloaded(`this client is overloaded: the call timed out in its queue for ${url}`)
+    : new Unreachable(`${url} did not respond to earlier requests`);
+  error.definite = true;
+  return error;
 }

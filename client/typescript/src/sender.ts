@@ -1,5 +1,5 @@
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
-import { type Entry, Refused, passes, refusal } from "./errors.js";
+import { type Entry, Refused, Unreachable, passes, refusal } from "./errors.js";
 import { type Call, nowMs } from "./regions.js";
 import { type Guard, type Transport, path } from "./transport.js";
 import type { Schemas, Written } from "./types.js";
@@ -79,6 +79,7 @@ export class Sender {
         isDefinite = false;
         if (response.refused?.length) call.failed(call.region, decisive(response.refused));
       } catch (error) {
+        if (error instanceof Unreachable) error.definite &&= isDefinite;
         if (!(error instanceof Refused)) throw error;
         error.problem.definite = isDefinite &&= error.problem.definite === true;
         if (!this.#dropsKeys(entries, error)) throw error;
@@ -91,7 +92,7 @@ export class Sender {
   /** Send entries from the outbox. Each is accepted or rejected independently. */
   async sendQueued(entries: Entry[], guard: Guard): Promise<(Schemas["EntryAnswer"] | Refused)[]> {
     const documents = entries.map((entry) => this.#document(entry));
-    const options = { body: { entries: documents }, query: { partial: "true" } };
+    const options = { body: { entries: documents }, query: { partial: "true" }, kind: "outbox" as const };
     try {
       const call = this.#transport.call({ writes: true });
       const answer: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);

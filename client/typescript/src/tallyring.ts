@@ -15,7 +15,7 @@ export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counter
 export type { PeriodScore, Periods } from "./counters.js";
 export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
-export { BadCertificate, OutboxFull, Refused, TallyringError, Unreachable } from "./errors.js";
+export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
 export type { Review, Revision } from "./finals.js";
 export type { Fetch } from "./http.js";

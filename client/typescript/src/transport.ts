@@ -1,8 +1,11 @@
 /** Requests and live streams, with retries and failover between regions. */
-import { Refused, TallyringError, Unreachable, late, passes, refusal } from "./errors.js";
+import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { type Fetch, errorOf, events, send, unreachable } from "./http.js";
 import type { Id } from "./ids.js";
+import { type Kind, type Lane, Lanes } from "./lanes.js";
+import { startProbes } from "./probes.js";
 import { Call, ELSEWHERE_MS, Moves, Region, alternatives, nowMs } from "./regions.js";
+import { Timer } from "./timer.js";
 import type { After, Reading, Schemas, Written } from "./types.js";
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -30,7 +33,14 @@ const JSON_BODY = { "Content-Type": "application/json" };
 /** Runs before each attempt, and throws to prevent it. */
 export type Guard = () => Promise<void>;
 type CallOptions = Options & { writes?: boolean; retryRateLimited?: boolean };
-type Attempt = (region: Region, signal: AbortSignal) => Promise<Response>;
+/** A request that any region can serve. */
+type Outgoing = {
+  kind: Kind;
+  where: string;
+  send: (region: Region, signal: AbortSignal) => Promise<Response>;
+};
+/** A complete response: its JSON, or its error. */
+type Outcome = { status: number; isStale: boolean; answer?: any; error?: TallyringError };
 type Settings = {
   token?: string | undefined;
   timeoutMs: number;
@@ -43,6 +53,7 @@ export class Transport {
   #regions: Region[];
   // A region whose disk stalls still serves reads, which must not end the writes' back-off.
   #writeRegions: Region[];
+  #lanes = new Lanes();
   #headers: Record<string, string>;
   readonly #timeoutMs: number;
   readonly #afterMs: number;
@@ -52,7 +63,7 @@ export class Transport {
   constructor(urls: string[], settings: Settings, checkOpen: () => void) {
     const { token, timeoutMs, afterMs, fetch } = settings;
     this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
-    this.#writeRegions = this.#regions.map(({ url }) => new Region(url));
+    this.#writeRegions = this.#regions.map(({ url }) => new Region(url, true));
     if (!this.#regions.length) throw new TypeError("at least one agent URL is required");
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
     this.#timeoutMs = timeoutMs;
@@ -72,6 +83,7 @@ export class Transport {
     const transport = new Transport(urls, settings, this.#checkOpen);
     transport.#regions = this.#regions;
     transport.#writeRegions = this.#writeRegions;
+    transport.#lanes = this.#lanes;
     transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
     return transport;
   }
@@ -90,47 +102,104 @@ export class Transport {
   }
 
   /** Try until there is an answer; returns its JSON. */
-  async answer(call: Call, method: string, where: string, options: Options, guard?: Guard): Promise<any> {
+  async answer(
+    call: Call,
+    method: string,
+    where: string,
+    options: Options & { kind?: Kind },
+    guard?: Guard,
+  ): Promise<any> {
     const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
     const body = options.body === undefined ? null : JSON.stringify(options.body);
-    const answerMs = options.query?.ack === "replicated" ? REPLICATED_MS : ANSWER_MS;
-    const attempt: Attempt = ({ url }, signal) =>
-      send(this.#fetch, url + where + search(options.query ?? {}), { method, headers, body, signal });
+    const query = options.query ?? {};
+    const request: Outgoing = {
+      kind: options.kind ?? kindOf(method, where, query),
+      where,
+      send: ({ url }, signal) => send(this.#fetch, url + where + search(query), { method, headers, body, signal }),
+    };
+    for (;;) {
+      const lane = await this.#takePlace(call, request.kind);
+      const { region } = call;
+      let outcome: Outcome | undefined;
+      try {
+        await guard?.();
+        this.#checkOpen();
+        outcome = await attempt(call, lane, request, query.after !== undefined);
+      } finally {
+        lane.leave();
+      }
+      if (!outcome) continue;
+      let { answer, error } = outcome;
+      // A stale 404 may be about a member or board that other regions have by now.
+      if (call.ranks && outcome.isStale && (!error || outcome.status === 404)) {
+        const others = this.#regions.filter((each) => each !== region);
+        const current = await this.#readCurrent(call, others, request);
+        if (current?.error) error = current.error;
+        else if (current) return withFallback(where, current.answer, answer);
+      }
+      if (!error) {
+        call.succeeded(region);
+        return answer;
+      }
+      call.failed(region, error);
+      if (this.#isPlayersLimit(error)) throw error;
+    }
+  }
+
+  /** Choose `call.region`, and wait for a place in its lane, which the caller must leave. */
+  async #takePlace(call: Call, kind: Kind): Promise<Lane> {
     for (;;) {
       const region = await call.next();
-      await guard?.();
       this.#checkOpen();
-      let failure: TallyringError;
-      let timedOut = false;
-      const including = options.query?.after !== undefined;
-      const allMs = Math.max(0, call.endsAt - nowMs());
-      const leftMs = including ? call.shareMs(allMs) : allMs;
-      try {
-        const response = await attempt(region, AbortSignal.timeout(Math.min(answerMs, leftMs)));
-        let { answer, error } = await outcome(where, response);
-        // A stale 404 may be about a member or board that other regions have by now.
-        if (call.ranks && isStale(response) && (!error || response.status === 404)) {
-          const others = this.#regions.filter((each) => each !== region);
-          const current = await readCurrent(call, others, attempt, where);
-          if (current?.error) error = current.error;
-          else if (current) return withFallback(where, current.answer, answer);
-        }
-        if (!error) {
-          call.succeeded(region);
-          return answer;
-        }
-        failure = error;
-      } catch (error) {
-        failure = unreachable(region.url, error);
-        timedOut = error instanceof DOMException && error.name === "TimeoutError";
-        if (timedOut && leftMs < answerMs) {
-          // The call's own time is up. The region may be well, and wait for the write of `after`.
-          if (including) failure = late();
-          timedOut = false;
-        }
+      startProbes(this.#fetch, call);
+      const lane = this.#lanes.of(region.url, kind);
+      const queuedAt = nowMs();
+      if (!(await lane.enter(call.endsAt - call.reserveMs)))
+        throw call.note(unsent(region.url, lane.respondedAt >= queuedAt - call.reserveMs));
+      if (!region.wasHeldOff(queuedAt)) {
+        call.begin();
+        return lane;
       }
-      call.failed(region, failure, timedOut);
-      if (this.#isPlayersLimit(failure)) throw failure;
+      lane.leave();
+    }
+  }
+
+  /** Try each region briefly. Returns the first current one, and its JSON or `not_ranked`. */
+  async #readCurrent(
+    call: Call,
+    regions: Region[],
+    request: Outgoing,
+  ): Promise<(Outcome & { region: Region }) | undefined> {
+    startProbes(this.#fetch, call); // a client that only follows streams starts no other calls
+    for (const region of alternatives(regions)) {
+      const outcome = await this.#tryAlternative(call, region, request);
+      if (!outcome) continue;
+      if (outcome.isStale || outcome.status >= 500) {
+        region.noAlternative(false);
+        continue;
+      }
+      region.alternativeAt = -Infinity;
+      if (outcome.error && (outcome.error as Refused).code !== "not_ranked") continue;
+      call.succeeded(region);
+      return { ...outcome, region };
+    }
+    return undefined;
+  }
+
+  async #tryAlternative(call: Call, region: Region, request: Outgoing): Promise<Outcome | undefined> {
+    const lane = this.#lanes.of(region.url, request.kind);
+    if (!(await lane.enter(call.endsAt - call.reserveMs))) return undefined;
+    const timer = new Timer(ALTERNATIVE_MS, call.endsAt);
+    try {
+      if (region.needsProbe) return undefined; // it failed while this call waited
+      return await exchange(lane, region, request, timer.signal);
+    } catch {
+      if (!timer.signal.aborted) region.noAlternative(false);
+      else if (timer.isOverdue || call.isFairTry(timer.ownMs)) region.noAlternative(true);
+      return undefined;
+    } finally {
+      timer.stop();
+      lane.leave();
     }
   }
 
@@ -153,6 +222,7 @@ export class Transport {
         return { ...answer, includes_after: true };
       } catch (error) {
         if (!passes(error) || this.#isPlayersLimit(error)) throw error;
+        if (error instanceof Overloaded && !ranks) throw overloadedAfter(error);
         call.endsAt = endsAt;
         call.beginAgain();
       }
@@ -177,13 +247,17 @@ export class Transport {
     let lateAt = nowMs() + this.#afterMs;
     let newest = "";
     for (;;) {
-      const region = await call.next();
-      this.#checkOpen();
+      const lane = await this.#takePlace(call, "stream");
+      const { region } = call;
       const silence = new AbortController();
       const leftMs = lateAt - nowMs();
       const after = leftMs > 0 ? position : undefined;
-      const attempt: Attempt = ({ url }, signal) =>
-        this.#fetch(url + pagePath + search({ ...query, after }), { headers: pageHeaders, signal });
+      const pageRequest: Outgoing = {
+        kind: after === undefined ? "read" : "readAfter",
+        where: pagePath,
+        send: ({ url }, signal) =>
+          this.#fetch(url + pagePath + search({ ...query, after }), { headers: pageHeaders, signal }),
+      };
       let better: Region | undefined;
       let silenceMs = OLDER_SILENCE_MS;
       let timer: ReturnType<typeof setTimeout> | undefined;
@@ -191,21 +265,28 @@ export class Transport {
         clearTimeout(timer);
         timer = setTimeout(() => silence.abort(), Math.min(ms, silenceMs));
       };
-      waitAtMost(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
+      const opening = new Timer(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
+      opening.signal.addEventListener("abort", () => silence.abort());
       let failure: TallyringError = new Unreachable(`${region.url} closed the stream`);
       let lacks: Refused | undefined; // why it has no ranks
       try {
-        const url = region.url + where + search({ ...query, after });
-        const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
-        const response = await this.#fetch(url, { headers, signal: silence.signal });
+        let response: Response;
+        try {
+          const url = region.url + where + search({ ...query, after });
+          const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
+          response = await this.#fetch(url, { headers, signal: silence.signal });
+        } finally {
+          opening.stop();
+          lane.leave();
+        }
+        waitAtMost(response.ok ? silenceMs : ANSWER_MS);
         if (!response.ok || !response.body) throw await errorOf(response);
-        waitAtMost(silenceMs);
         for await (const event of events(response.body)) {
           clearTimeout(timer);
           if (["current", "stale"].includes(event.comment)) {
             silenceMs = SILENCE_MS;
             const regions = moves.due(region, event.comment === "stale");
-            better = (await readCurrent(call, regions, attempt, pagePath))?.region;
+            better = (await this.#readCurrent(call, regions, pageRequest))?.region;
             if (better) break;
           } else if (event.name === "top") {
             lacks = undefined;
@@ -240,44 +321,62 @@ export class Transport {
   }
 }
 
-/** Try each region once, briefly. Returns the first current one, and its JSON or `not_ranked`. */
-async function readCurrent(
+/** Send to `call.region`. If it does not respond, note that in `call` and return undefined. */
+async function attempt(
   call: Call,
-  regions: Region[],
-  attempt: Attempt,
-  where: string,
-): Promise<{ region: Region; answer: any; error: TallyringError | undefined } | undefined> {
-  for (const region of alternatives(regions)) {
-    const signal = AbortSignal.timeout(Math.max(0, Math.min(ALTERNATIVE_MS, call.endsAt - nowMs())));
-    try {
-      const response = await attempt(region, signal);
-      const { answer, error } = await outcome(where, response);
-      if (isStale(response) || response.status >= 500) {
-        region.noAlternative(false);
-        continue;
-      }
-      region.alternativeAt = -Infinity;
-      if (error && (error as Refused).code !== "not_ranked") continue;
-      call.succeeded(region);
-      return { region, answer, error };
-    } catch {
-      region.noAlternative(signal.aborted);
-    }
+  lane: Lane,
+  request: Outgoing,
+  waitsForWrite: boolean,
+): Promise<Outcome | undefined> {
+  const { region } = call;
+  const answerMs = request.kind === "replicated" ? REPLICATED_MS : ANSWER_MS;
+  const shareMs = waitsForWrite ? call.shareMs(call.endsAt - nowMs()) : Infinity;
+  const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt);
+  try {
+    return await exchange(lane, region, request, timer.signal);
+  } catch (cause) {
+    const error = unreachable(region.url, cause);
+    if (!timer.signal.aborted) call.failed(region, error);
+    else if (timer.isOverdue && answerMs <= shareMs) call.failed(region, error, true);
+    else if (waitsForWrite) call.failed(region, late()); // the region may be healthy
+    else if (call.isFairTry(timer.ownMs)) call.failed(region, error);
+    else throw call.note(error);
+    return undefined;
+  } finally {
+    timer.stop();
   }
-  return undefined;
 }
 
-function isStale(response: Response): boolean {
-  return response.headers.get("Tallyring-Stale") === "true";
-}
-
-/** A response's JSON, or its error. */
-async function outcome(where: string, response: Response): Promise<{ answer?: any; error?: TallyringError }> {
-  if (!response.ok) return { error: await errorOf(response) };
-  const answer = await response.json();
+/** Send a request, read its whole response, and tell the lane how long that took. */
+async function exchange(
+  lane: Lane,
+  region: Region,
+  request: Outgoing,
+  signal: AbortSignal,
+): Promise<Outcome> {
+  const began = nowMs();
+  const response = await request.send(region, signal);
+  const { status, headers } = response;
+  const outcome: Outcome = { status, isStale: headers.get("Tallyring-Stale") === "true" };
+  if (response.ok) outcome.answer = await response.json();
+  else outcome.error = await errorOf(response);
+  lane.noteResponse(nowMs() - began, status >= 500);
   // If every read of a batch failed temporarily, another region may serve it.
-  const hasFailed = where === READS_PATH && answer.reads.every((read: any) => read.status >= 500);
-  return hasFailed ? { error: refusal(answer.reads[0]) } : { answer };
+  const reads = response.ok && request.where === READS_PATH ? outcome.answer.reads : undefined;
+  if (reads?.every((read: any) => read.status >= 500))
+    return { status, isStale: outcome.isStale, error: refusal(reads[0]) };
+  return outcome;
+}
+
+function kindOf(method: string, where: string, query: Query): Kind {
+  if (query.ack === "replicated") return "replicated";
+  if (isWrite(method, where)) return query.after === undefined ? "write" : "writeAfter";
+  return query.after === undefined ? "read" : "readAfter";
+}
+
+/** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */
+function overloadedAfter(error: Overloaded): Refused {
+  return new Refused({ code: "too_stale", detail: error.message, definite: true }, 503, 1_000);
 }
 
 /** A current response, in which the failed reads of a batch keep their stale results. */

@@ -48,6 +48,8 @@ async def test_no_write_fails_with_default_timeouts(play):
 
     async def respond(request):
         region, is_write = request.path[1:3], request.path.endswith("/entries")
+        if request.path.endswith("/readyz"):
+            return web.json_response({"ready": False}, status=503)
         requests[region, is_write] += 1
         if is_write and region == "eu":
             await recovered.wait()
@@ -78,8 +80,8 @@ async def test_stalled_requests_do_not_share_one_pool(monkeypatch):
         return web.json_response({})
 
     monkeypatch.setattr(httpx2, "AsyncClient", Pool)
-    for name in ("CONNECT_S", "ANSWER_S"):
-        monkeypatch.setattr(f"tallyring.transport.{name}", 120)
+    for name in ("exchange.CONNECT_S", "transport.ANSWER_S", "lanes.PLACES_MIN"):
+        monkeypatch.setattr(f"tallyring.{name}", 150)
     async with RawTestServer(respond) as server:
         async with AsyncClient([str(server.make_url(""))], timeout_s=120) as game:
             async with asyncio.TaskGroup() as calls:

@@ -1,0 +1,156 @@
+"""Bounds the attempts in flight, and queues the rest.
+
+Each event loop has one lane per region and kind of request, so a frozen region or a kind that waits
+in the agent cannot take the places of the others. A place is held for one attempt only, and never
+while waiting for another place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import insort
+from collections import deque
+from enum import Enum, auto
+from math import inf
+from operator import attrgetter
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+PLACES_MIN, PLACES_MAX = 16, 256
+DELAY_S = 0.1  # the target for how much slower than the lane's fastest a response is
+GROWTH = 0.5  # the most places that one response adds; each new place costs a handshake
+DRIFT_S = 0.001  # per response, by which the fastest time is forgotten
+PLACES_FEW = 24  # with so few, a slow response shows that the region itself has become slower
+LASTING_S = 1.0  # for how long the oldest calls must keep giving up before the newest go first
+
+
+class Kind(Enum):
+    """Requests that share a lane."""
+
+    READ = auto()
+    WRITE = auto()
+    READ_AFTER = auto()
+    WRITE_AFTER = auto()
+    REPLICATED = auto()
+    OUTBOX = auto()
+    STREAM = auto()  # holds its place only while it opens
+
+
+# The agent delays these on purpose, so a slow response is no reason to send fewer.
+_DELAYED_KINDS = frozenset({Kind.READ_AFTER, Kind.WRITE_AFTER, Kind.REPLICATED})
+
+
+class _Waiter(NamedTuple):
+    gives_up_at: float
+    admitted: asyncio.Future[bool]
+
+
+class Lane:
+    """The places for attempts, and the calls that wait for one.
+
+    The number of places grows while responses are prompt, because a distant region needs more
+    attempts in flight for the same rate. It shrinks when the client or the agent falls behind.
+
+    The call with the least time goes first, which loses none to a passing backlog. Under lasting
+    overload that order would make every call wait for its whole timeout, so the newest goes first
+    until the queue is empty.
+    """
+
+    def __init__(self, places_min: int) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._places_min = places_min
+        self._places = float(places_min)
+        self._in_flight = 0
+        self._waiters = deque[_Waiter]()  # sorted by time; may include some that have left
+        self._fastest_s = inf
+        self._losing_since = inf
+        self._is_overloaded = False
+        self._responded_at = -inf
+
+    async def enter(self, patience_s: float) -> bool:
+        """Take a place, which the caller must `leave`. False if none became free in time."""
+        if self._in_flight < self._places and not self._waiters:
+            self._in_flight += 1
+            return True
+        if patience_s <= 0:
+            return False
+        waiter = _Waiter(self._loop.time() + patience_s, self._loop.create_future())
+        if self._waiters and waiter.gives_up_at < self._waiters[-1].gives_up_at:
+            insort(self._waiters, waiter, key=attrgetter("gives_up_at"))
+        else:
+            self._waiters.append(waiter)
+        expiry = self._loop.call_at(waiter.gives_up_at, _expire, waiter.admitted)
+        try:
+            is_admitted = await waiter.admitted
+        except asyncio.CancelledError:
+            if waiter.admitted.cancelled() or not waiter.admitted.result():
+                self._drop_oldest()
+            else:
+                self.leave()
+            raise
+        finally:
+            expiry.cancel()
+        if not is_admitted:
+            self._drop_oldest()
+        return is_admitted
+
+    def leave(self) -> None:
+        """Free a place."""
+        self._in_flight -= 1
+        self._drop_oldest()
+        while self._waiters and self._in_flight < self._places and not self._loop.is_closed():
+            waiter = self._waiters.pop() if self._is_overloaded else self._waiters.popleft()
+            if not waiter.admitted.done():
+                self._in_flight += 1
+                waiter.admitted.set_result(True)
+        self._reset_if_empty()
+
+    def has_responded_within(self, seconds: float) -> bool:
+        """Whether the region has responded to any of this lane's attempts so recently."""
+        return self._loop.time() - self._responded_at <= seconds
+
+    def note_response(self, duration_s: float, *, is_busy: bool) -> None:
+        """Adjust the number of places to a response."""
+        self._responded_at = self._loop.time()
+        if self._places <= PLACES_FEW:
+            self._fastest_s += DRIFT_S
+        if not is_busy:
+            self._fastest_s = min(self._fastest_s, duration_s)
+        slack = -1.0 if is_busy else max(1 - (duration_s - self._fastest_s) / DELAY_S, -1.0)
+        if slack < 0:
+            self._places = max(self._places + slack, self._places_min)
+        elif self._waiters:
+            self._places = min(self._places + GROWTH * slack, PLACES_MAX)
+
+    def _drop_oldest(self) -> None:
+        """Remove the calls that have given up from the front of the queue."""
+        while self._waiters and self._waiters[0].admitted.done():
+            self._waiters.popleft()
+            now = self._loop.time()
+            self._losing_since = min(self._losing_since, now)
+            self._is_overloaded = now - self._losing_since >= LASTING_S
+        self._reset_if_empty()
+
+    def _reset_if_empty(self) -> None:
+        if not self._waiters:
+            self._losing_since, self._is_overloaded = inf, False
+
+
+def _expire(admitted: asyncio.Future[bool]) -> None:
+    if not admitted.done():
+        admitted.set_result(False)
+
+
+class Lanes:
+    """A client's lanes. Each exists only while an attempt uses it or waits for it."""
+
+    def __init__(self) -> None:
+        self._lanes = WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str, Kind], Lane]()
+
+    def of(self, url: str, kind: Kind) -> Lane:
+        """The running event loop's lane."""
+        key = asyncio.get_running_loop(), url, kind
+        lane = self._lanes.get(key)
+        if lane is None:
+            lane = self._lanes[key] = Lane(PLACES_MAX if kind in _DELAYED_KINDS else PLACES_MIN)
+        return lane

@@ -1,0 +1,61 @@
+"""Checks in the background whether a failed region responds again, so that no call waits for it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Coroutine
+from time import monotonic
+from typing import Any
+
+from tallyring.errors import Unreachable
+from tallyring.exchange import Connections, Request, Response
+from tallyring.regions import Call, Region
+from tallyring.timer import Timer
+
+TIMEOUT_S = 2.0
+
+Submit = Callable[[Coroutine[Any, Any, None]], object]
+
+
+class Probes:
+    """Runs probes through `submit`, on an event loop that outlives the application's."""
+
+    def __init__(self, connections: Connections, submit: Submit) -> None:
+        self._connections, self._submit = connections, submit
+
+    def start_due(self, call: Call) -> None:
+        """Probe the failed regions that a call passed over."""
+        for region in call.take_probes(monotonic()):
+            probe = self._probe(region)
+            try:
+                self._submit(probe)
+            except (OSError, RuntimeError):  # no thread can start, so a call must try it
+                probe.close()
+                region.reopen()
+
+    async def _probe(self, region: Region) -> None:
+        began = monotonic()
+        if await self._would_delay_calls(region):
+            region.failed(monotonic(), began, timed_out=True)
+        else:
+            region.reopen()
+
+    async def _would_delay_calls(self, region: Region) -> bool:
+        """Any other prompt outcome is left to a call: a proxy may serve only the API's paths."""
+        # An agent whose disk stalls is alive, but not ready for writes.
+        request = Request("GET", "/readyz" if region.takes_writes else "/healthz", TIMEOUT_S)
+        try:
+            response = await self._connections.send(region.url, request, Timer(share_s=TIMEOUT_S))
+        except Unreachable as error:
+            return error.timed_out
+        except TimeoutError:
+            return True
+        return _is_not_ready(response)
+
+
+def _is_not_ready(response: Response) -> bool:
+    try:
+        document = json.loads(response.content)
+    except ValueError:
+        return False
+    return isinstance(document, dict) and document.get("ready") is False

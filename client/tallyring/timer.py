@@ -1,0 +1,85 @@
+"""Times one attempt without charging the region for this process's own delays.
+
+A pause of the process, or a blocked event loop, would expire every ordinary timeout at once. This
+timer advances in short steps instead, and a late step counts little more than a punctual one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+from types import TracebackType
+from typing import Self
+
+STEP_S = 0.1
+STEP_MAX_S = 0.15  # the most that one step counts
+CANCEL_AGAIN_S = 1.0  # some versions of anyio lose a cancellation while they connect
+
+
+class Timer:
+    """Raises TimeoutError from its `with` block when any of its limits is reached.
+
+    Args:
+        left_s: the real time until the call's deadline.
+        share_s: how much of the region's own time the attempt may take.
+
+    is_overdue: the limit of `expect` was reached, so the region is at fault.
+    """
+
+    def __init__(self, left_s: float = inf, share_s: float = inf) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._stepped_at = self._loop.time()
+        self._deadline = self._stepped_at + left_s
+        self._share_s, self._expected_s = share_s, inf
+        self._counted_s = 0.0
+        self._cancellations = 0
+        self.is_overdue = False
+
+    @property
+    def own_s(self) -> float:
+        """How long the region has had so far."""
+        return self._counted_s + min(self._loop.time() - self._stepped_at, STEP_MAX_S)
+
+    def expect(self, within_s: float) -> None:
+        """Require progress within this much more of the region's own time."""
+        self._expected_s = self.own_s + within_s
+
+    def __enter__(self) -> Self:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task, self._earlier_cancellations = task, task.cancelling()
+        self._schedule()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._handle.cancel()
+        for _ in range(self._cancellations):
+            self._task.uncancel()
+        is_own = self._cancellations and self._task.cancelling() <= self._earlier_cancellations
+        if is_own and isinstance(error, asyncio.CancelledError):
+            raise TimeoutError from None
+
+    def _remaining_s(self) -> float:
+        own_s = min(self._share_s, self._expected_s) - self._counted_s
+        return min(own_s, self._deadline - self._stepped_at)
+
+    def _schedule(self) -> None:
+        self._handle = self._loop.call_later(min(self._remaining_s(), STEP_S), self._step)
+
+    def _step(self) -> None:
+        self._counted_s, self._stepped_at = self.own_s, self._loop.time()
+        if self._remaining_s() > 0:
+            self._schedule()
+        else:
+            self.is_overdue = self._counted_s >= self._expected_s
+            self._cancel()
+
+    def _cancel(self) -> None:
+        self._cancellations += 1
+        self._task.cancel()
+        self._handle = self._loop.call_later(CANCEL_AGAIN_S, self._cancel)

@@ -1,0 +1,22 @@
+// Made by `make typescript` from 74d369d4c1fa7345
+/** Requests that share a lane. A stream holds its place only while it opens. */
+export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" | "outbox" | "stream";
+/** The places for attempts, and the calls that wait for one. */
+export declare class Lane {
+    #private;
+    readonly placesMin: number;
+    /** The time of the latest response. */
+    respondedAt: number;
+    constructor(placesMin: number);
+    /** Take a place, which the caller must `leave`. False if none became free in time. */
+    enter(givesUpAt: number): Promise<boolean>;
+    /** Free a place. */
+    leave(): void;
+    /** Adjust the number of places to a response. */
+    noteResponse(durationMs: number, isBusy: boolean): void;
+}
+/** A client's lanes: one per region and kind of request. */
+export declare class Lanes {
+    #private;
+    of(url: string, kind: Kind): Lane;
+}

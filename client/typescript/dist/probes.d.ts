@@ -1,0 +1,5 @@
+// Made by `make typescript` from 94c457cf72196640
+import type { Fetch } from "./http.js";
+import { type Call } from "./regions.js";
+/** Probe the failed regions that a call passed over. */
+export declare function startProbes(fetch: Fetch, call: Call): void;

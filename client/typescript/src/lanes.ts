@@ -1,0 +1,131 @@
+/** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/lanes.py. */
+import { IS_REQUEST_SCOPED } from "./host.js";
+import { nowMs } from "./regions.js";
+
+const PLACES_MIN = 16;
+const PLACES_MAX = 256;
+const DELAY_MS = 100; // the target for how much slower than the lane's fastest a response is
+const GROWTH = 0.5; // the most places that one response adds; each new place costs a handshake
+const DRIFT_MS = 1; // per response, by which the fastest time is forgotten
+const PLACES_FEW = 24; // with so few, a slow response shows that the region itself has become slower
+const LASTING_MS = 1_000; // for how long the oldest calls must keep giving up before the newest go first
+const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
+
+/** Requests that share a lane. A stream holds its place only while it opens. */
+export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" | "outbox" | "stream";
+/** The agent delays these on purpose, so a slow response is no reason to send fewer. */
+const DELAYED_KINDS: Kind[] = ["readAfter", "writeAfter", "replicated"];
+
+type Waiter = { givesUpAt: number; hasLeft: boolean; admit: () => void };
+
+/** The places for attempts, and the calls that wait for one. */
+export class Lane {
+  #places: number;
+  #inFlight = 0;
+  /** Sorted by time; may include some that have left. */
+  readonly #waiters: Waiter[] = [];
+  #fastestMs = Infinity;
+  #losingSince = Infinity;
+  #isOverloaded = false;
+  /** The time of the latest response. */
+  respondedAt = -Infinity;
+
+  constructor(readonly placesMin: number) {
+    this.#places = placesMin;
+  }
+
+  /** Take a place, which the caller must `leave`. False if none became free in time. */
+  async enter(givesUpAt: number): Promise<boolean> {
+    if (this.#inFlight < this.#places && !this.#waiters.length) {
+      this.#inFlight += 1;
+      return true;
+    }
+    const patienceMs = Math.min(givesUpAt - nowMs(), TIMER_MAX_MS);
+    if (patienceMs <= 0) return false;
+    return new Promise((resolve) => {
+      const expiry = setTimeout(() => {
+        waiter.hasLeft = true;
+        this.#dropOldest();
+        resolve(false);
+      }, patienceMs);
+      const admit = (): void => {
+        clearTimeout(expiry);
+        resolve(true);
+      };
+      const waiter: Waiter = { givesUpAt, hasLeft: false, admit };
+      this.#waiters.splice(this.#countUpTo(givesUpAt), 0, waiter);
+    });
+  }
+
+  /** Free a place. */
+  leave(): void {
+    this.#inFlight -= 1;
+    while (this.#waiters.length && this.#inFlight < this.#places) {
+      const waiter = (this.#isOverloaded ? this.#waiters.pop() : this.#waiters.shift())!;
+      if (waiter.hasLeft) continue;
+      this.#inFlight += 1;
+      waiter.admit();
+    }
+    this.#resetIfEmpty();
+    if (!this.#inFlight) this.#places = this.placesMin; // idle connections do not stay open
+  }
+
+  /** Adjust the number of places to a response. */
+  noteResponse(durationMs: number, isBusy: boolean): void {
+    this.respondedAt = nowMs();
+    if (this.#places <= PLACES_FEW) this.#fastestMs += DRIFT_MS;
+    if (!isBusy) this.#fastestMs = Math.min(this.#fastestMs, durationMs);
+    const slack = isBusy ? -1 : Math.max(1 - (durationMs - this.#fastestMs) / DELAY_MS, -1);
+    if (slack < 0) this.#places = Math.max(this.#places + slack, this.placesMin);
+    else if (this.#waiters.length) this.#places = Math.min(this.#places + GROWTH * slack, PLACES_MAX);
+  }
+
+  /** How many waiters give up no later than `time`. */
+  #countUpTo(time: number): number {
+    let low = 0;
+    let high = this.#waiters.length;
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (this.#waiters[middle]!.givesUpAt <= time) low = middle + 1;
+      else high = middle;
+    }
+    return low;
+  }
+
+  /** Remove the calls that have given up from the front of the queue. */
+  #dropOldest(): void {
+    while (this.#waiters[0]?.hasLeft) {
+      this.#waiters.shift();
+      this.#losingSince = Math.min(this.#losingSince, nowMs());
+      this.#isOverloaded = nowMs() - this.#losingSince >= LASTING_MS;
+    }
+    this.#resetIfEmpty();
+  }
+
+  #resetIfEmpty(): void {
+    if (this.#waiters.length) return;
+    this.#losingSince = Infinity;
+    this.#isOverloaded = false;
+  }
+}
+
+/** A client's lanes: one per region and kind of request. */
+export class Lanes {
+  readonly #lanes = new Map<string, Lane>();
+
+  of(url: string, kind: Kind): Lane {
+    const key = `${kind} ${url}`;
+    let lane = this.#lanes.get(key);
+    if (!lane) {
+      lane = new Lane(placesMin(kind));
+      this.#lanes.set(key, lane);
+    }
+    return lane;
+  }
+}
+
+function placesMin(kind: Kind): number {
+  // Such a host bounds the connections itself, and a request that it drops would keep its places.
+  if (IS_REQUEST_SCOPED) return Infinity;
+  return DELAYED_KINDS.includes(kind) ? PLACES_MAX : PLACES_MIN;
+}

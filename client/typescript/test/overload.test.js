@@ -1,0 +1,257 @@
+// Overload costs waiting, never useful work. The regions are scripted, and time is virtual.
+// Run by tests/integration/clients/test_client_lanes.py; test_client_overload.py has Python's cases.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client, Overloaded, Unreachable } from "tallyring-client";
+
+const COST_MS = 10; // of the client's CPU time per request
+const CAPACITY_PER_S = 100;
+const PLACES_MIN = 16;
+const PLACES_MAX = 256;
+
+let now = 0;
+const timers = new Set();
+const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
+
+/** A test whose clock jumps to the next timer whenever no promise can make progress. */
+function virtual(name, body) {
+  test(name, async ({ mock }) => {
+    timers.clear();
+    const original = { setTimeout, clearTimeout };
+    mock.method(performance, "now", () => now);
+    globalThis.clearTimeout = (timer) => timers.delete(timer);
+    globalThis.setTimeout = (callback, ms) => {
+      const timer = { callback, at: now + Math.max(ms, 1) };
+      timers.add(timer);
+      return timer;
+    };
+    let isDone = false;
+    const result = body().finally(() => (isDone = true));
+    result.catch(() => {});
+    try {
+      for (;;) {
+        await new Promise(setImmediate);
+        if (isDone) return await result;
+        assert.ok(timers.size, "the test waits forever");
+        let [next] = timers;
+        for (const timer of timers) if (timer.at < next.at) next = timer;
+        timers.delete(next);
+        now = Math.max(now, next.at);
+        next.callback();
+      }
+    } finally {
+      Object.assign(globalThis, original);
+    }
+  });
+}
+
+class Region {
+  costMs = COST_MS;
+  delayMs = 1;
+  isReady = true;
+  /** Requests for which this returns true get no response. */
+  holds = () => false;
+  stored = [];
+  paths = [];
+  inFlight = 0;
+  mostInFlight = 0;
+
+  async respond(url, { method, body, signal }) {
+    this.paths.push(url.pathname);
+    this.mostInFlight = Math.max(this.mostInFlight, ++this.inFlight);
+    try {
+      await new Promise((resolve, reject) => {
+        signal.addEventListener("abort", () => reject(signal.reason));
+        if (!this.holds(url, method)) setTimeout(resolve, this.delayMs);
+      });
+    } finally {
+      this.inFlight -= 1;
+    }
+    now += this.costMs;
+    if (url.pathname.endsWith("/live")) {
+      const start = (stream) => stream.enqueue(new TextEncoder().encode("event: top\ndata: {}\n\n"));
+      return new Response(new ReadableStream({ start }));
+    }
+    const entries = body ? (JSON.parse(body).entries ?? [JSON.parse(body)]) : [];
+    this.stored.push(...entries.map((entry) => entry.member));
+    const json = async () => ({ ready: this.isReady, position: "1.1", entries });
+    return { ok: true, status: 200, headers: new Headers(), json };
+  }
+}
+
+function ring(settings = {}, names = ["eu", "us"]) {
+  const regions = Object.fromEntries(names.map((name) => [name, new Region()]));
+  const fetch = (url, request) => regions[new URL(url).host].respond(new URL(url), request);
+  const game = new Client(names.map((name) => `http://${name}`), { fetch, ...settings });
+  const mixed = (number) => (number % 2 ? game.rank("b", number) : game.add("b", number));
+  return { game, mixed, ...regions };
+}
+
+async function outcomeOf(call) {
+  const began = now;
+  const error = await call.then(() => undefined, (thrown) => thrown);
+  return { error, waitMs: now - began };
+}
+
+/** Start `call(number)` at a fixed rate, however many are unfinished. */
+async function offer(call, perS, seconds) {
+  const began = now;
+  const outcomes = [];
+  for (let number = 0; number < perS * seconds; number++) {
+    const earlyMs = began + (1_000 * number) / perS - now;
+    if (earlyMs > 0) await sleep(earlyMs);
+    outcomes.push(outcomeOf(call(number)));
+  }
+  return Promise.all(outcomes);
+}
+
+const burst = (call, length) => Promise.all(Array.from({ length }, (_, number) => outcomeOf(call(number))));
+const errors = (outcomes) => outcomes.map((each) => each.error).filter(Boolean);
+const longestMs = (outcomes) => Math.max(...outcomes.map((each) => each.waitMs));
+
+virtual("no call fails when the home freezes at 70% load", async () => {
+  const { mixed, eu, us } = ring();
+  setTimeout(() => (eu.holds = () => true), 1_000);
+  assert.deepEqual(errors(await offer(mixed, 0.7 * CAPACITY_PER_S, 12)), []);
+  assert.ok(eu.stored.length && us.stored.length > 300);
+  assert.ok(eu.mostInFlight <= 3 * PLACES_MIN);
+});
+
+virtual("a pause of the process fails no call and moves none", async () => {
+  const { mixed, eu, us } = ring();
+  eu.delayMs = 200;
+  setTimeout(() => (now += 6_000), 50);
+  assert.deepEqual(errors(await offer(mixed, 0.7 * CAPACITY_PER_S, 3)), []);
+  assert.deepEqual(us.paths, []);
+});
+
+virtual("of twice as many writes as fit, the rest never leave", async () => {
+  const { game, eu, us } = ring();
+  const fitting = 10 * CAPACITY_PER_S;
+  const outcomes = await burst((number) => game.add("b", number), 2 * fitting);
+  const succeeded = outcomes.flatMap((each, number) => (each.error ? [] : [`${number}`]));
+  assert.ok(succeeded.length >= 0.8 * fitting);
+  assert.deepEqual(eu.stored, succeeded);
+  assert.ok(longestMs(outcomes) <= 11_000);
+  for (const error of errors(outcomes)) {
+    assert.ok(error instanceof Overloaded && error instanceof Unreachable && error.definite);
+    assert.equal(error.entries.length, 1);
+  }
+  assert.match(errors(outcomes)[0].message, /client is overloaded/);
+  assert.deepEqual(us.paths, []);
+});
+
+virtual("under lasting overload the calls that succeed are prompt", async () => {
+  const { game, eu } = ring({ timeoutMs: 4_000 });
+  const outcomes = await offer((number) => game.add("b", number), 3 * CAPACITY_PER_S, 10);
+  assert.equal(eu.stored.length, outcomes.length - errors(outcomes).length);
+  assert.ok(eu.stored.length >= 0.8 * 10 * CAPACITY_PER_S);
+  const waits = outcomes.slice(-600).flatMap((each) => (each.error ? [] : [each.waitMs]));
+  assert.ok(waits.sort((a, b) => a - b)[waits.length >> 1] < 2_000);
+});
+
+virtual("a write that cannot leave goes to the outbox", async () => {
+  const queued = [];
+  const { game, eu } = ring({ timeoutMs: 1_000 });
+  Object.assign(game, { hasOutbox: true, sendLater: async (...entries) => queued.push(...entries) });
+  assert.deepEqual(errors(await burst((number) => game.add("b", number), 300)), []);
+  assert.ok(queued.length > 100);
+  assert.equal(new Set([...eu.stored, ...queued.map((entry) => entry.member)]).size, 300);
+});
+
+virtual("a distant region gets more places", async () => {
+  const { game, eu } = ring();
+  Object.assign(eu, { costMs: 0, delayMs: 300 });
+  const outcomes = await offer((number) => game.rank("b", number), 500, 2);
+  assert.deepEqual(errors(outcomes), []);
+  assert.ok(longestMs(outcomes) < 2_000);
+  assert.ok(PLACES_MIN < eu.mostInFlight && eu.mostInFlight <= PLACES_MAX);
+});
+
+virtual("a region that becomes slower gets more places too", async () => {
+  const { game, eu } = ring();
+  Object.assign(eu, { costMs: 0, delayMs: 20 });
+  setTimeout(() => (eu.delayMs = 250), 500);
+  const outcomes = await offer((number) => game.rank("b", number), 150, 10);
+  assert.deepEqual(errors(outcomes), []);
+  assert.ok(outcomes.at(-1).waitMs < 500);
+});
+
+for (const [parameter, slow] of Object.entries({
+  after: (game) => game.rank("b", "m", { after: "1.1" }),
+  ack: (game) => game.add("b", "m", 1, { ack: "replicated" }),
+})) {
+  virtual(`calls with ${parameter} leave places for others`, async () => {
+    const { game, mixed, eu } = ring({}, ["eu"]);
+    Object.assign(eu, { costMs: 0, holds: (url) => url.searchParams.has(parameter) });
+    const held = burst(() => slow(game), PLACES_MAX + 20);
+    await sleep(100);
+    assert.equal(eu.inFlight, PLACES_MAX);
+    const outcomes = await offer(mixed, 100, 0.1);
+    assert.deepEqual(errors(outcomes), []);
+    assert.ok(longestMs(outcomes) < 100);
+    assert.ok(longestMs(await held) <= 11_000);
+  });
+}
+
+virtual("open streams hold no places", async () => {
+  const { game, mixed, eu } = ring();
+  const streams = Array.from({ length: 3 * PLACES_MIN }, () => game.live("b"));
+  await Promise.all(streams.map((stream) => stream.next()));
+  assert.equal(eu.mostInFlight, PLACES_MIN);
+  assert.deepEqual(errors(await offer(mixed, 100, 0.1)), []);
+  await Promise.all(streams.map((stream) => stream.return()));
+});
+
+virtual("the outbox does not wait for other writes", async () => {
+  const { game, eu } = ring();
+  eu.holds = (url) => !url.searchParams.has("partial");
+  const held = burst((number) => game.add("b", number), 2 * PLACES_MIN);
+  await game.sendLater({ board: "b", member: "queued", add: 1 });
+  await game.flush(1_000);
+  assert.deepEqual(eu.stored, ["queued"]);
+  assert.deepEqual(errors(await held), []);
+});
+
+virtual("a frozen region is not reported as the client's overload", async () => {
+  const { game, eu } = ring({ timeoutMs: 2_000 }, ["eu"]);
+  eu.holds = () => true;
+  const thrown = errors(await burst((number) => game.add("b", number), 100));
+  assert.ok(thrown.every((error) => error.constructor === Unreachable));
+  assert.equal(thrown.filter((error) => error.definite).length, 100 - PLACES_MIN);
+});
+
+virtual("a write that an earlier attempt may have stored is not definite", async () => {
+  const { game, eu, us } = ring();
+  eu.holds = us.holds = () => true;
+  const thrown = errors(await burst((number) => game.add("b", number), 100));
+  assert.equal(thrown.length, 100);
+  assert.ok(thrown.slice(0, PLACES_MIN).every((error) => !error.definite));
+  assert.ok(thrown.at(-1).definite);
+});
+
+for (const timeoutMs of [10_000, 2_000]) {
+  virtual(`no call of ${timeoutMs} ms waits for a region that is known to be frozen`, async () => {
+    const { game, mixed, eu } = ring({ timeoutMs });
+    eu.holds = () => true;
+    await offer(mixed, 5, 6);
+    const outcomes = await offer(mixed, 5, 30);
+    assert.deepEqual(errors(outcomes), []);
+    assert.ok(longestMs(outcomes) < 500);
+    eu.holds = () => false;
+    await offer(mixed, 5, 8);
+    assert.equal((await game.add("b", "ann")).region, "http://eu");
+  });
+}
+
+virtual("writes avoid a region until it is ready for them", async () => {
+  const { game, eu } = ring();
+  const add = (member) => game.add("b", member);
+  Object.assign(eu, { isReady: false, holds: (_, method) => method === "POST" });
+  assert.equal((await add("first")).region, "http://us");
+  assert.ok(longestMs(await offer(add, 2, 20)) < 500);
+  assert.ok(eu.paths.includes("/readyz"));
+  Object.assign(eu, { isReady: true, holds: () => false });
+  await offer(add, 2, 6);
+  assert.equal((await add("last")).region, "http://eu");
+});

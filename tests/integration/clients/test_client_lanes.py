@@ -1,0 +1,110 @@
+"""The clients' queues in real time: with threads, event loops, forks and a real agent."""
+
+import asyncio
+import multiprocessing
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from tallyring import AsyncClient, Client, Overloaded, Unreachable, Written
+from tallyring.lanes import PLACES_MIN
+
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.node_rig import needs_node, node
+from tests.integration.fixtures.scripted_region import scripted_region
+from tests.waiting import eventually
+
+THREADS = 2 * PLACES_MIN
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    """Only the test ends a held request."""
+    for name in ("exchange.CONNECT_S", "transport.ANSWER_S"):
+        monkeypatch.setattr(f"tallyring.{name}", 600)
+
+
+@needs_node
+async def test_typescript_under_overload():
+    await node("test/overload.test.js")
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.usefixtures("patient")
+async def test_threads_share_the_places_and_a_forked_child_has_its_own():
+    loop = asyncio.get_running_loop()
+    async with scripted_region() as eu:
+        eu.held = lambda request: "held" in request.path
+        with Client(eu.url, timeout_s=600) as game, ThreadPoolExecutor(THREADS) as threads:
+            try:
+                ranks = [
+                    loop.run_in_executor(threads, game.rank, "b", "held") for _ in range(THREADS)
+                ]
+                await eventually(lambda: eu.in_flight >= PLACES_MIN)
+                child = multiprocessing.get_context("fork").Process(
+                    target=game.rank, args=("b", "m")
+                )
+                child.start()
+                await eventually(lambda: child.exitcode, equals=0)
+                assert eu.paths["held"] == PLACES_MIN
+            finally:
+                eu.released.set()
+            assert len(await asyncio.gather(*ranks)) == THREADS
+
+
+@pytest.mark.usefixtures("patient")
+async def test_an_event_loop_that_ends_with_waiting_calls_keeps_no_places():
+    async def abandon():
+        tasks = [asyncio.create_task(game.rank("b", "held")) for _ in range(2 * PLACES_MIN)]
+        await eventually(lambda: eu.in_flight >= PLACES_MIN)
+        assert (await asyncio.to_thread(asyncio.run, game.rank("b", "m"))).rank == 1
+        return tasks
+
+    async with scripted_region() as eu, AsyncClient(eu.url, timeout_s=600) as game:
+        eu.held = lambda request: "held" in request.path
+        tasks = await asyncio.to_thread(asyncio.run, abandon())
+        assert all(task.cancelled() for task in tasks)
+        assert (await game.rank("b", "m")).rank == 1
+        assert eu.paths["held"] == PLACES_MIN
+
+
+async def test_a_probe_outlives_the_event_loop_of_the_call_that_started_it(monkeypatch):
+    """Some hosts run each request in a new event loop."""
+
+    async def region_of_a_write():
+        return (await asyncio.to_thread(asyncio.run, game.add("b", "m"))).region
+
+    monkeypatch.setattr("tallyring.regions.BACKOFF_MAX_S", 0.1)
+    monkeypatch.setattr("tallyring.probes.TIMEOUT_S", 600)
+    async with (
+        scripted_region() as eu,
+        scripted_region() as us,
+        AsyncClient([eu.url, us.url], timeout_s=600) as game,
+    ):
+
+        async def is_probed():
+            assert await region_of_a_write() == us.url
+            return eu.paths["readyz"] > 0
+
+        eu.held = lambda _request: True
+        await eventually(is_probed)
+        assert eu.paths["entries"] == 1
+        eu.released.set()
+        await eventually(region_of_a_write, equals=eu.url)
+
+
+async def test_an_agent_stores_no_write_that_failed_as_definite():
+    async with LocalRing(("eu",)) as ring, AsyncClient(ring["eu"].url) as operator:
+        await operator.create("b", rule="sum")
+        async with AsyncClient(ring["eu"].url, timeout_s=1) as game:
+            outcomes = []
+            for size in (1_000, 5_000, 25_000):  # until it is too much for this machine
+                writes = (game.add("b", "ann") for _ in range(size))
+                outcomes += await asyncio.gather(*writes, return_exceptions=True)
+                if any(isinstance(each, Unreachable) and each.definite for each in outcomes):
+                    break
+        errors = [each for each in outcomes if not isinstance(each, Written)]
+        assert {type(error) for error in errors} <= {Overloaded, Unreachable}
+        assert any(error.definite for error in errors)
+        total = (await operator.add("b", "ann", 1)).score["all"] - 1
+    succeeded = len(outcomes) - len(errors)
+    assert succeeded <= total <= succeeded + sum(not error.definite for error in errors)

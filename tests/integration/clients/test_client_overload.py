@@ -1,0 +1,363 @@
+"""Overload costs the Python client waiting, never useful work, and is not held against a region.
+
+The regions are scripted, and time is virtual. Each request costs the client COST_S.
+client/typescript/test/overload.test.js has the same cases.
+"""
+
+import asyncio
+import ssl
+import statistics
+from contextlib import AsyncExitStack, aclosing
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+import pytest
+from tallyring import AsyncClient, Entry, Overloaded, TallyringError, TooStale, Unreachable
+
+from cluster.certificate_authority import create_authority, issue
+from tests.integration.fixtures.scripted_region import scripted_region
+
+pytestmark = pytest.mark.virtual_time
+
+COST_S, CAPACITY_PER_S, TIMEOUT_S = 0.01, 100, 10
+PLACES_MIN, PLACES_MAX = 16, 256
+
+
+@pytest.fixture(autouse=True)
+async def virtual_client(monkeypatch):
+    """Make the client follow the virtual clock, and run its probes on the test's loop."""
+    loop = asyncio.get_running_loop()
+    for module in ("transport", "sender", "probes"):
+        monkeypatch.setattr(f"tallyring.{module}.monotonic", loop.time, raising=False)
+    probes = []
+    monkeypatch.setattr(
+        "tallyring.background.Background.submit",
+        lambda _self, probe: probes.append(loop.create_task(probe)),
+    )
+    yield
+    await asyncio.gather(*probes, return_exceptions=True)
+
+
+@pytest.fixture
+async def regions():
+    async with scripted_region() as eu, scripted_region() as us:
+        eu.cost_s = us.cost_s = COST_S
+        yield eu, us
+
+
+@pytest.fixture
+async def game(regions):
+    async with AsyncClient([region.url for region in regions]) as client:
+        yield client
+
+
+@pytest.fixture
+async def tls_ring(tmp_path):
+    """A client and its two regions, with TLS."""
+    authority = create_authority(datetime.now(UTC))
+    pair = issue(authority, "eu", ["127.0.0.1"], datetime.now(UTC), 1)
+    (tmp_path / "pair.pem").write_bytes(pair.certificate_pem + pair.key_pem)
+    serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    serving.load_cert_chain(tmp_path / "pair.pem")
+    trusting = ssl.create_default_context(cadata=authority.certificate_pem.decode())
+    async with scripted_region(serving) as eu, scripted_region(serving) as us:
+        eu.cost_s = us.cost_s = COST_S
+        async with AsyncClient([eu.url, us.url], tls=trusting) as client:
+            yield client, eu, us
+
+
+class Outcome(NamedTuple):
+    error: TallyringError | None
+    wait_s: float
+
+
+async def outcome_of(call):
+    loop = asyncio.get_running_loop()
+    began_s = loop.time()
+    try:
+        await call
+    except TallyringError as error:
+        return Outcome(error, loop.time() - began_s)
+    return Outcome(None, loop.time() - began_s)
+
+
+async def offer(call, per_s, seconds):
+    """Start `call(number)` at a fixed rate, however many are unfinished."""
+    loop, tasks = asyncio.get_running_loop(), []
+    began_s = loop.time()
+    for number in range(round(per_s * seconds)):
+        if (early_s := began_s + number / per_s - loop.time()) > 0:
+            await asyncio.sleep(early_s)
+        tasks.append(asyncio.create_task(outcome_of(call(number))))
+    return await asyncio.gather(*tasks)
+
+
+def errors(outcomes):
+    return [each.error for each in outcomes if each.error]
+
+
+def mixed(game):
+    return lambda number: game.rank("b", number) if number % 2 else game.add("b", number)
+
+
+async def test_no_call_fails_when_the_home_freezes_at_70_percent_load(tls_ring):
+    game, eu, us = tls_ring
+    asyncio.get_running_loop().call_later(1, eu.freeze)
+    outcomes = await offer(mixed(game), 0.7 * CAPACITY_PER_S, 12)
+    assert errors(outcomes) == []
+    assert eu.stored
+    assert len(us.stored) > 300
+    assert eu.connections + us.connections < len(outcomes) / 5
+
+
+@pytest.mark.parametrize("pause_s", [2.05, 3, 6])
+async def test_a_pause_of_the_process_fails_no_call_and_moves_none(tls_ring, pause_s):
+    game, eu, us = tls_ring
+    loop = asyncio.get_running_loop()
+    calls = asyncio.create_task(offer(mixed(game), 0.7 * CAPACITY_PER_S, 3))
+    await eu.has_accepted.wait()  # the pause begins during a handshake
+    loop.now_s += pause_s
+    assert errors(await calls) == []
+    assert us.connections == 0
+
+
+async def test_a_burst_that_fits_succeeds(game, regions):
+    eu, us = regions
+    await asyncio.gather(*(game.rank("b", number) for number in range(6 * CAPACITY_PER_S)))
+    assert eu.connections <= 3 * PLACES_MIN
+    assert us.connections == 0
+
+
+@pytest.mark.parametrize("timeout_s", [TIMEOUT_S, 5])
+async def test_of_twice_as_many_writes_as_fit_the_rest_never_leave(regions, timeout_s):
+    eu, us = regions
+    fitting = CAPACITY_PER_S * timeout_s
+    async with AsyncClient([eu.url, us.url], timeout_s=timeout_s) as game:
+        await asyncio.gather(*(game.rank("b", number) for number in range(PLACES_MIN)))
+        calls = (outcome_of(game.add("b", number)) for number in range(2 * fitting))
+        outcomes = await asyncio.gather(*calls)
+    succeeded = {str(number) for number, each in enumerate(outcomes) if not each.error}
+    assert len(succeeded) >= 0.8 * fitting
+    assert eu.stored == dict.fromkeys(succeeded, 1)
+    assert max(each.wait_s for each in outcomes) <= 1.1 * timeout_s
+    for error in errors(outcomes):
+        assert isinstance(error, Overloaded)
+        assert error.definite
+        assert len(error.entries) == 1
+    assert isinstance(errors(outcomes)[0], Unreachable)
+    assert "client is overloaded" in str(errors(outcomes)[0])
+    assert us.connections == 0
+
+
+async def test_under_lasting_overload_the_calls_that_succeed_are_prompt(regions):
+    eu, _ = regions
+    async with AsyncClient(eu.url, timeout_s=4) as game:
+        outcomes = await offer(lambda number: game.add("b", number), 3 * CAPACITY_PER_S, 10)
+        assert await game.add("b", "later")
+    assert len(outcomes) - len(errors(outcomes)) == len(eu.stored) - 1 >= 0.8 * 10 * CAPACITY_PER_S
+    late_waits = [each.wait_s for each in outcomes[-600:] if not each.error]
+    assert statistics.median(late_waits) < 2
+
+
+async def test_callers_with_shorter_timeouts_of_their_own_still_get_work_done(game):
+    async def impatient(number):
+        try:
+            await asyncio.wait_for(game.rank("b", number), 2)
+        except TimeoutError:
+            raise TallyringError from None
+
+    outcomes = await offer(impatient, 2 * CAPACITY_PER_S, 10)
+    second_half = outcomes[len(outcomes) // 2 :]  # the client takes seconds to notice
+    assert len(second_half) - len(errors(second_half)) >= 0.8 * 5 * CAPACITY_PER_S
+
+
+async def test_a_distant_region_gets_more_places(game, regions):
+    eu, _ = regions
+    eu.cost_s, eu.delay_s = 0, 0.3  # PLACES_MIN would carry 53 calls per second
+    outcomes = await offer(lambda number: game.rank("b", number), 500, 2)
+    assert errors(outcomes) == []
+    assert max(each.wait_s for each in outcomes) < 2
+    assert PLACES_MIN < eu.most_in_flight <= PLACES_MAX
+
+
+async def test_a_region_that_becomes_slower_gets_more_places_too(game, regions):
+    eu, _ = regions
+    eu.cost_s, eu.delay_s = 0, 0.02
+    asyncio.get_running_loop().call_later(0.5, setattr, eu, "delay_s", 0.25)
+    outcomes = await offer(lambda number: game.rank("b", number), 150, 8)
+    assert errors(outcomes) == []
+    assert outcomes[-1].wait_s < 0.5
+
+
+async def test_a_write_that_cannot_leave_goes_to_the_outbox(regions, tmp_path, monkeypatch):
+    eu, queued = regions[0], []
+
+    async def put(_delivery, entries):
+        queued.extend(entry.member for entry in entries)
+
+    monkeypatch.setattr("tallyring.delivery.Delivery.start", lambda _delivery: None)
+    monkeypatch.setattr("tallyring.delivery.Delivery.put", put)
+    async with AsyncClient(eu.url, timeout_s=2, outbox=tmp_path / "outbox") as game:
+        results = await asyncio.gather(*(game.add("b", number) for number in range(400)))
+    assert sum(each.queued for each in results) == len(queued) > 100
+    assert len({*eu.stored, *queued}) == 400
+
+
+SLOW_CALLS = {
+    "after": lambda game: game.rank("b", "m", after="1.1"),
+    "ack": lambda game: game.add("b", "m", ack="replicated"),
+}
+
+
+@pytest.mark.parametrize("parameter", SLOW_CALLS)
+async def test_calls_that_wait_in_the_agent_leave_places_for_others(regions, parameter):
+    eu, _ = regions
+    eu.cost_s, eu.held = 0, lambda request: parameter in request.query
+    async with AsyncClient(eu.url) as game, asyncio.TaskGroup() as calls:
+        for _ in range(PLACES_MAX + 20):
+            calls.create_task(SLOW_CALLS[parameter](game))
+        await asyncio.sleep(0.1)
+        assert eu.in_flight == PLACES_MAX
+        outcomes = await offer(mixed(game), 100, 0.1)
+        assert max(each.wait_s for each in outcomes) < 0.1
+        eu.released.set()
+    assert errors(outcomes) == []
+
+
+async def test_open_streams_hold_no_places(game, regions):
+    eu, _ = regions
+    eu.cost_s, eu.delay_s = 0, 0.1
+    async with AsyncExitStack() as stack:
+        streams = [game.live("b") for _ in range(3 * PLACES_MIN)]
+        for stream in streams:
+            await stack.enter_async_context(aclosing(stream))
+        await asyncio.gather(*map(anext, streams))
+        assert eu.most_in_flight == PLACES_MIN
+        assert errors(await offer(mixed(game), 100, 0.1)) == []
+
+
+async def test_the_outbox_and_other_writes_do_not_wait_for_each_other(game, regions):
+    eu, _ = regions
+    eu.cost_s, eu.held = 0, lambda request: "partial" not in request.query
+
+    async def guard():
+        pass
+
+    async with asyncio.TaskGroup() as calls:
+        for number in range(2 * PLACES_MIN):
+            calls.create_task(game.add("b", number))
+        await asyncio.sleep(0.1)
+        await asyncio.wait_for(game._sender.send_queued([Entry("b", "queued", add=1)], guard), 0.1)
+        assert [*eu.stored] == ["queued"]
+        eu.released.set()
+
+
+async def test_cancelled_calls_leak_no_places(game, regions):
+    eu, _ = regions
+    eu.cost_s = 0
+    keeper = asyncio.create_task(game.rank("b", "held"))  # an idle lane would be discarded
+    eu.held = lambda request: "held" in request.path
+    for iterations in range(0, 60, 4):
+        calls = [asyncio.create_task(game.rank("b", number)) for number in range(50)]
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        for call in calls:
+            call.cancel()
+        await asyncio.wait(calls)
+    async with asyncio.TaskGroup() as calls:
+        for _ in range(PLACES_MIN):
+            calls.create_task(game.rank("b", "held"))
+        await asyncio.sleep(0.5)
+        assert eu.in_flight >= PLACES_MIN
+        eu.released.set()
+    await keeper
+
+
+async def test_a_frozen_region_is_not_reported_as_the_clients_overload(regions):
+    eu, _ = regions
+    eu.cost_s = 0
+    eu.freeze()
+    async with AsyncClient(eu.url, timeout_s=2) as game:
+        outcomes = await asyncio.gather(*(outcome_of(game.add("b", n)) for n in range(100)))
+    assert {type(each.error) for each in outcomes} == {Unreachable}
+    assert sum(each.error.definite for each in outcomes) == 100 - PLACES_MIN
+    assert max(each.wait_s for each in outcomes) <= 2.2
+
+
+async def test_a_read_that_needs_its_write_reports_overload_as_too_stale(regions):
+    eu, _ = regions
+    eu.cost_s, eu.delay_s = 0, 1
+    async with AsyncClient(eu.url, timeout_s=2.1) as game:
+        reads = (game.counter("c", after="1.1") for _ in range(2 * PLACES_MAX + 1))
+        *_, last = await asyncio.gather(*reads, return_exceptions=True)
+    assert isinstance(last, TooStale)
+    assert last.definite
+    assert "client is overloaded" in last.detail
+
+
+@pytest.mark.parametrize("timeout_s", [TIMEOUT_S, 2])
+async def test_no_call_waits_for_a_region_that_is_known_to_be_frozen(regions, timeout_s):
+    eu, us = regions
+    async with AsyncClient([eu.url, us.url], timeout_s=timeout_s) as game:
+        eu.freeze()
+        await offer(mixed(game), 5, 6)
+        outcomes = await offer(mixed(game), 5, 30)
+        assert max(each.wait_s for each in outcomes) < 0.5
+        assert errors(outcomes) == []
+        eu.thaw()
+        await offer(mixed(game), 5, 8)
+        assert (await game.add("b", "ann")).region == eu.url
+
+
+async def test_writes_avoid_a_region_until_it_is_ready_for_them(game, regions):
+    eu, us = regions
+    eu.is_ready, eu.held = False, lambda request: request.method == "POST"
+    assert (await game.add("b", "first")).region == us.url
+    outcomes = await offer(lambda number: game.add("b", number), 2, 20)
+    assert max(each.wait_s for each in outcomes) < 0.5
+    assert 3 <= eu.paths["readyz"] <= 8
+    eu.is_ready = True
+    eu.released.set()
+    await offer(lambda number: game.add("b", number), 2, 6)
+    assert (await game.add("b", "last")).region == eu.url
+
+
+async def test_a_client_that_only_follows_a_stream_returns_home(game, regions):
+    eu, us = regions
+    eu.freeze()
+    await game.rank("b", "m")
+    async with aclosing(game.live("b")) as stream:
+        await anext(stream)
+        assert us.paths["live"] == 1
+        eu.thaw()
+        await asyncio.wait_for(anext(stream), 30)
+    assert eu.paths["live"] == 1
+
+
+async def test_calls_try_the_region_if_no_thread_can_start(game, regions, monkeypatch):
+    def submit(_coroutine):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    eu, us = regions
+    monkeypatch.setattr(game._transport._probes, "_submit", submit)
+    eu.freeze()
+    assert (await game.add("b", "first")).region == us.url
+    eu.thaw()
+    await offer(lambda number: game.add("b", number), 2, 6)
+    assert (await game.add("b", "last")).region == eu.url
+
+
+async def test_a_call_ends_although_the_http_library_ignores_a_cancellation(regions, monkeypatch):
+    async def connect(*_arguments, **_options):
+        try:
+            await asyncio.Future()
+        except asyncio.CancelledError:
+            await asyncio.Future()
+
+    monkeypatch.setattr("anyio.connect_tcp", connect)
+    async with AsyncClient(regions[0].url, timeout_s=1) as game:
+        error, wait_s = await outcome_of(game.add("b", "m"))
+    assert isinstance(error, Unreachable)
+    assert error.definite
+    assert wait_s < 2.1
+    assert not asyncio.current_task().cancelling()
