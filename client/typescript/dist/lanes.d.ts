@@ -1,4 +1,4 @@
-// Made by `make typescript` from 74d369d4c1fa7345
+// Made by `make typescript` from b504d21be05d66bc
 /** Requests that share a lane. A stream holds its place only while it opens. */
 export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" | "outbox" | "stream";
 /** The places for attempts, and the calls that wait for one. */

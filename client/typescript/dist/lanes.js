@@ -1,4 +1,4 @@
-// Made by `make typescript` from 74d369d4c1fa7345
+// Made by `make typescript` from b504d21be05d66bc
 /** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/lanes.py. */
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { nowMs } from "./regions.js";
@@ -12,13 +12,49 @@ const LASTING_MS = 1_000; // for how long the oldest calls must keep giving up b
 const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
 /** The agent delays these on purpose, so a slow response is no reason to send fewer. */
 const DELAYED_KINDS = ["readAfter", "writeAfter", "replicated"];
+/** Waiters, sorted by time. `Array.shift` would move all of a long queue for each call. */
+class Queue {
+    #items = [];
+    #start = 0;
+    get length() {
+        return this.#items.length - this.#start;
+    }
+    get oldest() {
+        return this.#items[this.#start];
+    }
+    insert(waiter) {
+        let low = this.#start;
+        let high = this.#items.length;
+        while (low < high) {
+            const middle = (low + high) >> 1;
+            if (this.#items[middle].givesUpAt <= waiter.givesUpAt)
+                low = middle + 1;
+            else
+                high = middle;
+        }
+        this.#items.splice(low, 0, waiter);
+    }
+    /** The queue must not be empty. */
+    takeNewest() {
+        return this.#items.pop();
+    }
+    /** The queue must not be empty. */
+    takeOldest() {
+        const waiter = this.#items[this.#start++];
+        if (this.#start > this.length) {
+            this.#items = this.#items.slice(this.#start);
+            this.#start = 0;
+        }
+        return waiter;
+    }
+}
 /** The places for attempts, and the calls that wait for one. */
 export class Lane {
     placesMin;
     #places;
     #inFlight = 0;
-    /** Sorted by time; may include some that have left. */
-    #waiters = [];
+    /** May include some that have left. */
+    #waiters = new Queue();
     #fastestMs = Infinity;
     #losingSince = Infinity;
     #isOverloaded = false;
@@ -39,7 +75,7 @@ export class Lane {
             return false;
         return new Promise((resolve) => {
             const expiry = setTimeout(() => {
-                waiter.hasLeft = true;
+                waiter.admit = undefined;
                 this.#dropOldest();
                 resolve(false);
             }, patienceMs);
@@ -47,16 +83,16 @@ export class Lane {
                 clearTimeout(expiry);
                 resolve(true);
             };
-            const waiter = { givesUpAt, hasLeft: false, admit };
-            this.#waiters.splice(this.#countUpTo(givesUpAt), 0, waiter);
+            const waiter = { givesUpAt, admit };
+            this.#waiters.insert(waiter);
         });
     }
     /** Free a place. */
     leave() {
         this.#inFlight -= 1;
         while (this.#waiters.length && this.#inFlight < this.#places) {
-            const waiter = (this.#isOverloaded ? this.#waiters.pop() : this.#waiters.shift());
-            if (waiter.hasLeft)
+            const waiter = this.#isOverloaded ? this.#waiters.takeNewest() : this.#waiters.takeOldest();
+            if (!waiter.admit)
                 continue;
             this.#inFlight += 1;
             waiter.admit();
@@ -78,23 +114,10 @@ export class Lane {
         else if (this.#waiters.length)
             this.#places = Math.min(this.#places + GROWTH * slack, PLACES_MAX);
     }
-    /** How many waiters give up no later than `time`. */
-    #countUpTo(time) {
-        let low = 0;
-        let high = this.#waiters.length;
-        while (low < high) {
-            const middle = (low + high) >> 1;
-            if (this.#waiters[middle].givesUpAt <= time)
-                low = middle + 1;
-            else
-                high = middle;
-        }
-        return low;
-    }
     /** Remove the calls that have given up from the front of the queue. */
     #dropOldest() {
-        while (this.#waiters[0]?.hasLeft) {
-            this.#waiters.shift();
+        while (this.#waiters.oldest && !this.#waiters.oldest.admit) {
+            this.#waiters.takeOldest();
             this.#losingSince = Math.min(this.#losingSince, nowMs());
             this.#isOverloaded = nowMs() - this.#losingSince >= LASTING_MS;
         }

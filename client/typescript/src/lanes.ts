@@ -16,14 +16,55 @@ export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" 
 /** The agent delays these on purpose, so a slow response is no reason to send fewer. */
 const DELAYED_KINDS: Kind[] = ["readAfter", "writeAfter", "replicated"];
 
-type Waiter = { givesUpAt: number; hasLeft: boolean; admit: () => void };
+/** `admit` is removed when the call gives up, which frees its memory. */
+type Waiter = { givesUpAt: number; admit: (() => void) | undefined };
+
+/** Waiters, sorted by time. `Array.shift` would move all of a long queue for each call. */
+class Queue {
+  #items: Waiter[] = [];
+  #start = 0;
+
+  get length(): number {
+    return this.#items.length - this.#start;
+  }
+
+  get oldest(): Waiter | undefined {
+    return this.#items[this.#start];
+  }
+
+  insert(waiter: Waiter): void {
+    let low = this.#start;
+    let high = this.#items.length;
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (this.#items[middle]!.givesUpAt <= waiter.givesUpAt) low = middle + 1;
+      else high = middle;
+    }
+    this.#items.splice(low, 0, waiter);
+  }
+
+  /** The queue must not be empty. */
+  takeNewest(): Waiter {
+    return this.#items.pop()!;
+  }
+
+  /** The queue must not be empty. */
+  takeOldest(): Waiter {
+    const waiter = this.#items[this.#start++]!;
+    if (this.#start > this.length) {
+      this.#items = this.#items.slice(this.#start);
+      this.#start = 0;
+    }
+    return waiter;
+  }
+}
 
 /** The places for attempts, and the calls that wait for one. */
 export class Lane {
   #places: number;
   #inFlight = 0;
-  /** Sorted by time; may include some that have left. */
-  readonly #waiters: Waiter[] = [];
+  /** May include some that have left. */
+  readonly #waiters = new Queue();
   #fastestMs = Infinity;
   #losingSince = Infinity;
   #isOverloaded = false;
@@ -44,7 +85,7 @@ export class Lane {
     if (patienceMs <= 0) return false;
     return new Promise((resolve) => {
       const expiry = setTimeout(() => {
-        waiter.hasLeft = true;
+        waiter.admit = undefined;
         this.#dropOldest();
         resolve(false);
       }, patienceMs);
@@ -52,8 +93,8 @@ export class Lane {
         clearTimeout(expiry);
         resolve(true);
       };
-      const waiter: Waiter = { givesUpAt, hasLeft: false, admit };
-      this.#waiters.splice(this.#countUpTo(givesUpAt), 0, waiter);
+      const waiter: Waiter = { givesUpAt, admit };
+      this.#waiters.insert(waiter);
     });
   }
 
@@ -61,8 +102,8 @@ export class Lane {
   leave(): void {
     this.#inFlight -= 1;
     while (this.#waiters.length && this.#inFlight < this.#places) {
-      const waiter = (this.#isOverloaded ? this.#waiters.pop() : this.#waiters.shift())!;
-      if (waiter.hasLeft) continue;
+      const waiter = this.#isOverloaded ? this.#waiters.takeNewest() : this.#waiters.takeOldest();
+      if (!waiter.admit) continue;
       this.#inFlight += 1;
       waiter.admit();
     }
@@ -80,22 +121,10 @@ export class Lane {
     else if (this.#waiters.length) this.#places = Math.min(this.#places + GROWTH * slack, PLACES_MAX);
   }
 
-  /** How many waiters give up no later than `time`. */
-  #countUpTo(time: number): number {
-    let low = 0;
-    let high = this.#waiters.length;
-    while (low < high) {
-      const middle = (low + high) >> 1;
-      if (this.#waiters[middle]!.givesUpAt <= time) low = middle + 1;
-      else high = middle;
-    }
-    return low;
-  }
-
   /** Remove the calls that have given up from the front of the queue. */
   #dropOldest(): void {
-    while (this.#waiters[0]?.hasLeft) {
-      this.#waiters.shift();
+    while (this.#waiters.oldest && !this.#waiters.oldest.admit) {
+      this.#waiters.takeOldest();
       this.#losingSince = Math.min(this.#losingSince, nowMs());
       this.#isOverloaded = nowMs() - this.#losingSince >= LASTING_MS;
     }
