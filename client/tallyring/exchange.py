@@ -68,7 +68,7 @@ class Connections:
     async def send(self, url: str, request: Request, timer: Timer) -> Response:
         """Send a request, and read its whole response."""
         progress, chunks = _Progress(url, request, timer), []
-        async with self._pools.borrow() as pool:
+        async with self._pools.borrow(url) as pool:
             with progress.explaining(), timer:
                 response = await pool.send(progress.build(pool, None), stream=True)
                 try:
@@ -85,7 +85,7 @@ class Connections:
     ) -> AsyncIterator[httpx2.Response]:
         """Open a stream. The timer ends with the response's headers."""
         progress = _Progress(url, request, timer)
-        async with self._pools.borrow() as pool:
+        async with self._pools.borrow(url) as pool:
             with progress.explaining():
                 with timer:
                     response = await pool.send(progress.build(pool, request.silence_s), stream=True)

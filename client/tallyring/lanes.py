@@ -62,13 +62,14 @@ class Lane:
         self._places = float(places_min)
         self._in_flight = 0
         self._waiters = deque[_Waiter]()  # sorted by time; may include some that have left
+        self._responses = 0
         self._fastest_s = inf
         self._losing_since = inf
         self._is_overloaded = False
         self._responded_at = -inf
 
     async def enter(self, patience_s: float) -> bool:
-        """Take a place, which the caller must `leave`. False if none became free in time."""
+        """Take a place, which the caller must `leave`. False after `patience_s`, or `dismiss`."""
         if self._in_flight < self._places and not self._waiters:
             self._in_flight += 1
             return True
@@ -105,6 +106,16 @@ class Lane:
                 waiter.admitted.set_result(True)
         self._reset_if_empty()
 
+    def dismiss(self) -> None:
+        """End every wait, so that the calls can choose another region."""
+        while self._waiters:
+            _expire(self._waiters.popleft().admitted)
+        self._reset_if_empty()
+
+    def is_stalled(self, seconds: float) -> bool:
+        """Whether calls are waiting, and there has been no response for so many seconds."""
+        return bool(self._waiters) and not self.has_responded_within(seconds)
+
     def has_responded_within(self, seconds: float) -> bool:
         """Whether the region has responded to any of this lane's attempts so recently."""
         return self._loop.time() - self._responded_at <= seconds
@@ -112,6 +123,9 @@ class Lane:
     def note_response(self, duration_s: float, *, is_busy: bool) -> None:
         """Adjust the number of places to a response."""
         self._responded_at = self._loop.time()
+        self._responses += 1
+        if self._responses <= PLACES_MIN:
+            return  # its time may include a handshake
         if self._places <= PLACES_FEW:
             self._fastest_s += DRIFT_S
         if not is_busy:

@@ -18,11 +18,12 @@ from tallyring.errors import TallyringError
 from tallyring.process import at_loop_end
 
 REQUESTS_MAX = 16  # concurrent, in one pool
-KEPT_POOLS = 6  # further ones are closed once they are idle
+KEPT_POOLS = 6  # per region; further ones are closed once they are idle
 
 
 @dataclass(slots=True, eq=False)
 class _Pool:
+    url: str
     client: httpx2.AsyncClient
     requests: int = 0
 
@@ -36,18 +37,21 @@ class Pools:
         self._is_closed = False
 
     @asynccontextmanager
-    async def borrow(self) -> AsyncIterator[httpx2.AsyncClient]:
-        """A pool of the running loop, for one request or stream."""
+    async def borrow(self, url: str) -> AsyncIterator[httpx2.AsyncClient]:
+        """A pool of the running loop, for one request or stream to a region."""
         pools = self._current()
-        pool = next((each for each in pools if each.requests < REQUESTS_MAX), None)
+        own = [each for each in pools if each.url == url]
+        pool = next((each for each in own if each.requests < REQUESTS_MAX), None)
         if pool is None:
-            pools.append(pool := _Pool(self._new_pool()))
+            pool = _Pool(url, self._new_pool())
+            pools.append(pool)
         pool.requests += 1
         try:
             yield pool.client
         finally:
             pool.requests -= 1
-            if not pool.requests and pool in pools[KEPT_POOLS:]:
+            own = [each for each in pools if each.url == url]
+            if not pool.requests and pool in own[KEPT_POOLS:]:
                 pools.remove(pool)
                 await asyncio.shield(pool.client.aclose())  # the request's timeout may end
 

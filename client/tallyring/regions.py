@@ -163,9 +163,12 @@ class Call:
 
     def share_s(self, left_s: float, now: float) -> float:
         """How much of this time a try may wait, so that others that can be asked have some, too."""
-        others = [its for its in self._regions if its is not self.region]
-        available = sum(self._wait_s(its, now) == 0 and not its.needs_probe for its in others)
-        return left_s / (1 + available)
+        return left_s / (1 + self.others_available(now))
+
+    def others_available(self, now: float) -> int:
+        """How many regions, besides that of the last try, could take this call now."""
+        others = (its for its in self._regions if its is not self.region)
+        return sum(self._wait_s(its, now) == 0 and not its.needs_probe for its in others)
 
     def elsewhere_s(self, now: float) -> float:
         """How long it is until another region than that of the last try may be asked."""

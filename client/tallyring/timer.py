@@ -1,18 +1,20 @@
 """Times one attempt without charging the region for this process's own delays.
 
 A pause of the process, or a blocked event loop, would expire every ordinary timeout at once. This
-timer advances in short steps instead, and a late step counts little more than a punctual one.
+timer advances in short steps instead, between which the event loop polls its sockets. However late
+a step is, it uses only a tenth of the limit.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from math import inf
 from types import TracebackType
 from typing import Self
 
 STEP_S = 0.1
-STEP_MAX_S = 0.15  # the most that one step counts
+STEPS_MIN = 10  # into which a limit is divided
 CANCEL_AGAIN_S = 1.0  # some versions of anyio lose a cancellation while they connect
 
 
@@ -22,27 +24,35 @@ class Timer:
     Args:
         left_s: the real time until the call's deadline.
         share_s: how much of the region's own time the attempt may take.
+        on_step: called with the region's own time so far, while the attempt continues.
 
     is_overdue: the limit of `expect` was reached, so the region is at fault.
     """
 
-    def __init__(self, left_s: float = inf, share_s: float = inf) -> None:
+    def __init__(
+        self,
+        left_s: float = inf,
+        share_s: float = inf,
+        on_step: Callable[[float], None] | None = None,
+    ) -> None:
+        self._on_step = on_step
         self._loop = asyncio.get_running_loop()
         self._stepped_at = self._loop.time()
         self._deadline = self._stepped_at + left_s
         self._share_s, self._expected_s = share_s, inf
-        self._counted_s = 0.0
+        self._counted_s, self._step_max_s = 0.0, STEP_S
         self._cancellations = 0
         self.is_overdue = False
 
     @property
     def own_s(self) -> float:
         """How long the region has had so far."""
-        return self._counted_s + min(self._loop.time() - self._stepped_at, STEP_MAX_S)
+        return self._counted_s + min(self._loop.time() - self._stepped_at, self._step_max_s)
 
     def expect(self, within_s: float) -> None:
         """Require progress within this much more of the region's own time."""
         self._expected_s = self.own_s + within_s
+        self._step_max_s = max(within_s / STEPS_MIN, STEP_S)
 
     def __enter__(self) -> Self:
         task = asyncio.current_task()
@@ -75,6 +85,8 @@ class Timer:
         self._counted_s, self._stepped_at = self.own_s, self._loop.time()
         if self._remaining_s() > 0:
             self._schedule()
+            if self._on_step is not None:
+                self._on_step(self._counted_s)
         else:
             self.is_overdue = self._counted_s >= self._expected_s
             self._cancel()

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from copy import copy
+from functools import partial
 from math import inf
 from time import monotonic
 from types import MappingProxyType
@@ -42,6 +43,7 @@ from tallyring.timer import Timer
 
 ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
 REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits 5 s by default
+STALLED_S = 2.0  # without a response, after which the calls in a queue try another region
 ALTERNATIVE_S = 1.5  # of one try for current ranks, while stale ones are at hand
 SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
 OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
@@ -220,19 +222,21 @@ class Transport:
             if pause_s:
                 await asyncio.sleep(pause_s)
             lane, queued_at = self._lanes.of(region.url, kind), monotonic()
-            if not await lane.enter(call.left_s(queued_at) - call.reserve_s):
+            if await lane.enter(call.left_s(queued_at) - call.reserve_s):
+                if not region.was_held_off(queued_at, monotonic()):
+                    call.begin(monotonic())
+                    return lane
+                lane.leave()
+            elif call.left_s(monotonic()) <= call.reserve_s:
                 is_responding = lane.has_responded_within(monotonic() - queued_at + call.reserve_s)
                 raise call.note(_unsent(region, is_responding=is_responding))
-            if not region.was_held_off(queued_at, monotonic()):
-                call.begin(monotonic())
-                return lane
-            lane.leave()
 
     async def _attempt(self, call: Call, lane: Lane, request: Request) -> Response | None:
         """Send to `call.region`. If it does not respond, note that in `call` and return None."""
         region, now = call.region, monotonic()
         left_s, waits_for_write = call.left_s(now), "after" in request.query
-        timer = Timer(left_s, call.share_s(left_s, now) if waits_for_write else inf)
+        share_s = call.share_s(left_s, now) if waits_for_write else inf
+        timer = Timer(left_s, share_s, partial(_divert_if_stalled, call, lane))
         try:
             response = await self._connections.send(region.url, request, timer)
         except Unreachable as error:
@@ -399,6 +403,13 @@ class Transport:
         """The tries of a call that begins now; `options` are those of `Call`."""
         regions = self._write_regions if writes else self._regions
         return Call(regions, monotonic(), timeout_s=timeout_s, **options)
+
+
+def _divert_if_stalled(call: Call, lane: Lane, own_s: float) -> None:
+    """Do not let a queue grow until the attempts at its head time out."""
+    if own_s >= STALLED_S and lane.is_stalled(own_s) and call.others_available(monotonic()):
+        call.region.needs_probe = True
+        lane.dismiss()
 
 
 def _kind_of(request: Request) -> Kind:

@@ -1,4 +1,4 @@
-// Made by `make typescript` from b504d21be05d66bc
+// Made by `make typescript` from 770acbf51ff0f8c4
 /** Requests that share a lane. A stream holds its place only while it opens. */
 export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" | "outbox" | "stream";
 /** The places for attempts, and the calls that wait for one. */
@@ -8,10 +8,14 @@ export declare class Lane {
     /** The time of the latest response. */
     respondedAt: number;
     constructor(placesMin: number);
-    /** Take a place, which the caller must `leave`. False if none became free in time. */
+    /** Take a place, which the caller must `leave`. False at `givesUpAt`, or after `dismiss`. */
     enter(givesUpAt: number): Promise<boolean>;
     /** Free a place. */
     leave(): void;
+    /** End every wait, so that the calls can choose another region. */
+    dismiss(): void;
+    /** Whether calls are waiting, and there has been no response for so long. */
+    isStalled(ms: number): boolean;
     /** Adjust the number of places to a response. */
     noteResponse(durationMs: number, isBusy: boolean): void;
 }

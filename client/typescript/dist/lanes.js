@@ -1,4 +1,4 @@
-// Made by `make typescript` from b504d21be05d66bc
+// Made by `make typescript` from 770acbf51ff0f8c4
 /** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/lanes.py. */
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { nowMs } from "./regions.js";
@@ -55,6 +55,7 @@ export class Lane {
     #inFlight = 0;
     /** May include some that have left. */
     #waiters = new Queue();
+    #responses = 0;
     #fastestMs = Infinity;
     #losingSince = Infinity;
     #isOverloaded = false;
@@ -64,7 +65,7 @@ export class Lane {
         this.placesMin = placesMin;
         this.#places = placesMin;
     }
-    /** Take a place, which the caller must `leave`. False if none became free in time. */
+    /** Take a place, which the caller must `leave`. False at `givesUpAt`, or after `dismiss`. */
     async enter(givesUpAt) {
         if (this.#inFlight < this.#places && !this.#waiters.length) {
             this.#inFlight += 1;
@@ -75,15 +76,15 @@ export class Lane {
             return false;
         return new Promise((resolve) => {
             const expiry = setTimeout(() => {
-                waiter.admit = undefined;
+                waiter.end = undefined;
                 this.#dropOldest();
                 resolve(false);
             }, patienceMs);
-            const admit = () => {
+            const end = (isAdmitted) => {
                 clearTimeout(expiry);
-                resolve(true);
+                resolve(isAdmitted);
             };
-            const waiter = { givesUpAt, admit };
+            const waiter = { givesUpAt, end };
             this.#waiters.insert(waiter);
         });
     }
@@ -92,18 +93,31 @@ export class Lane {
         this.#inFlight -= 1;
         while (this.#waiters.length && this.#inFlight < this.#places) {
             const waiter = this.#isOverloaded ? this.#waiters.takeNewest() : this.#waiters.takeOldest();
-            if (!waiter.admit)
+            if (!waiter.end)
                 continue;
             this.#inFlight += 1;
-            waiter.admit();
+            waiter.end(true);
         }
         this.#resetIfEmpty();
         if (!this.#inFlight)
             this.#places = this.placesMin; // idle connections do not stay open
     }
+    /** End every wait, so that the calls can choose another region. */
+    dismiss() {
+        while (this.#waiters.length)
+            this.#waiters.takeOldest().end?.(false);
+        this.#resetIfEmpty();
+    }
+    /** Whether calls are waiting, and there has been no response for so long. */
+    isStalled(ms) {
+        return this.#waiters.length > 0 && nowMs() - this.respondedAt > ms;
+    }
     /** Adjust the number of places to a response. */
     noteResponse(durationMs, isBusy) {
         this.respondedAt = nowMs();
+        this.#responses += 1;
+        if (this.#responses <= PLACES_MIN)
+            return; // its time may include a handshake
         if (this.#places <= PLACES_FEW)
             this.#fastestMs += DRIFT_MS;
         if (!isBusy)
@@ -116,7 +130,7 @@ export class Lane {
     }
     /** Remove the calls that have given up from the front of the queue. */
     #dropOldest() {
-        while (this.#waiters.oldest && !this.#waiters.oldest.admit) {
+        while (this.#waiters.oldest && !this.#waiters.oldest.end) {
             this.#waiters.takeOldest();
             this.#losingSince = Math.min(this.#losingSince, nowMs());
             this.#isOverloaded = nowMs() - this.#losingSince >= LASTING_MS;

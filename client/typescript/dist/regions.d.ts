@@ -1,4 +1,4 @@
-// Made by `make typescript` from 064735ac54a97325
+// Made by `make typescript` from 233d7c2863061a08
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
@@ -65,6 +65,8 @@ export declare class Call {
     constructor(regions: Region[], endsAt: number, repeatable?: boolean, waitMaxMs?: number, ranks?: boolean, first?: string);
     /** How much of this time a try may wait, so that others that can be asked have some, too. */
     shareMs(leftMs: number): number;
+    /** How many regions, besides that of the last try, could take this call now. */
+    othersAvailable(): number;
     /** How long it is until another region than that of the last try may be asked. */
     elsewhereMs(): number;
     /** Wait until the next try may begin; returns where. Throws the last error if time is up. */

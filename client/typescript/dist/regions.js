@@ -1,4 +1,4 @@
-// Made by `make typescript` from 064735ac54a97325
+// Made by `make typescript` from 233d7c2863061a08
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
@@ -139,10 +139,13 @@ export class Call {
     }
     /** How much of this time a try may wait, so that others that can be asked have some, too. */
     shareMs(leftMs) {
+        return leftMs / (1 + this.othersAvailable());
+    }
+    /** How many regions, besides that of the last try, could take this call now. */
+    othersAvailable() {
         const now = nowMs();
         const others = this.regions.filter((its) => its !== this.region);
-        const available = others.filter((its) => this.#freeAt(its, now) === now && !its.needsProbe);
-        return leftMs / (1 + available.length);
+        return others.filter((its) => this.#freeAt(its, now) === now && !its.needsProbe).length;
     }
     /** How long it is until another region than that of the last try may be asked. */
     elsewhereMs() {

@@ -1,25 +1,30 @@
-// Made by `make typescript` from 022022965dd1a478
+// Made by `make typescript` from b89d5cc9dbebdb43
 /** Times one attempt without charging the region for this process's own delays; see timer.py. */
 import { nowMs } from "./regions.js";
 const STEP_MS = 100;
-const STEP_MAX_MS = 150; // the most that one step counts
+const STEPS_MIN = 10; // into which a limit is divided, however late they are
 /** Aborts `signal` after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
 export class Timer {
     limitMs;
     endsAt;
+    onStep;
     #controller = new AbortController();
     signal = this.#controller.signal;
     #steppedAt = nowMs();
     #countedMs = 0;
     #handle;
-    constructor(limitMs, endsAt = Infinity) {
+    constructor(limitMs, endsAt = Infinity, 
+    /** Called with the region's own time so far, while the attempt continues. */
+    onStep) {
         this.limitMs = limitMs;
         this.endsAt = endsAt;
+        this.onStep = onStep;
         this.#schedule();
     }
     /** How long the region has had so far. */
     get ownMs() {
-        return this.#countedMs + Math.min(nowMs() - this.#steppedAt, STEP_MAX_MS);
+        const stepMaxMs = Math.max(this.limitMs / STEPS_MIN, STEP_MS);
+        return this.#countedMs + Math.min(nowMs() - this.#steppedAt, stepMaxMs);
     }
     /** Whether the region has used up `limitMs`. */
     get isOverdue() {
@@ -38,9 +43,12 @@ export class Timer {
     #step() {
         this.#countedMs = this.ownMs;
         this.#steppedAt = nowMs();
-        if (this.#remainingMs() > 0)
+        if (this.#remainingMs() > 0) {
             this.#schedule();
-        else
+            this.onStep?.(this.#countedMs);
+        }
+        else {
             this.#controller.abort(new DOMException("no response in time", "TimeoutError"));
+        }
     }
 }

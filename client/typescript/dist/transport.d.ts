@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8661b3b2af41d2fe
+// Made by `make typescript` from 55e961a426a88182
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind } from "./lanes.js";

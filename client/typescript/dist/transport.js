@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8661b3b2af41d2fe
+// Made by `make typescript` from 55e961a426a88182
 /** Requests and live streams, with retries and failover between regions. */
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -8,6 +8,7 @@ import { Call, ELSEWHERE_MS, Moves, Region, alternatives, nowMs } from "./region
 import { Timer } from "./timer.js";
 const ANSWER_MS = 5_000; // of one try
 const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
+const STALLED_MS = 2_000; // without a response, after which the calls in a queue try another region
 const ALTERNATIVE_MS = 1_500; // of one try for current ranks, while stale ones are at hand
 const SILENCE_MS = 12_000; // of a live stream, which reports its state every 5 s
 const OLDER_SILENCE_MS = 40_000; // older agents send only an empty comment, every 15 s
@@ -118,13 +119,17 @@ export class Transport {
             startProbes(this.#fetch, call);
             const lane = this.#lanes.of(region.url, kind);
             const queuedAt = nowMs();
-            if (!(await lane.enter(call.endsAt - call.reserveMs)))
-                throw call.note(unsent(region.url, lane.respondedAt >= queuedAt - call.reserveMs));
-            if (!region.wasHeldOff(queuedAt)) {
-                call.begin();
-                return lane;
+            const givesUpAt = call.endsAt - call.reserveMs;
+            if (await lane.enter(givesUpAt)) {
+                if (!region.wasHeldOff(queuedAt)) {
+                    call.begin();
+                    return lane;
+                }
+                lane.leave();
             }
-            lane.leave();
+            else if (nowMs() >= givesUpAt) {
+                throw call.note(unsent(region.url, lane.respondedAt >= queuedAt - call.reserveMs));
+            }
         }
     }
     /** Try each region briefly. Returns the first current one, and its JSON or `not_ranked`. */
@@ -299,7 +304,7 @@ async function attempt(call, lane, request, waitsForWrite) {
     const { region } = call;
     const answerMs = request.kind === "replicated" ? REPLICATED_MS : ANSWER_MS;
     const shareMs = waitsForWrite ? call.shareMs(call.endsAt - nowMs()) : Infinity;
-    const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt);
+    const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt, (ownMs) => divertIfStalled(call, lane, ownMs));
     try {
         return await exchange(lane, region, request, timer.signal);
     }
@@ -319,6 +324,13 @@ async function attempt(call, lane, request, waitsForWrite) {
     }
     finally {
         timer.stop();
+    }
+}
+/** Do not let a queue grow until the attempts at its head time out. */
+function divertIfStalled(call, lane, ownMs) {
+    if (ownMs >= STALLED_MS && lane.isStalled(ownMs) && call.othersAvailable()) {
+        call.region.needsProbe = true;
+        lane.dismiss();
     }
 }
 /** Send a request, read its whole response, and tell the lane how long that took. */

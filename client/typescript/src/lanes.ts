@@ -16,8 +16,8 @@ export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" 
 /** The agent delays these on purpose, so a slow response is no reason to send fewer. */
 const DELAYED_KINDS: Kind[] = ["readAfter", "writeAfter", "replicated"];
 
-/** `admit` is removed when the call gives up, which frees its memory. */
-type Waiter = { givesUpAt: number; admit: (() => void) | undefined };
+/** `end` resolves the wait. It is removed when the call gives up, which frees its memory. */
+type Waiter = { givesUpAt: number; end: ((isAdmitted: boolean) => void) | undefined };
 
 /** Waiters, sorted by time. `Array.shift` would move all of a long queue for each call. */
 class Queue {
@@ -65,6 +65,7 @@ export class Lane {
   #inFlight = 0;
   /** May include some that have left. */
   readonly #waiters = new Queue();
+  #responses = 0;
   #fastestMs = Infinity;
   #losingSince = Infinity;
   #isOverloaded = false;
@@ -75,7 +76,7 @@ export class Lane {
     this.#places = placesMin;
   }
 
-  /** Take a place, which the caller must `leave`. False if none became free in time. */
+  /** Take a place, which the caller must `leave`. False at `givesUpAt`, or after `dismiss`. */
   async enter(givesUpAt: number): Promise<boolean> {
     if (this.#inFlight < this.#places && !this.#waiters.length) {
       this.#inFlight += 1;
@@ -85,15 +86,15 @@ export class Lane {
     if (patienceMs <= 0) return false;
     return new Promise((resolve) => {
       const expiry = setTimeout(() => {
-        waiter.admit = undefined;
+        waiter.end = undefined;
         this.#dropOldest();
         resolve(false);
       }, patienceMs);
-      const admit = (): void => {
+      const end = (isAdmitted: boolean): void => {
         clearTimeout(expiry);
-        resolve(true);
+        resolve(isAdmitted);
       };
-      const waiter: Waiter = { givesUpAt, admit };
+      const waiter: Waiter = { givesUpAt, end };
       this.#waiters.insert(waiter);
     });
   }
@@ -103,17 +104,30 @@ export class Lane {
     this.#inFlight -= 1;
     while (this.#waiters.length && this.#inFlight < this.#places) {
       const waiter = this.#isOverloaded ? this.#waiters.takeNewest() : this.#waiters.takeOldest();
-      if (!waiter.admit) continue;
+      if (!waiter.end) continue;
       this.#inFlight += 1;
-      waiter.admit();
+      waiter.end(true);
     }
     this.#resetIfEmpty();
     if (!this.#inFlight) this.#places = this.placesMin; // idle connections do not stay open
   }
 
+  /** End every wait, so that the calls can choose another region. */
+  dismiss(): void {
+    while (this.#waiters.length) this.#waiters.takeOldest().end?.(false);
+    this.#resetIfEmpty();
+  }
+
+  /** Whether calls are waiting, and there has been no response for so long. */
+  isStalled(ms: number): boolean {
+    return this.#waiters.length > 0 && nowMs() - this.respondedAt > ms;
+  }
+
   /** Adjust the number of places to a response. */
   noteResponse(durationMs: number, isBusy: boolean): void {
     this.respondedAt = nowMs();
+    this.#responses += 1;
+    if (this.#responses <= PLACES_MIN) return; // its time may include a handshake
     if (this.#places <= PLACES_FEW) this.#fastestMs += DRIFT_MS;
     if (!isBusy) this.#fastestMs = Math.min(this.#fastestMs, durationMs);
     const slack = isBusy ? -1 : Math.max(1 - (durationMs - this.#fastestMs) / DELAY_MS, -1);
@@ -123,7 +137,7 @@ export class Lane {
 
   /** Remove the calls that have given up from the front of the queue. */
   #dropOldest(): void {
-    while (this.#waiters.oldest && !this.#waiters.oldest.admit) {
+    while (this.#waiters.oldest && !this.#waiters.oldest.end) {
       this.#waiters.takeOldest();
       this.#losingSince = Math.min(this.#losingSince, nowMs());
       this.#isOverloaded = nowMs() - this.#losingSince >= LASTING_MS;

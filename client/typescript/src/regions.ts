@@ -145,10 +145,14 @@ export class Call {
 
   /** How much of this time a try may wait, so that others that can be asked have some, too. */
   shareMs(leftMs: number): number {
+    return leftMs / (1 + this.othersAvailable());
+  }
+
+  /** How many regions, besides that of the last try, could take this call now. */
+  othersAvailable(): number {
     const now = nowMs();
     const others = this.regions.filter((its) => its !== this.region);
-    const available = others.filter((its) => this.#freeAt(its, now) === now && !its.needsProbe);
-    return leftMs / (1 + available.length);
+    return others.filter((its) => this.#freeAt(its, now) === now && !its.needsProbe).length;
   }
 
   /** How long it is until another region than that of the last try may be asked. */

@@ -2,7 +2,7 @@
 import { nowMs } from "./regions.js";
 
 const STEP_MS = 100;
-const STEP_MAX_MS = 150; // the most that one step counts
+const STEPS_MIN = 10; // into which a limit is divided, however late they are
 
 /** Aborts `signal` after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
 export class Timer {
@@ -15,13 +15,16 @@ export class Timer {
   constructor(
     readonly limitMs: number,
     readonly endsAt = Infinity,
+    /** Called with the region's own time so far, while the attempt continues. */
+    readonly onStep?: (ownMs: number) => void,
   ) {
     this.#schedule();
   }
 
   /** How long the region has had so far. */
   get ownMs(): number {
-    return this.#countedMs + Math.min(nowMs() - this.#steppedAt, STEP_MAX_MS);
+    const stepMaxMs = Math.max(this.limitMs / STEPS_MIN, STEP_MS);
+    return this.#countedMs + Math.min(nowMs() - this.#steppedAt, stepMaxMs);
   }
 
   /** Whether the region has used up `limitMs`. */
@@ -45,7 +48,11 @@ export class Timer {
   #step(): void {
     this.#countedMs = this.ownMs;
     this.#steppedAt = nowMs();
-    if (this.#remainingMs() > 0) this.#schedule();
-    else this.#controller.abort(new DOMException("no response in time", "TimeoutError"));
+    if (this.#remainingMs() > 0) {
+      this.#schedule();
+      this.onStep?.(this.#countedMs);
+    } else {
+      this.#controller.abort(new DOMException("no response in time", "TimeoutError"));
+    }
   }
 }

@@ -20,6 +20,7 @@ export type Options = {
 
 const ANSWER_MS = 5_000; // of one try
 const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
+const STALLED_MS = 2_000; // without a response, after which the calls in a queue try another region
 const ALTERNATIVE_MS = 1_500; // of one try for current ranks, while stale ones are at hand
 const SILENCE_MS = 12_000; // of a live stream, which reports its state every 5 s
 const OLDER_SILENCE_MS = 40_000; // older agents send only an empty comment, every 15 s
@@ -154,13 +155,16 @@ export class Transport {
       startProbes(this.#fetch, call);
       const lane = this.#lanes.of(region.url, kind);
       const queuedAt = nowMs();
-      if (!(await lane.enter(call.endsAt - call.reserveMs)))
+      const givesUpAt = call.endsAt - call.reserveMs;
+      if (await lane.enter(givesUpAt)) {
+        if (!region.wasHeldOff(queuedAt)) {
+          call.begin();
+          return lane;
+        }
+        lane.leave();
+      } else if (nowMs() >= givesUpAt) {
         throw call.note(unsent(region.url, lane.respondedAt >= queuedAt - call.reserveMs));
-      if (!region.wasHeldOff(queuedAt)) {
-        call.begin();
-        return lane;
       }
-      lane.leave();
     }
   }
 
@@ -331,7 +335,7 @@ async function attempt(
   const { region } = call;
   const answerMs = request.kind === "replicated" ? REPLICATED_MS : ANSWER_MS;
   const shareMs = waitsForWrite ? call.shareMs(call.endsAt - nowMs()) : Infinity;
-  const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt);
+  const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt, (ownMs) => divertIfStalled(call, lane, ownMs));
   try {
     return await exchange(lane, region, request, timer.signal);
   } catch (cause) {
@@ -344,6 +348,14 @@ async function attempt(
     return undefined;
   } finally {
     timer.stop();
+  }
+}
+
+/** Do not let a queue grow until the attempts at its head time out. */
+function divertIfStalled(call: Call, lane: Lane, ownMs: number): void {
+  if (ownMs >= STALLED_MS && lane.isStalled(ownMs) && call.othersAvailable()) {
+    call.region.needsProbe = true;
+    lane.dismiss();
   }
 }
 

@@ -117,6 +117,14 @@ virtual("no call fails when the home freezes at 70% load", async () => {
   assert.ok(eu.mostInFlight <= 3 * PLACES_MIN);
 });
 
+virtual("only the attempts in flight wait for the timeout of a frozen region", async () => {
+  const { game, eu } = ring();
+  eu.holds = () => true;
+  const outcomes = await offer((number) => game.add("b", number), 20, 6);
+  assert.deepEqual(errors(outcomes), []);
+  assert.equal(outcomes.filter((each) => each.waitMs > 2_500).length, PLACES_MIN);
+});
+
 virtual("a pause of the process fails no call and moves none", async () => {
   const { mixed, eu, us } = ring();
   eu.delayMs = 200;

@@ -110,6 +110,15 @@ async def test_no_call_fails_when_the_home_freezes_at_70_percent_load(tls_ring):
     assert eu.connections + us.connections < len(outcomes) / 5
 
 
+async def test_only_the_attempts_in_flight_wait_for_the_timeout_of_a_frozen_region(game, regions):
+    eu, us = regions
+    eu.cost_s = us.cost_s = 0
+    eu.freeze()
+    outcomes = await offer(lambda number: game.add("b", number), 20, 6)
+    assert errors(outcomes) == []
+    assert sum(each.wait_s > 2.5 for each in outcomes) == PLACES_MIN
+
+
 @pytest.mark.parametrize("pause_s", [2.05, 3, 6])
 async def test_a_pause_of_the_process_fails_no_call_and_moves_none(tls_ring, pause_s):
     game, eu, us = tls_ring
