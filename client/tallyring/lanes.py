@@ -54,6 +54,8 @@ class Lane:
     The call with the least time goes first, which loses none to a passing backlog. Under lasting
     overload that order would make every call wait for its whole timeout, so the newest goes first
     until the queue is empty.
+
+    silent_s: for how much of its own time the region has responded to none of the attempts.
     """
 
     def __init__(self, places_min: int) -> None:
@@ -66,7 +68,7 @@ class Lane:
         self._fastest_s = inf
         self._losing_since = inf
         self._is_overloaded = False
-        self._responded_at = -inf
+        self._responded_at, self.silent_s = -inf, 0.0
 
     async def enter(self, patience_s: float) -> bool:
         """Take a place, which the caller must `leave`. False after `patience_s`, or `dismiss`."""
@@ -112,17 +114,18 @@ class Lane:
             _expire(self._waiters.popleft().admitted)
         self._reset_if_empty()
 
-    def is_stalled(self, seconds: float) -> bool:
-        """Whether calls are waiting, and there has been no response for so many seconds."""
-        return bool(self._waiters) and not self.has_responded_within(seconds)
+    @property
+    def has_waiters(self) -> bool:
+        """Whether any call is waiting for a place."""
+        return bool(self._waiters)
 
-    def has_responded_within(self, seconds: float) -> bool:
-        """Whether the region has responded to any of this lane's attempts so recently."""
-        return self._loop.time() - self._responded_at <= seconds
+    def note_silence(self, own_s: float) -> None:
+        """Note that an attempt has had no response for so much of the region's own time."""
+        self.silent_s = max(self.silent_s, min(own_s, self._loop.time() - self._responded_at))
 
     def note_response(self, duration_s: float, *, is_busy: bool) -> None:
         """Adjust the number of places to a response."""
-        self._responded_at = self._loop.time()
+        self._responded_at, self.silent_s = self._loop.time(), 0.0
         self._responses += 1
         if self._responses <= PLACES_MIN:
             return  # its time may include a handshake

@@ -42,8 +42,9 @@ class Probes:
 
     async def _would_delay_calls(self, region: Region) -> bool:
         """Any other prompt outcome is left to a call: a proxy may serve only the API's paths."""
-        # An agent whose disk stalls is alive, but not ready for writes.
-        request = Request("GET", "/readyz" if region.takes_writes else "/healthz", TIMEOUT_S)
+        # An agent that is starting, or whose disk stalls, is alive but keeps requests waiting.
+        query = {} if region.takes_writes else {"for": "reads"}
+        request = Request("GET", "/readyz", TIMEOUT_S, query)
         try:
             response = await self._connections.send(region.url, request, Timer(share_s=TIMEOUT_S))
         except Unreachable as error:

@@ -220,7 +220,7 @@ class Call:
         return self._error
 
     def is_fair_try(self, own_s: float) -> bool:
-        """Whether a try that the deadline ended gave its region enough time to judge it."""
+        """Whether a region has had enough of this call's time to be blamed for its timeout."""
         return own_s >= self._timeout_s / 2
 
     def failed(self, region: Region, error: TallyringError, now: float) -> None:

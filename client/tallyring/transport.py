@@ -228,8 +228,7 @@ class Transport:
                     return lane
                 lane.leave()
             elif call.left_s(monotonic()) <= call.reserve_s:
-                is_responding = lane.has_responded_within(monotonic() - queued_at + call.reserve_s)
-                raise call.note(_unsent(region, is_responding=is_responding))
+                raise call.note(_unsent(call, lane))
 
     async def _attempt(self, call: Call, lane: Lane, request: Request) -> Response | None:
         """Send to `call.region`. If it does not respond, note that in `call` and return None."""
@@ -407,7 +406,9 @@ class Transport:
 
 def _divert_if_stalled(call: Call, lane: Lane, own_s: float) -> None:
     """Do not let a queue grow until the attempts at its head time out."""
-    if own_s >= STALLED_S and lane.is_stalled(own_s) and call.others_available(monotonic()):
+    lane.note_silence(own_s)
+    is_stalled = lane.has_waiters and min(own_s, lane.silent_s) >= STALLED_S
+    if is_stalled and call.others_available(monotonic()):
         call.region.needs_probe = True
         lane.dismiss()
 
@@ -465,9 +466,10 @@ def _too_stale(
     return TooStale(document, 503, 1.0)
 
 
-def _unsent(region: Region, *, is_responding: bool) -> Unreachable:
+def _unsent(call: Call, lane: Lane) -> Unreachable:
     """The error of a call that waited for a place until its time was up."""
-    if not is_responding:
+    region = call.region
+    if region.needs_probe or call.is_fair_try(lane.silent_s):
         return Unreachable(f"{region.url} did not respond to earlier requests", definite=True)
     text = f"this client is overloaded: the call timed out in its queue for {region.url}"
     return Overloaded(text, definite=True)

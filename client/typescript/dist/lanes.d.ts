@@ -1,12 +1,12 @@
-// Made by `make typescript` from 770acbf51ff0f8c4
+// Made by `make typescript` from c6e286f0f06806ed
 /** Requests that share a lane. A stream holds its place only while it opens. */
 export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" | "outbox" | "stream";
 /** The places for attempts, and the calls that wait for one. */
 export declare class Lane {
     #private;
     readonly placesMin: number;
-    /** The time of the latest response. */
-    respondedAt: number;
+    /** For how much of its own time the region has responded to none of the attempts. */
+    silentMs: number;
     constructor(placesMin: number);
     /** Take a place, which the caller must `leave`. False at `givesUpAt`, or after `dismiss`. */
     enter(givesUpAt: number): Promise<boolean>;
@@ -14,8 +14,9 @@ export declare class Lane {
     leave(): void;
     /** End every wait, so that the calls can choose another region. */
     dismiss(): void;
-    /** Whether calls are waiting, and there has been no response for so long. */
-    isStalled(ms: number): boolean;
+    get hasWaiters(): boolean;
+    /** Note that an attempt has had no response for so much of the region's own time. */
+    noteSilence(ownMs: number): void;
     /** Adjust the number of places to a response. */
     noteResponse(durationMs: number, isBusy: boolean): void;
 }

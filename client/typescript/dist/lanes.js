@@ -1,4 +1,4 @@
-// Made by `make typescript` from 770acbf51ff0f8c4
+// Made by `make typescript` from c6e286f0f06806ed
 /** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/lanes.py. */
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { nowMs } from "./regions.js";
@@ -59,8 +59,9 @@ export class Lane {
     #fastestMs = Infinity;
     #losingSince = Infinity;
     #isOverloaded = false;
-    /** The time of the latest response. */
-    respondedAt = -Infinity;
+    #respondedAt = -Infinity;
+    /** For how much of its own time the region has responded to none of the attempts. */
+    silentMs = 0;
     constructor(placesMin) {
         this.placesMin = placesMin;
         this.#places = placesMin;
@@ -108,13 +109,17 @@ export class Lane {
             this.#waiters.takeOldest().end?.(false);
         this.#resetIfEmpty();
     }
-    /** Whether calls are waiting, and there has been no response for so long. */
-    isStalled(ms) {
-        return this.#waiters.length > 0 && nowMs() - this.respondedAt > ms;
+    get hasWaiters() {
+        return this.#waiters.length > 0;
+    }
+    /** Note that an attempt has had no response for so much of the region's own time. */
+    noteSilence(ownMs) {
+        this.silentMs = Math.max(this.silentMs, Math.min(ownMs, nowMs() - this.#respondedAt));
     }
     /** Adjust the number of places to a response. */
     noteResponse(durationMs, isBusy) {
-        this.respondedAt = nowMs();
+        this.#respondedAt = nowMs();
+        this.silentMs = 0;
         this.#responses += 1;
         if (this.#responses <= PLACES_MIN)
             return; // its time may include a handshake

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 94c457cf72196640
+// Made by `make typescript` from 09348114cfdfc2cb
 import type { Fetch } from "./http.js";
 import { type Call } from "./regions.js";
 /** Probe the failed regions that a call passed over. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 94c457cf72196640
+// Made by `make typescript` from 09348114cfdfc2cb
 /** Checks in the background whether a failed region responds again, so that no call waits for it. */
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { nowMs } from "./regions.js";
@@ -22,8 +22,8 @@ async function probe(fetch, region) {
 }
 /** Any other prompt outcome is left to a call: a proxy may serve only the API's paths. */
 async function wouldDelayCalls(fetch, region) {
-    // An agent whose disk stalls is alive, but not ready for writes.
-    const url = region.url + (region.takesWrites ? "/readyz" : "/healthz");
+    // An agent that is starting, or whose disk stalls, is alive but keeps requests waiting.
+    const url = region.url + (region.takesWrites ? "/readyz" : "/readyz?for=reads");
     const timer = new Timer(TIMEOUT_MS);
     try {
         const response = await fetch(url, { method: "GET", signal: timer.signal });

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 233d7c2863061a08
+// Made by `make typescript` from 013a91e92e9350b1
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
@@ -77,7 +77,7 @@ export declare class Call {
     takeProbes(): Region[];
     /** Record an error without judging any region. Returns the error to throw for the call. */
     note(error: TallyringError): TallyringError;
-    /** Whether a try that the deadline ended gave its region enough time to judge it. */
+    /** Whether a region has had enough of this call's time to be blamed for its timeout. */
     isFairTry(ownMs: number): boolean;
     /** Note why a try failed. Throws where another one would not help, or count twice. */
     failed(region: Region, error: TallyringError, timedOut?: boolean): void;

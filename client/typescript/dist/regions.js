@@ -1,4 +1,4 @@
-// Made by `make typescript` from 233d7c2863061a08
+// Made by `make typescript` from 013a91e92e9350b1
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
@@ -201,7 +201,7 @@ export class Call {
         this.#error = error;
         return error;
     }
-    /** Whether a try that the deadline ended gave its region enough time to judge it. */
+    /** Whether a region has had enough of this call's time to be blamed for its timeout. */
     isFairTry(ownMs) {
         return ownMs >= this.#timeoutMs / 2;
     }

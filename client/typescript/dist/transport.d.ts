@@ -1,4 +1,4 @@
-// Made by `make typescript` from 55e961a426a88182
+// Made by `make typescript` from 74dd67be83861dff
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind } from "./lanes.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 55e961a426a88182
+// Made by `make typescript` from 74dd67be83861dff
 /** Requests and live streams, with retries and failover between regions. */
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -128,7 +128,8 @@ export class Transport {
                 lane.leave();
             }
             else if (nowMs() >= givesUpAt) {
-                throw call.note(unsent(region.url, lane.respondedAt >= queuedAt - call.reserveMs));
+                const isResponding = !region.needsProbe && !call.isFairTry(lane.silentMs);
+                throw call.note(unsent(region.url, isResponding));
             }
         }
     }
@@ -328,7 +329,9 @@ async function attempt(call, lane, request, waitsForWrite) {
 }
 /** Do not let a queue grow until the attempts at its head time out. */
 function divertIfStalled(call, lane, ownMs) {
-    if (ownMs >= STALLED_MS && lane.isStalled(ownMs) && call.othersAvailable()) {
+    lane.noteSilence(ownMs);
+    const isStalled = lane.hasWaiters && Math.min(ownMs, lane.silentMs) >= STALLED_MS;
+    if (isStalled && call.othersAvailable()) {
         call.region.needsProbe = true;
         lane.dismiss();
     }

@@ -69,8 +69,9 @@ export class Lane {
   #fastestMs = Infinity;
   #losingSince = Infinity;
   #isOverloaded = false;
-  /** The time of the latest response. */
-  respondedAt = -Infinity;
+  #respondedAt = -Infinity;
+  /** For how much of its own time the region has responded to none of the attempts. */
+  silentMs = 0;
 
   constructor(readonly placesMin: number) {
     this.#places = placesMin;
@@ -118,14 +119,19 @@ export class Lane {
     this.#resetIfEmpty();
   }
 
-  /** Whether calls are waiting, and there has been no response for so long. */
-  isStalled(ms: number): boolean {
-    return this.#waiters.length > 0 && nowMs() - this.respondedAt > ms;
+  get hasWaiters(): boolean {
+    return this.#waiters.length > 0;
+  }
+
+  /** Note that an attempt has had no response for so much of the region's own time. */
+  noteSilence(ownMs: number): void {
+    this.silentMs = Math.max(this.silentMs, Math.min(ownMs, nowMs() - this.#respondedAt));
   }
 
   /** Adjust the number of places to a response. */
   noteResponse(durationMs: number, isBusy: boolean): void {
-    this.respondedAt = nowMs();
+    this.#respondedAt = nowMs();
+    this.silentMs = 0;
     this.#responses += 1;
     if (this.#responses <= PLACES_MIN) return; // its time may include a handshake
     if (this.#places <= PLACES_FEW) this.#fastestMs += DRIFT_MS;

@@ -22,8 +22,8 @@ async function probe(fetch: Fetch, region: Region): Promise<void> {
 
 /** Any other prompt outcome is left to a call: a proxy may serve only the API's paths. */
 async function wouldDelayCalls(fetch: Fetch, region: Region): Promise<boolean> {
-  // An agent whose disk stalls is alive, but not ready for writes.
-  const url = region.url + (region.takesWrites ? "/readyz" : "/healthz");
+  // An agent that is starting, or whose disk stalls, is alive but keeps requests waiting.
+  const url = region.url + (region.takesWrites ? "/readyz" : "/readyz?for=reads");
   const timer = new Timer(TIMEOUT_MS);
   try {
     const response = await fetch(url, { method: "GET", signal: timer.signal });

@@ -209,7 +209,7 @@ export class Call {
     return error;
   }
 
-  /** Whether a try that the deadline ended gave its region enough time to judge it. */
+  /** Whether a region has had enough of this call's time to be blamed for its timeout. */
   isFairTry(ownMs: number): boolean {
     return ownMs >= this.#timeoutMs / 2;
   }

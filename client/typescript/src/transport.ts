@@ -163,7 +163,8 @@ export class Transport {
         }
         lane.leave();
       } else if (nowMs() >= givesUpAt) {
-        throw call.note(unsent(region.url, lane.respondedAt >= queuedAt - call.reserveMs));
+        const isResponding = !region.needsProbe && !call.isFairTry(lane.silentMs);
+        throw call.note(unsent(region.url, isResponding));
       }
     }
   }
@@ -353,7 +354,9 @@ async function attempt(
 
 /** Do not let a queue grow until the attempts at its head time out. */
 function divertIfStalled(call: Call, lane: Lane, ownMs: number): void {
-  if (ownMs >= STALLED_MS && lane.isStalled(ownMs) && call.othersAvailable()) {
+  lane.noteSilence(ownMs);
+  const isStalled = lane.hasWaiters && Math.min(ownMs, lane.silentMs) >= STALLED_MS;
+  if (isStalled && call.othersAvailable()) {
     call.region.needsProbe = true;
     lane.dismiss();
   }

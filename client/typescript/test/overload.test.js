@@ -252,6 +252,14 @@ for (const timeoutMs of [10_000, 2_000]) {
   });
 }
 
+virtual("reads avoid a region that is starting", async () => {
+  const { game, eu } = ring();
+  Object.assign(eu, { isReady: false, holds: (url) => url.pathname.startsWith("/v1/") });
+  await game.rank("b", "m");
+  assert.ok(longestMs(await offer((number) => game.rank("b", number), 2, 20)) < 500);
+  assert.ok(eu.paths.includes("/readyz"));
+});
+
 virtual("writes avoid a region until it is ready for them", async () => {
   const { game, eu } = ring();
   const add = (member) => game.add("b", member);

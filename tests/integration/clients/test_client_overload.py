@@ -293,6 +293,15 @@ async def test_a_frozen_region_is_not_reported_as_the_clients_overload(regions):
     assert max(each.wait_s for each in outcomes) <= 2.2
 
 
+async def test_a_blocked_event_loop_is_not_reported_as_the_regions_failure(game, regions):
+    eu, _ = regions
+    eu.delay_s = 0.1
+    calls = asyncio.gather(*(outcome_of(game.add("b", number)) for number in range(100)))
+    await asyncio.sleep(0.01)
+    asyncio.get_running_loop().now_s += 0.95 * TIMEOUT_S
+    assert {type(error) for error in errors(await calls) if error.definite} == {Overloaded}
+
+
 async def test_a_read_that_needs_its_write_reports_overload_as_too_stale(regions):
     eu, _ = regions
     eu.cost_s, eu.delay_s = 0, 1
@@ -329,6 +338,15 @@ async def test_writes_avoid_a_region_until_it_is_ready_for_them(game, regions):
     eu.released.set()
     await offer(lambda number: game.add("b", number), 2, 6)
     assert (await game.add("b", "last")).region == eu.url
+
+
+async def test_reads_avoid_a_region_that_is_starting(game, regions):
+    """Such an agent responds to its health checks, and holds all other requests."""
+    eu, _ = regions
+    eu.is_ready, eu.held = False, lambda request: request.path.startswith("/v1/")
+    await game.rank("b", "m")
+    outcomes = await offer(lambda number: game.rank("b", number), 2, 20)
+    assert max(each.wait_s for each in outcomes) < 0.5
 
 
 async def test_a_client_that_only_follows_a_stream_returns_home(game, regions):
