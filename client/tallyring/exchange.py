@@ -143,7 +143,7 @@ class _Progress:
             stage = "no response in time" if self._is_sent else "no connection in time"
             text = f"{self._url} did not respond: {stage}"
             raise Unreachable(text, definite=not self._is_sent, timed_out=True) from error
-        except httpx2.RequestError as error:
+        except (httpx2.RequestError, ValueError) as error:  # such as an invalid host name
             is_unsent = isinstance(error, httpx2.ConnectError)
             if is_unsent and (cause := handshake_error(self._url, error)):
                 raise cause from error

@@ -330,7 +330,8 @@ class Transport:
             try:
                 async with AsyncExitStack() as stack:
                     try:
-                        opening = self._connections.open(region.url, request, Timer(inf, waits_s))
+                        timer = Timer(inf, waits_s, partial(_divert_if_stalled, call, lane))
+                        opening = self._connections.open(region.url, request, timer)
                         response = await stack.enter_async_context(opening)
                     finally:
                         lane.leave()

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 74dd67be83861dff
+// Made by `make typescript` from c6641f2825a0e0ec
 import { type Fetch } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind } from "./lanes.js";

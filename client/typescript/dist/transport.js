@@ -1,4 +1,4 @@
-// Made by `make typescript` from 74dd67be83861dff
+// Made by `make typescript` from c6641f2825a0e0ec
 /** Requests and live streams, with retries and failover between regions. */
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { errorOf, events, send, unreachable } from "./http.js";
@@ -234,7 +234,8 @@ export class Transport {
                 clearTimeout(timer);
                 timer = setTimeout(() => silence.abort(), Math.min(ms, silenceMs));
             };
-            const opening = new Timer(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
+            const openingMs = after === undefined ? SILENCE_MS : call.shareMs(leftMs);
+            const opening = new Timer(openingMs, Infinity, (ownMs) => divertIfStalled(call, lane, ownMs));
             opening.signal.addEventListener("abort", () => silence.abort());
             let failure = new Unreachable(`${region.url} closed the stream`);
             let lacks; // why it has no ranks

@@ -270,7 +270,8 @@ export class Transport {
         clearTimeout(timer);
         timer = setTimeout(() => silence.abort(), Math.min(ms, silenceMs));
       };
-      const opening = new Timer(after === undefined ? SILENCE_MS : call.shareMs(leftMs));
+      const openingMs = after === undefined ? SILENCE_MS : call.shareMs(leftMs);
+      const opening = new Timer(openingMs, Infinity, (ownMs) => divertIfStalled(call, lane, ownMs));
       opening.signal.addEventListener("abort", () => silence.abort());
       let failure: TallyringError = new Unreachable(`${region.url} closed the stream`);
       let lacks: Refused | undefined; // why it has no ranks

@@ -211,6 +211,16 @@ virtual("open streams hold no places", async () => {
   await Promise.all(streams.map((stream) => stream.return()));
 });
 
+virtual("streams do not try a frozen region in turns", async () => {
+  const { game, eu, us } = ring();
+  eu.holds = () => true;
+  us.costMs = 0;
+  const streams = Array.from({ length: 4 * PLACES_MIN }, () => game.live("b"));
+  const outcomes = await burst((number) => streams[number].next(), streams.length);
+  assert.equal(outcomes.filter((each) => each.waitMs > 2_500).length, PLACES_MIN);
+  await Promise.all(streams.map((stream) => stream.return()));
+});
+
 virtual("the outbox does not wait for other writes", async () => {
   const { game, eu } = ring();
   eu.holds = (url) => !url.searchParams.has("partial");

@@ -245,6 +245,18 @@ async def test_open_streams_hold_no_places(game, regions):
         assert errors(await offer(mixed(game), 100, 0.1)) == []
 
 
+async def test_streams_do_not_try_a_frozen_region_in_turns(game, regions):
+    eu, us = regions
+    eu.cost_s = us.cost_s = 0
+    eu.freeze()
+    async with AsyncExitStack() as stack:
+        streams = [game.live("b") for _ in range(4 * PLACES_MIN)]
+        for stream in streams:
+            await stack.enter_async_context(aclosing(stream))
+        outcomes = await asyncio.gather(*(outcome_of(anext(stream)) for stream in streams))
+    assert sum(each.wait_s > 2.5 for each in outcomes) == PLACES_MIN
+
+
 async def test_the_outbox_and_other_writes_do_not_wait_for_each_other(game, regions):
     eu, _ = regions
     eu.cost_s, eu.held = 0, lambda request: "partial" not in request.query
