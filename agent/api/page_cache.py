@@ -11,13 +11,11 @@ import hashlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
-from aiohttp import web
 from cachetools import LRUCache
 
-from agent.api.http.bodies import JSON, encode, not_modified
-from agent.api.http.response import Response
+from agent.api.http.bodies import JSON, encode
 from agent.region.consistency import freshness_of, lag_ms_of
 from agent.region.overload import Overload, Reads
 from agent.region.rank_region import Policy
@@ -30,11 +28,23 @@ PROJECTED_MS, KEPT_BRIEFLY_MS = 1_000, 100
 PAGES_MAX = 256  # about 30 KB each at the most
 PAGE_ENTRIES_MAX = 100
 BOARDS_MAX = 1_024  # boards whose last policy change is tracked
-CACHE_CONTROL = "private, max-age=1"
 
 PageKey: TypeAlias = tuple[str, str, int, bool, bool, str | None]
 """The board, the window's ID, the limit, whether it has profiles and is public, and `compare`."""
 _Stamp: TypeAlias = tuple[object, object, object]
+
+
+class EncodedPage(NamedTuple):
+    """A page in JSON, with its ETag. `head` ends before the value of `max_lag_ms`."""
+
+    head: bytes
+    lag_ms: int | None
+    tag: str
+
+    def body(self) -> bytes:
+        """The complete JSON document."""
+        lag = b"null" if self.lag_ms is None else b"%d" % self.lag_ms
+        return b"%b%b}" % (self.head, lag)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,14 +108,9 @@ class TopPages:
         return now_ms - before[1] < PROJECTED_MS
 
     def find(
-        self,
-        key: PageKey,
-        state: Policy,
-        now_ms: int,
-        request: web.BaseRequest,
-        lag_ms_max: int | None,
-    ) -> Response | None:
-        """The response with a cached page; None if it has to be read."""
+        self, key: PageKey, state: Policy, now_ms: int, lag_ms_max: int | None
+    ) -> EncodedPage | None:
+        """The cached page; None if it has to be read."""
         kept = self._pages.get(key)
         kept_ms = KEPT_UNDER_LOAD_MS if self._overload.gives_way(Reads.TOPS) else KEPT_MS
         if kept is not None and kept.is_brief:
@@ -116,7 +121,7 @@ class TopPages:
             return None
         if lag_ms_max is not None:
             freshness_of(kept.as_of, now_ms).require(lag_ms_max)
-        return _response(kept.head, lag_ms_of(kept.as_of, now_ms), kept.tag, request)
+        return EncodedPage(kept.head, lag_ms_of(kept.as_of, now_ms), kept.tag)
 
     def answer(
         self,
@@ -125,12 +130,11 @@ class TopPages:
         now_ms: int,
         page: PageAnswer,
         as_of: Mapping[str, int | None],
-        request: web.BaseRequest,
         *,
         keep: bool,
         is_brief: bool = False,
-    ) -> Response:
-        """The response with a page that was just read; caches it if `keep`."""
+    ) -> EncodedPage:
+        """Encode a page that was just read, and cache it if `keep`."""
         tag = tag_of(page)
         whole = encode(page, JSON)
         head = whole[: whole.rindex(b":") + 1]
@@ -138,7 +142,7 @@ class TopPages:
             if self._pages.pop(key, None) is None and len(self._pages) >= PAGES_MAX:
                 del self._pages[next(iter(self._pages))]
             self._pages[key] = _Kept(now_ms, _policy_of(state, key[0]), head, tag, as_of, is_brief)
-        return _response(head, page.max_lag_ms, tag, request)
+        return EncodedPage(head, page.max_lag_ms, tag)
 
 
 def tag_of(page: PageAnswer) -> str:
@@ -151,12 +155,3 @@ def tag_of(page: PageAnswer) -> str:
 
 def _policy_of(state: Policy, board: str) -> _Stamp:
     return state.catalog.find(board), state.bans, state.erased
-
-
-def _response(head: bytes, lag_ms: int | None, tag: str, request: web.BaseRequest) -> Response:
-    headers = {"ETag": tag, "Cache-Control": CACHE_CONTROL}
-    if not_modified(request, tag):
-        return Response(status=304, headers=headers)
-    lag = b"null" if lag_ms is None else b"%d" % lag_ms
-    body = b"%b%b}" % (head, lag)
-    return Response(body, JSON, headers=headers)

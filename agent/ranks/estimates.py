@@ -101,18 +101,23 @@ class EstimatingRanks(Ranks):
         return view
 
     async def estimates(
-        self, board_window: BoardWindow, members: Sequence[str], *, profiles: bool = False
+        self,
+        board_window: BoardWindow,
+        members: Sequence[str],
+        *,
+        neighbors: int = 0,
+        profiles: bool = False,
     ) -> list[View]:
-        """Several members without neighbors, each as in `estimate`."""
+        """Several members, each as in `estimate`."""
         now_s, views = self._clock(), dict[str, View]()
         if members and (window := await self._usable(board_window, len(members), now_s)):
-            steps = [self._local_step(member, 0) for member in members]
+            steps = [self._local_step(member, neighbors) for member in members]
             local_views = await self._read_homes(self.sets.source(board_window, profiles), steps)
             for member, local in zip(members, local_views, strict=True):
                 if view := self._estimated(window, local, member):
                     views[member] = view
         if rest := [member for member in members if member not in views]:
-            exact = await self.members(board_window, rest, profiles=profiles)
+            exact = await self.members(board_window, rest, neighbors=neighbors, profiles=profiles)
             self._note_sizes(board_window, exact[0].reading, now_s)
             views.update(zip(rest, exact, strict=True))
         return [views[member] for member in members]

@@ -133,10 +133,7 @@ class Ranks:
 
         If `group` has a name, a member of another group is not ranked.
         """
-        name, kind = member.encode(), "around" if neighbors else "rank"
-        home = shard_of(name, len(self.sets.shards))
-        step = Step(kind, home, name, neighbors, neighbors, None, None, group)
-        view = await self._run(board_window, step, profiles)
+        view = await self._run(board_window, self._member_step(member, neighbors, group), profiles)
         if view.member_at is None and group is not None and group.name:
             return await self.page(board_window, 0, 0, group)
         return view
@@ -148,10 +145,15 @@ class Ranks:
         return await self.member(board_window, member, neighbors, profiles=profiles)
 
     async def estimates(
-        self, board_window: BoardWindow, members: Sequence[str], *, profiles: bool = False
+        self,
+        board_window: BoardWindow,
+        members: Sequence[str],
+        *,
+        neighbors: int = 0,
+        profiles: bool = False,
     ) -> list[View]:
         """As `members`, but over several shards the ranks may be estimates."""
-        return await self.members(board_window, members, profiles=profiles)
+        return await self.members(board_window, members, neighbors=neighbors, profiles=profiles)
 
     def members(
         self,
@@ -159,11 +161,11 @@ class Ranks:
         members: Sequence[str],
         group: Selection | None = None,
         *,
+        neighbors: int = 0,
         profiles: bool = False,
     ) -> Awaitable[list[View]]:
-        """Several members without neighbors. With `group`, it may raise NoIndex."""
-        names, count = map(str.encode, members), len(self.sets.shards)
-        steps = [Step("rank", shard_of(name, count), name, group=group) for name in names]
+        """Several members, each with its `neighbors`. With `group`, it may raise NoIndex."""
+        steps = [self._member_step(member, neighbors, group) for member in members]
         return self._views(self.sets.source(board_window, profiles, group is not None), steps)
 
     async def among(
@@ -197,6 +199,11 @@ class Ranks:
     def local_size(self, board_window: BoardWindow) -> Awaitable[Reading]:
         """Read only the size of this shard's set, and what it includes."""
         return self.sets.read(self.sets.source(board_window), (), shards=(self.sets.own,))
+
+    def _member_step(self, member: str, neighbors: int, group: Selection | None) -> Step:
+        name, kind = member.encode(), "around" if neighbors else "rank"
+        home = shard_of(name, len(self.sets.shards))
+        return Step(kind, home, name, neighbors, neighbors, None, None, group)
 
     def _run(self, board_window: BoardWindow, step: Step, profiles: bool) -> Awaitable[View]:
         """Run a step together with the concurrent ones of its window."""

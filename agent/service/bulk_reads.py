@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Annotated, Any
 
 import msgspec
@@ -24,11 +24,12 @@ from agent.service.groups import page_group
 from agent.service.profile_rows import add_profiles
 from agent.service.rank_change import compare_ranks
 from agent.service.rank_rows import entries_of
-from agent.service.ranks import member_answer, member_answers, must_be_exact, page_answer
+from agent.service.ranks import member_answer, member_answers, page_answer, rank_must_be_exact
 from agent.service.services import RankServices
 
 READS_MAX = 100
 TOP_MAX = 100  # members of one page
+SHARED_NEIGHBORS_MAX = 10  # bounds the rows of the ranks that are read together
 
 
 class AmongAnswer(WindowAnswer):
@@ -58,7 +59,7 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
     reads, and `group_of` selects the page of that member's group.
     With `final`, returns the certified rank, score and band of `member`.
     `compare` adds the ranks in a certified window, as in the single reads.
-    `exact` forbids or allows an estimate of `member`'s rank; by default, `api.ranks` decides.
+    `exact` forbids or allows an estimate of `member`'s rank; the default is as in single reads.
     """
 
     board: str
@@ -84,10 +85,20 @@ class Read(Numbers, frozen=True, forbid_unknown_fields=True):
 
     @property
     def is_plain_rank(self) -> bool:
-        """Whether it needs only one member's rank, which can be read together with others."""
+        """Whether it needs only one member's rank and close neighbors, so it can share a read."""
+        is_small = self.neighbors <= SHARED_NEIGHBORS_MAX
+        return self.member is not None and is_small and not self.previous and self._is_of_window
+
+    @property
+    def is_top_page(self) -> bool:
+        """Whether it is a page that the cache of top-N pages can hold."""
+        return self.member is None and self._is_of_window
+
+    @property
+    def _is_of_window(self) -> bool:
+        """Whether it reads a whole live window: no group, friends list or final standings."""
         is_grouped = self.group is not None or self.group_of is not None
-        needs_more = self.neighbors or self.previous or self.final or is_grouped
-        return self.member is not None and self.members is None and not needs_more
+        return self.members is None and not self.final and not is_grouped
 
 
 class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -97,17 +108,21 @@ class ReadsRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ShowSeveral(ReadAfter):
-    """A batch of reads. In the result, a read that failed is its `Refused` error."""
+    """A batch of reads. In the result, a read that failed is its `Refused` error.
+
+    cached_top: returns the encoded page of an authorized read; None if the cache is bypassed.
+    """
 
     batch: ReadsRequest
     profiles: bool = False
+    cached_top: Callable[[Read], Awaitable[msgspec.Raw]] | None = None
 
 
 @action("read", boards="any", load=Reads.RANKS)
 async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswer:
     """Read ranks, top-N pages and friends lists from several boards.
 
-    Each read succeeds or fails independently.
+    Each read succeeds or fails independently. Top-N pages are cached as in single reads.
     """
     reads = request.batch.reads
     if request.profiles:
@@ -116,21 +131,28 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
         raise TooLarge(f"reads: {friends} `members` in total; the maximum is {AMONG_MAX}")
     groups: dict[object, list[int]] = {}  # plain ranks are read together, by window
     for at, read in enumerate(reads):
-        subject = read.board, read.window, read.compare, read.profiles, read.exact
+        subject = read.board, read.window, read.neighbors, read.compare, read.profiles, read.exact
         groups.setdefault(subject if read.is_plain_rank else at, []).append(at)
     answers: list[object] = [None] * len(reads)
     rows = sum(read.rows for read in reads)
-    tasks = []
+
+    async def read_group(places: Sequence[int]) -> None:
+        first = reads[places[0]]
+        if first.is_plain_rank:
+            results = await _members(context, [reads[at] for at in places], request.after)
+        else:
+            results = [await _one(context, first, request)]
+        for at, result in zip(places, results, strict=True):
+            answers[at] = result
+
     async with context.services.room_for(rows):
         with context.services.batch_of(len(groups)):
-            async with asyncio.TaskGroup() as group:
-                for key, places in groups.items():
-                    answer = _one if isinstance(key, int) else _members
-                    reading = answer(context, [reads[at] for at in places], request.after)
-                    tasks.append((places, group.create_task(reading)))
-    for places, task in tasks:
-        for at, result in zip(places, task.result(), strict=True):
-            answers[at] = result
+            if len(groups) == 1:  # a task would add two turns of the event loop
+                await read_group(range(len(reads)))
+            else:
+                async with asyncio.TaskGroup() as tasks:
+                    for places in groups.values():
+                        tasks.create_task(read_group(places))
     if not request.profiles and (named := [at for at, read in enumerate(reads) if read.profiles]):
         try:
             await add_profiles(context.services, *(answers[at] for at in named))
@@ -139,12 +161,14 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
     return ReadsAnswer(answers)
 
 
-async def _one(context: RankContext, reads: Sequence[Read], after: str | None) -> list[object]:
-    (read,) = reads
+async def _one(context: RankContext, read: Read, request: ShowSeveral) -> object:
     try:
-        return [await _read(context, read, after)]
+        if read.is_top_page and request.cached_top is not None:
+            context.caller.check_board(read.board)
+            return await request.cached_top(read)
+        return await _read(context, read, request.after)
     except Refused as error:
-        return [error]
+        return error
 
 
 async def _read(context: RankContext, read: Read, after: str | None) -> object:
@@ -174,7 +198,7 @@ async def _read(context: RankContext, read: Read, after: str | None) -> object:
             read.member,
             read.neighbors,
             previous=read.previous,
-            exact=must_be_exact(services, read.exact, after, read.neighbors),
+            exact=rank_must_be_exact(services, read.exact, after, read.neighbors),
             group=read.group,
             compare=read.compare,
             profiles=read.profiles,
@@ -215,15 +239,17 @@ async def _members(context: RankContext, reads: Sequence[Read], after: str | Non
             answers[at] = error
             del names[at]
     results: Sequence[object]
+    first = reads[0]  # the reads differ only in their member
     try:
-        board_window = await _window(context, reads[0], after)
+        board_window = await _window(context, first, after)
         results = await member_answers(
             context.services,
             board_window,
             [*names.values()],
-            reads[0].compare,
-            exact=must_be_exact(context.services, reads[0].exact, after),
-            profiles=reads[0].profiles,
+            first.compare,
+            neighbors=first.neighbors,
+            exact=rank_must_be_exact(context.services, first.exact, after, first.neighbors),
+            profiles=first.profiles,
         )
     except Refused as error:
         results = [error] * len(names)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from itertools import compress
+from itertools import islice
 from typing import Any, NamedTuple
 
 from msgspec import UNSET, UnsetType
@@ -220,15 +220,13 @@ async def show_member(context: RankContext, request: ShowMember) -> MemberAnswer
     name_bytes(request.member)
     if request.max_lag_ms is not None and request.max_lag_ms <= AGE_MAX_MS:
         exact = True  # the samples may be too old
-    elif exact is None and services.overload.gives_way(Reads.FAR_RANKS):
-        exact = False
     return await member_answer(
         services,
         services.window(request.board, request.window),
         request.member,
         request.neighbors,
         previous=request.previous,
-        exact=must_be_exact(services, exact, request.after, request.neighbors),
+        exact=rank_must_be_exact(services, exact, request.after, request.neighbors),
         details=request.details,
         group=request.group,
         compare=request.compare,
@@ -243,6 +241,15 @@ def must_be_exact(
     if services.config.api.ranks == "estimated":
         return bool(exact)
     return exact is not False or bool(after or neighbors)
+
+
+def rank_must_be_exact(
+    services: RankServices, exact: bool | None, after: str | None, neighbors: int
+) -> bool:
+    """As `must_be_exact`, except that overload allows estimates unless the read sets `exact`."""
+    if exact is None and services.overload.gives_way(Reads.FAR_RANKS):
+        exact = False
+    return must_be_exact(services, exact, after, neighbors)
 
 
 async def member_answer(  # noqa: PLR0913 -- keyword-only options
@@ -278,14 +285,11 @@ async def member_answer(  # noqa: PLR0913 -- keyword-only options
             await note_waiting(services, board_window, group, member, error)
         raise error
     around = await entries_of(services, board_window, view, details=details)
-    add_bands(board_window, view, around)
     compared = await compare_ranks(
         services, board_window, compare, around, group=view.group, is_exact=view.exact
     )
-    own = around.pop(view.member_at)
-    answer = _answer(board_window, own, view.total, around, services.freshness.shown(view.as_of))
-    answer.exact = answer.exact and view.exact
-    answer.previous, answer.group, answer.compared = before, view.group or UNSET, compared
+    answer = _answer(board_window, view, around, services.freshness.shown(view.as_of))
+    answer.previous, answer.compared = before, compared
     return answer
 
 
@@ -296,40 +300,39 @@ async def member_answers(
     compare: str | None,
     *,
     exact: bool,
+    neighbors: int = 0,
     profiles: bool = False,
 ) -> list[MemberAnswer | NotRanked]:
-    """Read several members of a window together, without neighbors."""
+    """Read several members of a window together, each with `neighbors` on both sides."""
     read = services.ranks.members if exact else services.ranks.estimates
-    views = await read(board_window, members, profiles=profiles)
-    rows = await entries_of(services, board_window, *views)
-    are_exact = [view.exact for view in views if view.rows]
-    exact_rows, shown = [*compress(rows, are_exact)], iter(rows)
+    views = await read(board_window, members, neighbors=neighbors, profiles=profiles)
+    remaining = iter(await entries_of(services, board_window, *views))
+    rows_by_view = [(view, [*islice(remaining, len(view.rows))]) for view in views]
+    exact_rows = [row for view, rows in rows_by_view if view.exact for row in rows]
     compared = {
         is_exact: await compare_ranks(
             services, board_window, compare, exact_rows, is_exact=is_exact
         )
-        for is_exact in {True, *are_exact}
+        for is_exact in {True, *(view.exact for view in views)}
     }
     answers: list[MemberAnswer | NotRanked] = []
-    for member, view in zip(members, views, strict=True):
+    for member, (view, rows) in zip(members, rows_by_view, strict=True):
         if view.member_at is None:
             answers.append(_not_ranked(services, board_window, member, view.total))
         else:
-            fresh, own = services.freshness.shown(view.as_of), next(shown)
-            add_bands(board_window, view, [own])
-            answer = _answer(board_window, own, view.total, [], fresh)
-            answer.exact, answer.compared = answer.exact and view.exact, compared[view.exact]
+            answer = _answer(board_window, view, rows, services.freshness.shown(view.as_of))
+            answer.compared = compared[view.exact]
             answers.append(answer)
     return answers
 
 
 def _answer(
-    board_window: BoardWindow,
-    own: RankedEntry,
-    total: int,
-    others: list[RankedEntry],
-    fresh: Freshness,
+    board_window: BoardWindow, view: View, rows: list[RankedEntry], fresh: Freshness
 ) -> MemberAnswer:
+    """Build the result for a ranked member. `rows` become its neighbors."""
+    assert view.member_at is not None
+    add_bands(board_window, view, rows)
+    own = rows.pop(view.member_at)
     return MemberAnswer(
         board=board_window.board.name,
         window=board_window.window.id,
@@ -337,16 +340,17 @@ def _answer(
         max_lag_ms=fresh.max_lag_ms,
         member=own.member,
         rank=own.rank,
-        exact=not board_window.board.scoring.estimated and own.clamped is UNSET,
+        exact=view.exact and not board_window.board.scoring.estimated and own.clamped is UNSET,
         score=own.score,
         reached_at=own.reached_at,
         data=own.data,
-        top_percent=float(f"{100 * own.rank / total:.4g}"),
-        total=total,
-        neighbors=others,
+        top_percent=float(f"{100 * own.rank / view.total:.4g}"),
+        total=view.total,
+        neighbors=rows,
         rounded=own.rounded,
         clamped=own.clamped,
         band=own.band,
+        group=view.group or UNSET,
         profile=own.profile,
         tier=own.tier,
         move=own.move,

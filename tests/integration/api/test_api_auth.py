@@ -193,7 +193,9 @@ async def test_forbidden_error_names_the_boards_and_has_a_hint(
     assert "use a token" in refused.body["hint"]
 
 
-async def test_batched_reads_are_authorized_individually(api: Api) -> None:
+async def test_batched_reads_are_authorized_individually(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr("agent.api.page_cache.KEPT_MS", 3_600_000)
+    assert (await call(api, "boss", "GET", f"{PAGE_OF_RANKS}?limit=10", None)).status == 200
     reads = {"reads": [{"board": "other"}, {"board": "season-1"}]}
     answer = await call(api, "season", "POST", "/v1/ranks", reads)
     assert answer.body["reads"][0]["code"] == "forbidden"

@@ -9,11 +9,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from random import Random
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from aiohttp import web
 
 from agent.api.page_cache import TopPages
 from agent.entry import time_ms
@@ -364,20 +362,19 @@ async def test_page_read_before_a_ban_is_not_cached(api: Api) -> None:
     assert (await api.call("PUT", "/v1/boards/cup/bans/b", {"reason": "a bot"})).status == 200
     assert pages.since(api.queue.state, "cup") == api.queue.state.lsn
 
-    request = cast("web.BaseRequest", SimpleNamespace(headers={}))
     fresh = Freshness({"eu": "2026-11-30T13:00:00Z"}, 5)
     page = PageAnswer("cup", "all", 0, 1, [], None, None, **fresh._asdict())
     state, key = api.queue.state, ("cup", "all", 10)
     for keep in (False, True):
-        pages.answer(key, state, 1_000, page, {"eu": 995}, request, keep=keep)
-        assert (pages.find(key, state, 1_001, request, None) is not None) == keep
-    assert pages.find(key, state, 2_000, request, None) is None
+        pages.answer(key, state, 1_000, page, {"eu": 995}, keep=keep)
+        assert (pages.find(key, state, 1_001, None) is not None) == keep
+    assert pages.find(key, state, 2_000, None) is None
     for _ in range(SAMPLES):
         overload.add(0.3)  # under load a page is shown for longer
-    assert pages.find(key, state, 10_999, request, None) is not None
-    assert pages.find(key, state, 11_000, request, None) is None
+    assert pages.find(key, state, 10_999, None) is not None
+    assert pages.find(key, state, 11_000, None) is None
 
     assert [pages.is_new(state, "cup", ms) for ms in (1_000, 1_999, 2_000)] == [True, True, False]
-    pages.answer(key, state, 1_000, page, {"eu": 995}, request, keep=True, is_brief=True)
-    assert pages.find(key, state, 1_099, request, None) is not None
-    assert pages.find(key, state, 1_100, request, None) is None
+    pages.answer(key, state, 1_000, page, {"eu": 995}, keep=True, is_brief=True)
+    assert pages.find(key, state, 1_099, None) is not None
+    assert pages.find(key, state, 1_100, None) is None
