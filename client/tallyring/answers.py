@@ -18,6 +18,8 @@ from typing import (
     get_type_hints,
 )
 
+import msgspec
+
 from tallyring.errors import Refused
 
 Kind = TypeVar("Kind")
@@ -459,8 +461,20 @@ class Definition(BoardOptions):
     rule: Literal["sum", "mean", "best", "latest", "distinct", "unique", "trend"]
 
 
+_FREQUENT = frozenset({Written, Rank, Page, Among})
+
+
 def answer(kind: type[Kind], document: Mapping[str, Any]) -> Kind:
-    """Decode a response as a dataclass, by its type hints. Unknown fields are ignored."""
+    """Decode a response as a dataclass, by its type hints. Unknown fields are ignored.
+
+    msgspec is several times faster, but rejects values that a newer agent may have added. Those are
+    passed through unchanged.
+    """
+    if kind in _FREQUENT:
+        try:
+            return msgspec.convert(document, kind)
+        except msgspec.ValidationError:
+            pass
     decoders = _decoders(kind)  # type: ignore[arg-type]
     return kind(
         **{

@@ -50,4 +50,6 @@ class AsyncClient(
         clock: replaces `time.time` as the source of each write's default `at`, for tests.
         retry_rate_limited: if False, a write over its board's `rate` raises RateLimited at once,
             instead of waiting or being queued. Entries that are already queued are still retried.
+        merge: send concurrent writes and ranks as batches, and let concurrent calls for the same
+            top page share a request. Results and errors are the same either way.
     """

@@ -17,8 +17,9 @@ from typing import Any, ParamSpec, TypeVar
 
 from tallyring import process
 from tallyring.answers import Written
+from tallyring.arguments import entry_error
 from tallyring.background import Background
-from tallyring.entry import Clock, Entry, apply_clock, entry_error
+from tallyring.entry import Clock, Entry, apply_clock
 from tallyring.errors import (
     Refused,
     TallyringError,

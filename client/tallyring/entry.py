@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import secrets
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from datetime import datetime
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from tallyring.errors import Malformed, invalid
-from tallyring.ids import Id, to_id, with_ids
+from tallyring.ids import Id, normalized
 
 COUNTERS = "counters"
 """The built-in board whose members are the counters."""
@@ -42,6 +39,8 @@ def unix_ms(at: datetime | int | str) -> int:
 
 def json_score(score: Score) -> Any:
     """Convert a score to JSON types. Fractional scores have at most 15 digits, so floats fit."""
+    if type(score) is int:
+        return score
     if isinstance(score, Decimal):
         return int(score) if score.is_finite() and score == int(score) else float(score)
     if isinstance(score, Mapping):
@@ -109,12 +108,12 @@ class Entry:
         """Store the IDs, the time and the score in the form in which they are sent."""
         if not isinstance(self.at, _DefaultTime):
             object.__setattr__(self, "at", unix_ms(self.at))
+        # Invalid values are kept, because `on_refused` also receives invalid rows as entries.
+        for name in ("member", "actor", "key"):
+            object.__setattr__(self, name, normalized(getattr(self, name)))
         if self.groups is not None:
-            object.__setattr__(self, "groups", dict(self.groups))
-        ids = {"member": self.member, "actor": self.actor, "key": self.key, "groups": self.groups}
-        with suppress(Malformed):  # `on_refused` also receives invalid rows as entries
-            for name, value in with_ids(ids).items():
-                object.__setattr__(self, name, value)
+            groups = {name: normalized(group) for name, group in dict(self.groups).items()}
+            object.__setattr__(self, "groups", groups)
         if self.add is not None:
             object.__setattr__(self, "add", json_score(self.add))
         if self.score is not None:
@@ -122,28 +121,12 @@ class Entry:
 
     def document(self) -> dict[str, Any]:
         """Return the JSON object used in requests and in the outbox."""
-        values = {its.name: getattr(self, its.name) for its in fields(self)}
-        values["at"] = unix_ms(self.at)
-        return {name: value for name, value in values.items() if value is not None}
+        document = {name: value for name in _FIELDS if (value := getattr(self, name)) is not None}
+        document["at"] = unix_ms(self.at)
+        return document
 
 
-def entry_error(entry: Entry) -> Malformed | None:
-    """Why an entry cannot be sent, if so. The agent checks it against the board's rules."""
-    document = entry.document()
-    if not isinstance(document.get("board"), str):
-        return invalid("board", "a string", entry.board)
-    try:
-        to_id("member", entry.member)
-        with_ids(document)
-    except Malformed as error:
-        return error
-    for name, value in document.items():
-        try:
-            if not isinstance(value, str | int):
-                json.dumps(value, allow_nan=False)
-        except (TypeError, ValueError):
-            return invalid(name, "JSON types and finite numbers", value)
-    return None
+_FIELDS = tuple(each.name for each in fields(Entry))
 
 
 def apply_clock(entry: Entry, clock: Clock | None) -> None:

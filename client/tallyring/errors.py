@@ -17,10 +17,10 @@ import json
 import re
 import reprlib
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, ClassVar
+from copy import deepcopy
+from typing import Any, ClassVar
 
-if TYPE_CHECKING:
-    from tallyring.entry import Entry
+from tallyring.entry import Entry
 
 # These blame the request or its credentials. After any other proxy status, try another region.
 _FINAL_PROXY_STATUSES = frozenset({400, 401, 403, 407, 414, 431})
@@ -35,6 +35,14 @@ class TallyringError(Exception):
 
     entries: tuple[Entry, ...] = ()
     definite = True
+
+
+def copy_of(error: TallyringError) -> TallyringError:
+    """An equal error for another caller, which shares no attribute or traceback with the first."""
+    copy = type(error).__new__(type(error), *error.args)
+    vars(copy).update(deepcopy(vars(error)))
+    copy.__cause__ = error.__cause__
+    return copy
 
 
 class OutboxFull(TallyringError):
@@ -91,7 +99,7 @@ class Unavailable(Refused):
 
 
 def refusal(document: Mapping[str, Any], status: int = 0, retry_after_s: float = 1.0) -> Refused:
-    """The error of a problem document, or of one refused entry of a batch."""
+    """Convert a problem document, or one rejected entry of a batch, to an exception."""
     others = Unavailable if status >= 500 else Refused
     kind = Refused._types.get(document.get("code", ""), others)
     return kind(document, status, retry_after_s)

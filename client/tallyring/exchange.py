@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
-from functools import partial
-from typing import Any
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from functools import cache, partial
+from io import BytesIO
+from types import MappingProxyType, TracebackType
+from typing import NamedTuple, Self
+from urllib.parse import quote
 
-import httpx2
+import aiohttp
+from yarl import URL
 
+from tallyring.endpoints import endpoint_of
 from tallyring.errors import Unreachable
-from tallyring.pools import Pools
+from tallyring.sessions import Sessions, on_connection
 from tallyring.timer import Timer
 from tallyring.tls import handshake_error
 
-CONNECT_S = 2.0  # for the TCP connection, and again for the TLS handshake
-IDLE_MAX = 20  # connections of each pool that are kept open for later calls
+CONNECT_S = 2.0  # for the TCP connection
+HANDSHAKE_S = 1.0  # in addition, with TLS
+LARGE_BYTES = 2**16  # a larger body is sent in pieces, and its upload has a time limit of its own
+_KEPT_IN_PATHS = "/%?=&:@!$'()*+,;"
+_NO_TIMEOUT = aiohttp.ClientTimeout()  # the Timer has the limits
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(NamedTuple):
     """A request that any region can serve.
 
     silence_s: how long the region may take to respond, or to continue its response.
@@ -30,13 +36,28 @@ class Request:
     method: str
     path: str
     silence_s: float
-    query: Mapping[str, str | int] = field(default_factory=dict)
-    headers: Mapping[str, str] = field(default_factory=dict)
+    query: Mapping[str, object] = MappingProxyType({})
+    headers: Mapping[str, str] = MappingProxyType({})
     content: bytes | None = None
 
+    @property
+    def target(self) -> str:
+        """The encoded path and query."""
+        path = quote(self.path, _KEPT_IN_PATHS, errors="surrogatepass")
+        if not self.query:
+            return path
+        query = "&".join([_parameter(name, value) for name, value in self.query.items()])
+        return f"{path}{'&' if '?' in path else '?'}{query}"
 
-@dataclass(frozen=True, slots=True)
-class Response:
+
+def _parameter(name: str, value: object) -> str:
+    if isinstance(value, list | tuple):
+        return "&".join(_parameter(name, each) for each in value)
+    text = str(value).lower() if isinstance(value, bool) else str(value)
+    return f"{quote(name, '')}={quote(text, '', errors='surrogatepass')}"
+
+
+class Response(NamedTuple):
     """A complete response."""
 
     status: int
@@ -56,99 +77,96 @@ class Connections:
     """Sends requests. A failed exchange raises Unreachable or OutOfTime."""
 
     def __init__(self, token: str | None, tls: ssl.SSLContext | None) -> None:
-        new_pool = partial(
-            httpx2.AsyncClient,
-            headers=httpx2.Headers({"Authorization": f"Bearer {token}"} if token else None),
-            # The lanes bound the attempts. A limit here would also count open streams.
-            limits=httpx2.Limits(max_connections=None, max_keepalive_connections=IDLE_MAX),
-            verify=tls or httpx2.create_ssl_context(),
-        )
-        self._pools = Pools(new_pool)
+        self._sessions = Sessions(tls)
+        self._endpoint_of = cache(partial(endpoint_of, token=token))
 
     async def send(self, url: str, request: Request, timer: Timer) -> Response:
         """Send a request, and read its whole response."""
-        progress, chunks = _Progress(url, request, timer), []
-        async with self._pools.borrow(url) as pool:
-            with progress.explaining(), timer:
-                response = await pool.send(progress.build(pool, None), stream=True)
-                try:
-                    async for chunk in response.aiter_bytes():
-                        chunks.append(chunk)
-                        timer.expect(request.silence_s)
-                finally:
-                    await response.aclose()
-        return Response(response.status_code, response.headers, b"".join(chunks))
+        chunks = []
+        with _Progress(url, request, timer) as progress, timer:
+            async with await self._start(progress, _NO_TIMEOUT) as response:
+                while not response.content.at_eof():
+                    timer.expect(request.silence_s)
+                    chunks.append(await response.content.readany())
+        return Response(response.status, response.headers, b"".join(chunks))
 
     @asynccontextmanager
     async def open(
         self, url: str, request: Request, timer: Timer
-    ) -> AsyncIterator[httpx2.Response]:
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Open a stream. The timer ends with the response's headers."""
-        progress = _Progress(url, request, timer)
-        async with self._pools.borrow(url) as pool:
-            with progress.explaining():
-                with timer:
-                    response = await pool.send(progress.build(pool, request.silence_s), stream=True)
-                try:
-                    yield response
-                finally:
-                    await response.aclose()
+        limits = aiohttp.ClientTimeout(sock_read=request.silence_s)
+        with _Progress(url, request, timer) as progress:
+            with timer:
+                response = await self._start(progress, limits)
+            async with response:
+                yield response
 
     async def close(self) -> None:
         """Close the running loop's connections, and reject further requests from any loop."""
-        await self._pools.close()
+        await self._sessions.close()
+
+    async def _start(
+        self, progress: _Progress, limits: aiohttp.ClientTimeout
+    ) -> aiohttp.ClientResponse:
+        session, endpoint = self._sessions.current(), self._endpoint_of(progress.url)
+        request, content = progress.request, progress.request.content
+        previous = on_connection.set(progress.note_connection)
+        try:
+            response = await session.http.request(
+                request.method,
+                URL(endpoint.url + request.target, encoded=True),
+                # As a default of the session, the token would also be sent to a proxy.
+                headers={**endpoint.headers, **request.headers},
+                data=BytesIO(content) if content and len(content) > LARGE_BYTES else content,
+                proxy=endpoint.proxy,
+                allow_redirects=False,
+                timeout=limits,
+            )
+        finally:
+            with suppress(ValueError):  # the garbage collector is closing an abandoned task
+                on_connection.reset(previous)
+        session.responses.add(response)
+        return response
 
 
 class _Progress:
-    """Follows one exchange through the HTTP library's trace events, and sets the timer's limit."""
+    """Sets the timer's limit for each stage of an exchange, and converts its failures."""
 
     def __init__(self, url: str, request: Request, timer: Timer) -> None:
-        self._url, self._request, self._timer = url, request, timer
+        self.url, self.request, self._timer = url, request, timer
         self._is_sent = False
-        self._connection: Any = None
 
-    def build(self, pool: httpx2.AsyncClient, read_s: float | None) -> httpx2.Request:
-        self._timer.expect(CONNECT_S)
-        return pool.build_request(
-            self._request.method,
-            self._url + self._request.path,
-            params=self._request.query,
-            headers=self._request.headers,
-            content=self._request.content,
-            timeout=httpx2.Timeout(None, read=read_s),
-            extensions={"trace": self._trace},
-        )
+    def __enter__(self) -> Self:
+        self._timer.expect(CONNECT_S + HANDSHAKE_S if self.url.startswith("https") else CONNECT_S)
+        return self
 
-    async def _trace(self, event: str, details: Mapping[str, Any]) -> None:
-        if event.endswith(".send_request_headers.started"):
-            self._is_sent = details["request"].method != b"CONNECT"  # that only opens a tunnel
-            self._timer.expect(self._request.silence_s)
-        elif event.endswith(".receive_response_headers.started"):
-            self._timer.expect(self._request.silence_s)
-        elif event.endswith(".start_tls.started"):
-            self._timer.expect(CONNECT_S)
-        elif event == "connection.connect_tcp.complete":
-            self._connection = details["return_value"]
-        elif event == "connection.start_tls.failed":
-            await self._connection.aclose()  # the library leaves it open after a cancellation
+    def note_connection(self) -> None:
+        if self._is_sent:  # aiohttp repeats a GET, PUT or DELETE, but only the call knows if it may
+            raise aiohttp.ClientConnectionError("the connection was closed")
+        self._is_sent = True
+        is_large = len(self.request.content or b"") > LARGE_BYTES
+        self._timer.expect(self.request.silence_s * (2 if is_large else 1))
 
-    @contextmanager
-    def explaining(self) -> Iterator[None]:
-        """Convert the region's failures to Unreachable."""
-        try:
-            yield
-        except TimeoutError as error:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if isinstance(error, aiohttp.ClientError | ValueError):  # such as an invalid host name
+            cause = None if self._is_sent else handshake_error(self.url, error.__cause__)
+            raise cause or self._failure(error) from error
+        if isinstance(error, TimeoutError):
             if not self._timer.is_overdue:
                 raise OutOfTime(is_sent=self._is_sent) from error
             stage = "no response in time" if self._is_sent else "no connection in time"
-            text = f"{self._url} did not respond: {stage}"
+            text = f"{self.url} did not respond: {stage}"
             raise Unreachable(text, definite=not self._is_sent, timed_out=True) from error
-        except (httpx2.RequestError, ValueError) as error:  # such as an invalid host name
-            is_unsent = isinstance(error, httpx2.ConnectError)
-            if is_unsent and (cause := handshake_error(self._url, error)):
-                raise cause from error
-            raise Unreachable(
-                f"{self._url} did not respond: {str(error) or type(error).__name__}",
-                definite=is_unsent,
-                timed_out=isinstance(error, httpx2.TimeoutException),
-            ) from error
+
+    def _failure(self, error: Exception) -> Unreachable:
+        return Unreachable(
+            f"{self.url} did not respond: {str(error) or type(error).__name__}",
+            definite=not self._is_sent,
+            timed_out=isinstance(error, TimeoutError),
+        )

@@ -8,9 +8,10 @@ from itertools import islice
 from typing import Any, NotRequired, TypedDict
 
 from tallyring.answers import Imported
+from tallyring.arguments import with_ids
 from tallyring.entry import Score
 from tallyring.errors import Unavailable, refusal
-from tallyring.ids import Id, with_ids
+from tallyring.ids import Id
 from tallyring.transport import Query
 
 BATCH_ROWS = 1_000

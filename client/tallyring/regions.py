@@ -20,10 +20,14 @@ from math import inf
 
 from tallyring.errors import (
     BadCertificate,
+    Busy,
+    Fork,
+    Leaving,
     NotReplicated,
     RankStoreDown,
     RateLimited,
     Refused,
+    Removed,
     TallyringError,
     TooStale,
     Unavailable,
@@ -112,6 +116,13 @@ class Moves:
         self._barred_until[region.url] = now + FAILED_MOVE_S
 
 
+def is_regional(error: TallyringError) -> bool:
+    """Whether an error is independent of the content of its request."""
+    if isinstance(error, Refused) and not error.code:  # from a proxy
+        return error.status == 429
+    return isinstance(error, Unreachable | Busy | RankStoreDown | Leaving | Removed | Fork)
+
+
 class Call:
     """The tries of one call.
 
@@ -150,12 +161,29 @@ class Call:
         self._retry_rate_limited = retry_rate_limited
         self._worse: list[Region] = []  # could not read what another one may
         self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
-        self._error: TallyringError = Unreachable("all regions failed recently", definite=True)
+        self._error: TallyringError | None = None
         self._untrusted: set[str] = set()  # URLs whose certificate was rejected
         self._is_definite = True  # no try of it may have been carried out
+        self._is_batch = False
         self._began = now
         self.region = self._regions[0]
         self.reserve_s = min(timeout_s / 10, RESERVE_MAX_S)
+
+    def for_batch(self, now: float) -> Call:
+        """A call with the same options and deadline, which retries only after regional errors."""
+        batch = Call(
+            self._regions,
+            now,
+            timeout_s=self._timeout_s,
+            wait_max_s=self._wait_max_s,
+            ranks=self.ranks,
+        )
+        batch.deadline, batch._is_batch = self.deadline, True
+        return batch
+
+    def continue_after(self, batch: Call) -> None:
+        """Take over from a batch that included this call, and may have stored it."""
+        self._is_definite = self._is_definite and batch._is_definite
 
     def left_s(self, now: float) -> float:
         """How long a try that begins now may take."""
@@ -189,7 +217,9 @@ class Call:
         region = min(self._regions, key=order)  # of equal ones the first
         pause = self._wait_s(region, now)
         if pause > self._wait_max_s or now + pause > self.deadline:
-            raise self._error
+            raise self._error or self.note(
+                Unreachable("all regions failed recently", definite=True)
+            )
         self._began, self.region = now + pause, region
         if region.free_at > -inf and not pause:  # those that wait go together
             region.free_at = now + PROBE_S
@@ -214,7 +244,8 @@ class Call:
 
     def note(self, error: TallyringError) -> TallyringError:
         """Record an error without judging any region. Returns the error to raise for the call."""
-        if not isinstance(self._error, NotReplicated):  # it tells the caller that a copy exists
+        # NotReplicated is kept, because it tells the caller that a copy exists.
+        if not isinstance(self._error, NotReplicated):
             self._error = error
         self._is_definite = error.definite = self._is_definite and error.definite
         return self._error
@@ -231,6 +262,8 @@ class Call:
         """
         self.note(error)
         if not (self.repeatable or error.definite):
+            raise error
+        if self._is_batch and not is_regional(error):
             raise error
         match error:
             case BadCertificate():

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from binascii import crc_hqx
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from math import inf
 from time import monotonic
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from tallyring.answers import Written, answer
 from tallyring.entry import Entry
@@ -19,17 +21,26 @@ from tallyring.errors import (
     TallyringError,
     TooLarge,
     Unavailable,
+    Unreachable,
     refusal,
 )
 from tallyring.lanes import Kind
+from tallyring.merging import Merger, Part
 from tallyring.regions import Call
 from tallyring.transport import Guard, Transport, path_of
 
 KEYLESS_S = 60.0  # how long to remember that a board rejects keys
 BOARDS_MAX = 10_000  # such boards that are remembered
 ENTRIES_PATH = "/v1/entries"
+HOLD_S = 0.01  # the longest that a write waits for others to merge with
+SHARDS_MAX = 64  # every number of shards divides it
 
 Ack: TypeAlias = Literal["local", "replicated"]
+
+
+class _Receipt(NamedTuple):
+    response: Mapping[str, Any]
+    region: str
 
 
 class PendingWrite:
@@ -44,6 +55,7 @@ class PendingWrite:
         self._positions: list[str] = []
         self._region = ""
         self.is_definite = True
+        self.is_single = len(entries) == 1
 
     @property
     def pending(self) -> tuple[Entry, ...]:
@@ -79,11 +91,15 @@ class PendingWrite:
 class Sender:
     """Sends entries, without their keys on `trend` boards, which reject them."""
 
-    def __init__(self, transport: Transport, timeout_s: float, retry_rate_limited: bool) -> None:
+    def __init__(
+        self, transport: Transport, timeout_s: float, retry_rate_limited: bool, *, merge: bool
+    ) -> None:
         self._transport = transport
         self._retry_rate_limited = retry_rate_limited
         self._timeout_s = timeout_s
         self._keyless_until: dict[str, float] = {}  # by board
+        self._merger = Merger[_Receipt](self._send_batch, HOLD_S) if merge else None
+        self._shards = SHARDS_MAX
 
     async def send(self, write: PendingWrite, wait_max_s: float, ack: Ack) -> None:
         """Send the pending entries until none is left, or raise why that failed."""
@@ -111,18 +127,48 @@ class Sender:
         self, call: Call, write: PendingWrite, documents: list[dict[str, Any]], ack: Ack
     ) -> None:
         """Get one response. If some shards failed, raise or prepare `call` for the next attempt."""
-        path, body = ENTRIES_PATH, {"entries": documents}
-        if len(documents) == 1:
-            path, body = path_of("boards", documents[0].pop("board"), "entries"), documents[0]
-        query = {} if ack == "local" else {"ack": ack}
-        response = await self._transport.answer(call, "POST", path, body, query)
-        write.accept(response, call.region.url)
+        send_alone, first = partial(self._send_alone, call, documents, ack), documents[0]
+        # A batch can be sent again only if it has keys, and likes must keep their order.
+        is_mergeable = ack == "local" and "key" in first and "actor" not in first
+        if self._merger and is_mergeable and write.is_single:
+            # Members of one shard get the position of that shard, and wait for no other.
+            shard = crc_hqx(first["member"].encode(errors="surrogatepass"), 0) % self._shards
+            response, region = await self._merger.run(call, first, send_alone, shard)
+        else:
+            response, region = await send_alone()
+        self._shards = _shard_count(response["position"])
+        write.accept(response, region)
         if problems := response.get("refused"):
             error = min((refusal({**each, "errors": problems}) for each in problems), key=_priority)
-            # Older agents omit `definite`, so it is inferred from the code.
-            inferred = isinstance(error, RateLimited) or not isinstance(error, Unavailable)
-            error.definite = all(each.get("definite", inferred) for each in problems)
+            error.definite = all(_is_definite(each, error) for each in problems)
             call.failed(call.region, error, monotonic())
+
+    async def _send_alone(self, call: Call, documents: list[Part], ack: Ack) -> _Receipt:
+        body: dict[str, Any]
+        path, body = ENTRIES_PATH, {"entries": documents}
+        if len(documents) == 1:
+            body = {**documents[0]}
+            path = path_of("boards", body.pop("board"), "entries")
+        query = {} if ack == "local" else {"ack": ack}
+        response = await self._transport.answer(call, "POST", path, body, query)
+        return _Receipt(response, call.region.url)
+
+    async def _send_batch(
+        self, call: Call, documents: list[Part], guard: Guard
+    ) -> list[_Receipt | None]:
+        """Send the entries of several calls. Each is accepted or rejected independently."""
+        body, query = {"entries": documents}, {"partial": "true"}
+        response = await self._transport.answer(
+            call, "POST", ENTRIES_PATH, body, query, guard=guard
+        )
+        for problem in response.get("refused", ()):
+            if not _is_definite(problem, refusal(problem)):
+                call.note(Unreachable(problem["detail"]))
+        position, region = response["position"], call.region.url
+        return [
+            outcome and _Receipt({"position": position, "entries": [outcome]}, region)
+            for _, outcome in zip(documents, response["entries"], strict=True)
+        ]
 
     async def send_queued(self, entries: Sequence[Entry], guard: Guard) -> list[Written | Refused]:
         """Send entries from the outbox. Each is accepted or rejected independently."""
@@ -167,6 +213,24 @@ class Sender:
             self._keyless_until.clear()
         self._keyless_until[entry.board] = monotonic() + KEYLESS_S
         return True
+
+
+def _is_definite(problem: Mapping[str, Any], error: Refused) -> bool:
+    """Whether an entry was not stored. Older agents do not say, so it is inferred from the code."""
+    inferred = isinstance(error, RateLimited) or not isinstance(error, Unavailable)
+    return bool(problem.get("definite", inferred))
+
+
+def _shard_count(position: str) -> int:
+    """The region's number of shards, or a multiple of it if the agent is too old to state it.
+
+    With shards, a position is SHARD:INC-SEQ-LSN, and the LSN has a leading zero per doubling.
+    """
+    if ":" not in position:
+        return 1
+    lsn = position.rpartition("-")[2]
+    doublings = len(lsn) - len(lsn.lstrip("0") or "0")
+    return 1 << doublings if doublings else SHARDS_MAX
 
 
 def _priority(error: Refused) -> tuple[bool, ...]:

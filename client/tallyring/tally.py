@@ -8,9 +8,10 @@ from decimal import Decimal
 from operator import index
 
 from tallyring import process
+from tallyring.arguments import to_id
 from tallyring.entry import COUNTERS, Entry
 from tallyring.errors import OutboxFull, TallyringError, invalid
-from tallyring.ids import Id, to_id
+from tallyring.ids import Id
 
 NAMES_MAX = 10_000  # tallied at a time, as in typescript/src/delivery.ts
 TOTAL_MIN, TOTAL_MAX, DECIMALS_MAX = 1 - 2**53, 2**53 - 1, 6  # of any board

@@ -15,7 +15,6 @@ from typing import Self
 
 STEP_S = 0.1
 STEPS_MIN = 10  # into which a limit is divided
-CANCEL_AGAIN_S = 1.0  # some versions of anyio lose a cancellation while they connect
 
 
 class Timer:
@@ -41,7 +40,7 @@ class Timer:
         self._deadline = self._stepped_at + left_s
         self._share_s, self._expected_s = share_s, inf
         self._counted_s, self._step_max_s = 0.0, STEP_S
-        self._cancellations = 0
+        self._has_cancelled = False
         self.is_overdue = False
 
     @property
@@ -68,9 +67,9 @@ class Timer:
         trace: TracebackType | None,
     ) -> None:
         self._handle.cancel()
-        for _ in range(self._cancellations):
-            self._task.uncancel()
-        is_own = self._cancellations and self._task.cancelling() <= self._earlier_cancellations
+        if not self._has_cancelled:
+            return
+        is_own = self._task.uncancel() <= self._earlier_cancellations
         if is_own and isinstance(error, asyncio.CancelledError):
             raise TimeoutError from None
 
@@ -89,9 +88,5 @@ class Timer:
                 self._on_step(self._counted_s)
         else:
             self.is_overdue = self._counted_s >= self._expected_s
-            self._cancel()
-
-    def _cancel(self) -> None:
-        self._cancellations += 1
-        self._task.cancel()
-        self._handle = self._loop.call_later(CANCEL_AGAIN_S, self._cancel)
+            self._has_cancelled = True
+            self._task.cancel()

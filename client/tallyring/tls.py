@@ -1,8 +1,9 @@
-"""Loads a private certificate authority, and explains TLS failures."""
+"""Loads certificate authorities, and explains TLS failures."""
 
 from __future__ import annotations
 
 import os
+import platform
 import ssl
 from contextlib import suppress
 from functools import lru_cache
@@ -18,7 +19,32 @@ _CAUSES = {
     **dict.fromkeys((2, 7, 18, 19, 20, 21), "is from an unknown CA; pass the ring's CA as ca_file"),
     **dict.fromkeys((62, 64), "has the wrong name; use a host that it lists, or reissue it"),
 }
+_BUNDLES = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+)
 _PLAINTEXT_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+
+
+def default_context() -> ssl.SSLContext:
+    """Trust SSL_CERT_FILE or SSL_CERT_DIR if one is set, and otherwise the operating system."""
+    if file := os.environ.get("SSL_CERT_FILE"):
+        return ssl.create_default_context(cafile=file)
+    if folder := os.environ.get("SSL_CERT_DIR"):
+        return ssl.create_default_context(capath=folder)
+    if platform.system() in ("Darwin", "Windows"):
+        import truststore  # noqa: PLC0415 -- installed only there
+
+        system: ssl.SSLContext = truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        return system
+    context, paths = ssl.create_default_context(), ssl.get_default_verify_paths()
+    # A Python that was built on another distribution looks in the wrong place.
+    bundle = next(filter(os.path.isfile, (paths.openssl_cafile, *_BUNDLES)), None)
+    if bundle not in (None, paths.openssl_cafile):
+        context.load_verify_locations(bundle)
+    return context
 
 
 def trusting(ca_file: str | os.PathLike[str]) -> ssl.SSLContext:

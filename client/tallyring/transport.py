@@ -15,9 +15,11 @@ from types import MappingProxyType
 from typing import Any
 from urllib.parse import quote
 
-import httpx2
+import aiohttp
+import msgspec
 
 from tallyring.answers import Written
+from tallyring.arguments import to_id
 from tallyring.batch_reads import region_failure, with_fallback
 from tallyring.errors import (
     NotRanked,
@@ -35,11 +37,12 @@ from tallyring.errors import (
 )
 from tallyring.events import events_in
 from tallyring.exchange import Connections, OutOfTime, Request, Response
-from tallyring.ids import Id, to_id
+from tallyring.ids import Id
 from tallyring.lanes import Kind, Lane, Lanes
 from tallyring.probes import Probes, Submit
 from tallyring.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
 from tallyring.timer import Timer
+from tallyring.tls import default_context
 
 ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
 REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits 5 s by default
@@ -78,6 +81,8 @@ class Transport:
         self._write_regions = [Region(region.url, takes_writes=True) for region in self._regions]
         self._timeout_s = timeout_s
         self._player_header: dict[str, str] = {}
+        if tls is None and any(url.startswith("https") for url in urls):
+            tls = default_context()
         self._connections = Connections(token, tls)
         self._lanes = Lanes()
         self._probes = Probes(self._connections, submit)
@@ -339,7 +344,8 @@ class Transport:
                     async for event in events:
                         if event.get("event") == "top":
                             newest = event.get("id", "")
-                            yield json.loads(event["data"]), after is None or including is not None
+                            page = msgspec.json.decode(event["data"])
+                            yield page, after is None or including is not None
                         elif (state := event.get("")) in STREAM_STATES:
                             regions = moves.due(region, monotonic(), is_stale=state == "stale")
                             if better := await self._read_current(call, regions, page_request):
@@ -357,7 +363,7 @@ class Transport:
                 late_at = monotonic() + wait_s
 
     async def _events(
-        self, call: Call, response: httpx2.Response
+        self, call: Call, response: aiohttp.ClientResponse
     ) -> AsyncGenerator[dict[str, str]]:
         """Yield the events and comments of one region.
 
@@ -365,12 +371,11 @@ class Transport:
             Refused: it ended the stream, or has no ranks now and another region may be asked.
             TimeoutError: it stopped reporting its state.
         """
-        if not response.is_success:
-            body = await response.aread()
-            raise error_of(response.status_code, response.headers, body)
+        if not 200 <= response.status < 300:
+            raise error_of(response.status, response.headers, await response.read())
         region, silence_s = call.region, inf
         stale: Refused | None = None
-        async with aclosing(events_in(response.aiter_bytes())) as source:
+        async with aclosing(events_in(response.content.iter_any())) as source:
             while True:
                 wait_s = min(silence_s, call.elsewhere_s(monotonic()) if stale else inf)
                 try:
@@ -433,8 +438,8 @@ def _outcome(
     if not 200 <= response.status < 300:
         return None, error_of(response.status, response.headers, response.content)
     try:
-        document = json.loads(response.content)
-    except ValueError as error:  # such as a proxy's sign-in page
+        document = msgspec.json.decode(response.content)
+    except (ValueError, msgspec.DecodeError) as error:  # such as a proxy's sign-in page
         return None, Unreachable(f"{region.url} did not respond: {error}")
     return document, region_failure(path, document)
 

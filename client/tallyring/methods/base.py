@@ -14,11 +14,14 @@ from typing import Any, Self
 
 from tallyring import process
 from tallyring.answers import Written
+from tallyring.arguments import with_ids
 from tallyring.background import Background
 from tallyring.delivery import Delivery, OnLate, OnRefused
 from tallyring.entry import Clock
 from tallyring.errors import TallyringError
-from tallyring.ids import Id, with_ids
+from tallyring.ids import Id
+from tallyring.pages import Pages
+from tallyring.ranks import MergedRanks
 from tallyring.sender import Sender
 from tallyring.tls import trusting
 from tallyring.transport import Query, Transport, is_write, path_of
@@ -43,6 +46,7 @@ class BaseClient:
         ca_file: str | os.PathLike[str] | None = None,
         clock: Clock | None = None,
         retry_rate_limited: bool = True,
+        merge: bool = True,
     ) -> None:
         if ca_file is not None:
             if tls is not None:
@@ -56,11 +60,14 @@ class BaseClient:
             "timeout_s": timeout_s,
             "after_s": after_s,
             "retry_rate_limited": retry_rate_limited,
+            "merge": merge,
         }
         urls = [urls] if isinstance(urls, str) else list(urls)
         self._background = Background()
         self._transport = Transport(urls, token, timeout_s, tls, self._background.submit)
-        self._sender = Sender(self._transport, timeout_s, retry_rate_limited)
+        self._sender = Sender(self._transport, timeout_s, retry_rate_limited, merge=merge)
+        self._ranks, self._pages = MergedRanks(self._transport, timeout_s), Pages()
+        self._merges_reads = merge
         self._outbox = None if outbox is None else Path(outbox)
         self._timeout_s, self._after_s = timeout_s, after_s
         self._retry_rate_limited = retry_rate_limited
@@ -83,6 +90,7 @@ class BaseClient:
         """
         view = copy(self)
         view._owner, view._transport = self._owner or self, self._transport.for_player(player)
+        view._merges_reads = False  # a request names only one player
         return view
 
     def start(self) -> None:

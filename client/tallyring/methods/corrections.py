@@ -9,8 +9,9 @@ from datetime import datetime
 from functools import partial
 
 from tallyring.answers import Corrected, Imported, Retracted, Written, answer
+from tallyring.arguments import to_id
 from tallyring.entry import Score, json_score, unix_ms
-from tallyring.ids import AnyId, Id, to_id
+from tallyring.ids import AnyId, Id
 from tallyring.importing import Result, import_rows
 from tallyring.merges import Merged
 from tallyring.methods.base import BaseClient, flag, given

@@ -6,10 +6,11 @@ from collections.abc import AsyncGenerator, Iterable
 from datetime import date, datetime
 
 from tallyring.answers import Written, answer
+from tallyring.arguments import to_id, with_ids
 from tallyring.counters import CounterChange, ListedScore, Lookup, PeriodScore
 from tallyring.entry import COUNTERS, unix_ms
 from tallyring.errors import invalid
-from tallyring.ids import Id, to_id, with_ids
+from tallyring.ids import Id
 from tallyring.methods.corrections import CorrectionMethods
 from tallyring.transport import path_of
 

@@ -8,6 +8,7 @@ from inspect import isawaitable
 from typing import Any
 
 from tallyring.answers import answer
+from tallyring.arguments import to_id
 from tallyring.consumer import Row, Steps, Store, StoreCall, consume
 from tallyring.finals import (
     Final,
@@ -20,7 +21,7 @@ from tallyring.finals import (
     Revision,
     final_page,
 )
-from tallyring.ids import Id, to_id
+from tallyring.ids import Id
 from tallyring.methods.base import PAGE, BaseClient, flag
 from tallyring.transport import path_of
 

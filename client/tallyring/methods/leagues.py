@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from tallyring.answers import Imported, Written, answer
-from tallyring.ids import AnyId, Id, to_id
+from tallyring.arguments import to_id
+from tallyring.ids import AnyId, Id
 from tallyring.importing import add_refused
 from tallyring.leagues import MemberTier, TierWritten
 from tallyring.methods.base import BaseClient

@@ -6,9 +6,10 @@ from collections.abc import AsyncGenerator
 from datetime import datetime
 
 from tallyring.answers import Written, answer
+from tallyring.arguments import to_id
 from tallyring.entry import unix_ms
 from tallyring.errors import Refused
-from tallyring.ids import Id, to_id
+from tallyring.ids import Id
 from tallyring.methods.base import BaseClient, flag, given
 from tallyring.moderation import (
     Ban,

@@ -8,9 +8,10 @@ from itertools import islice
 from typing import Any
 
 from tallyring.answers import Imported, Profile, ProfileWritten, Written, answer
+from tallyring.arguments import to_id, with_ids
 from tallyring.entry import unix_ms
 from tallyring.errors import Refused
-from tallyring.ids import AnyId, Id, to_id, with_ids
+from tallyring.ids import AnyId, Id
 from tallyring.importing import add_refused
 from tallyring.methods.base import BaseClient
 from tallyring.transport import Query, path_of

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
+from typing import Any
 
 from tallyring.answers import (
     Among,
@@ -17,10 +18,13 @@ from tallyring.answers import (
     Written,
     answer,
 )
+from tallyring.arguments import to_id, with_ids
 from tallyring.batch_reads import READS_PATH, ReadRequest, ReadResult, result_of
 from tallyring.entry import Score, json_score
-from tallyring.ids import Id, to_id, with_ids
-from tallyring.methods.base import PAGE, BaseClient, flag
+from tallyring.errors import invalid
+from tallyring.ids import Id
+from tallyring.methods.base import PAGE, BaseClient, flag, given
+from tallyring.ranks import is_mergeable
 from tallyring.transport import Query, path_of
 
 
@@ -63,7 +67,22 @@ class ReadMethods(BaseClient):
             "exact": None if exact is None else str(exact).lower(),
             "details": None if details else "false",
         }
-        path = path_of("boards", board, "entries", to_id("member", member))
+        member = to_id("member", member)
+        if self._merges_reads and after is None and compare is None and details:
+            read = given(
+                board=board,
+                member=member,
+                window=window,
+                neighbors=around,
+                group=group,
+                exact=exact,
+                previous=True if previous else None,
+                profiles=True if profiles else None,
+            )
+            if is_mergeable(read):
+                self._started()
+                return answer(Rank, await self._ranks.read(read, query))
+        path = path_of("boards", board, "entries", member)
         return answer(Rank, await self._read(after, "GET", path, query))
 
     async def member_ranks(
@@ -115,11 +134,17 @@ class ReadMethods(BaseClient):
         profiles: bool = False,
         compare: str | None = None,
         after: Written | str | None = None,
+        max_age_s: float = 0.0,
     ) -> Page:
         """Return the best `limit` members, skipping the first `offset`.
 
-        With `group_of`, `group` is a grouping's name, and the page is that of this member's group.
+        Args:
+            group_of: select this member's group. `group` is then the name of a grouping.
+            max_age_s: reuse a page that this client requested so recently. New scores and bans
+                then appear that much later. A call with `after` always sends a request.
         """
+        if not (type(max_age_s) in (int, float) and max_age_s >= 0):
+            raise invalid("max_age_s", "a number of seconds, 0 or more", max_age_s)
         query = {
             "window": window,
             "profiles": flag(profiles),
@@ -129,9 +154,17 @@ class ReadMethods(BaseClient):
             "group": group,
             "group_of": None if group_of is None else to_id("group_of", group_of),
         }
-        return answer(
-            Page, await self._read(after, "GET", path_of("boards", board, "entries"), query)
-        )
+        path = path_of("boards", board, "entries")
+        if after is not None:
+            return answer(Page, await self._read(after, "GET", path, query))
+        self._started()
+
+        async def fetch(used_s: float) -> Any:
+            call = self._transport.call(self._timeout_s - used_s, ranks=True)
+            return await self._transport.answer(call, "GET", path, None, query)
+
+        key = repr((path, *query.values()))
+        return await self._pages.get(key, fetch, max_age_s, may_share=self._merges_reads)
 
     async def pages(
         self,

@@ -8,9 +8,10 @@ from math import inf
 from typing import Any
 
 from tallyring.answers import Written, answer
-from tallyring.entry import COUNTERS, Entry, Score, apply_clock, entry_error, unix_ms
+from tallyring.arguments import entry_error, to_id
+from tallyring.entry import COUNTERS, Entry, Score, apply_clock, unix_ms
 from tallyring.errors import RateLimited, TallyringError, Unavailable, Unreachable
-from tallyring.ids import Id, to_id
+from tallyring.ids import Id
 from tallyring.methods.base import BaseClient, given
 from tallyring.sender import Ack, PendingWrite
 from tallyring.tally import Tally

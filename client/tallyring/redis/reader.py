@@ -11,11 +11,12 @@ from functools import lru_cache, partial
 from typing import Any, Self, TypeVar
 
 from tallyring.answers import Among, GroupSize, Page, Rank, RankedEntry
+from tallyring.arguments import to_id
 from tallyring.background import Background
 from tallyring.blocking import Blocking, iterates, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TooStale, UnknownWindow
-from tallyring.ids import Id, to_id
+from tallyring.ids import Id
 from tallyring.process import reset_after_fork
 from tallyring.redis.bands import band_of
 from tallyring.redis.connection import Connection

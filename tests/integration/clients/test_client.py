@@ -217,6 +217,17 @@ async def test_a_live_stream_ends_with_its_client(api):
             pass
 
 
+async def test_closing_a_client_wakes_the_reader_of_its_stream(api, monkeypatch):
+    monkeypatch.setattr("tallyring.transport.SILENCE_S", 3600)
+    async with AsyncClient(api.url) as game:
+        pages = game.live("counters")
+        await anext(pages)
+        reading = asyncio.ensure_future(anext(pages))
+        await asyncio.sleep(0.05)
+    with pytest.raises(TallyringError, match="closed"):
+        await asyncio.wait_for(reading, 30)
+
+
 async def test_async_on_refused_runs_on_the_applications_loop(api):
     loops = []
 

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 from tallyring import AsyncClient, Entry, Overloaded, TallyringError, TooStale, Unreachable
+from tallyring.merging import CALLS_MAX
 
 from cluster.certificate_authority import create_authority, issue
 from tests.integration.fixtures.scripted_region import scripted_region
@@ -27,7 +28,7 @@ PLACES_MIN, PLACES_MAX = 16, 256
 async def virtual_client(monkeypatch):
     """Make the client follow the virtual clock, and run its probes on the test's loop."""
     loop = asyncio.get_running_loop()
-    for module in ("transport", "sender", "probes"):
+    for module in ("transport", "sender", "probes", "merging", "pages"):
         monkeypatch.setattr(f"tallyring.{module}.monotonic", loop.time, raising=False)
     probes = []
     monkeypatch.setattr(
@@ -137,12 +138,14 @@ async def test_a_burst_that_fits_succeeds(game, regions):
     assert us.connections == 0
 
 
-@pytest.mark.parametrize("timeout_s", [TIMEOUT_S, 5])
-async def test_of_twice_as_many_writes_as_fit_the_rest_never_leave(regions, timeout_s):
+@pytest.mark.parametrize(("timeout_s", "merge"), [(TIMEOUT_S, False), (5, False), (5, True)])
+async def test_of_twice_as_many_writes_as_fit_the_rest_never_leave(regions, timeout_s, merge):
     eu, us = regions
-    fitting = CAPACITY_PER_S * timeout_s
-    async with AsyncClient([eu.url, us.url], timeout_s=timeout_s) as game:
-        await asyncio.gather(*(game.rank("b", number) for number in range(PLACES_MIN)))
+    fitting = CAPACITY_PER_S * timeout_s * (CALLS_MAX if merge else 1)
+    async with AsyncClient([eu.url, us.url], timeout_s=timeout_s, merge=merge) as game:
+        await asyncio.gather(*(game.request("GET", "/v1/ring") for _ in range(PLACES_MIN)))
+        await game.add("b", "first")  # shows that there are no shards
+        eu.stored.clear()
         calls = (outcome_of(game.add("b", number)) for number in range(2 * fitting))
         outcomes = await asyncio.gather(*calls)
     succeeded = {str(number) for number, each in enumerate(outcomes) if not each.error}
@@ -287,7 +290,7 @@ async def test_cancelled_calls_leak_no_places(game, regions):
         await asyncio.wait(calls)
     async with asyncio.TaskGroup() as calls:
         for _ in range(PLACES_MIN):
-            calls.create_task(game.rank("b", "held"))
+            calls.create_task(game.request("GET", "/held"))
         await asyncio.sleep(0.5)
         assert eu.in_flight >= PLACES_MIN
         eu.released.set()
@@ -384,19 +387,3 @@ async def test_calls_try_the_region_if_no_thread_can_start(game, regions, monkey
     eu.thaw()
     await offer(lambda number: game.add("b", number), 2, 6)
     assert (await game.add("b", "last")).region == eu.url
-
-
-async def test_a_call_ends_although_the_http_library_ignores_a_cancellation(regions, monkeypatch):
-    async def connect(*_arguments, **_options):
-        try:
-            await asyncio.Future()
-        except asyncio.CancelledError:
-            await asyncio.Future()
-
-    monkeypatch.setattr("anyio.connect_tcp", connect)
-    async with AsyncClient(regions[0].url, timeout_s=1) as game:
-        error, wait_s = await outcome_of(game.add("b", "m"))
-    assert isinstance(error, Unreachable)
-    assert error.definite
-    assert wait_s < 2.1
-    assert not asyncio.current_task().cancelling()

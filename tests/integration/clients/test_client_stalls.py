@@ -2,13 +2,11 @@
 
 import asyncio
 from collections import Counter
-from math import ceil
 
-import httpx2
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from tallyring import AsyncClient, pools
+from tallyring import AsyncClient
 
 from tests.integration.fixtures.node_rig import needs_node, node
 
@@ -63,33 +61,3 @@ async def test_no_write_fails_with_default_timeouts(play):
     assert requests["eu", True], "the stall affected writes"
     assert requests["us", True] == WRITES
     assert (requests["eu", False], requests["us", False]) == (2 * WRITES, 0)
-
-
-async def test_stalled_requests_do_not_share_one_pool(monkeypatch):
-    """The HTTP library checks every connection of a pool twice per request."""
-    count, created, arrived, recovered = 150, [], asyncio.Semaphore(0), asyncio.Event()
-
-    class Pool(httpx2.AsyncClient):
-        def __init__(self, **options):
-            super().__init__(**options)
-            created.append(self)
-
-    async def respond(_request):
-        arrived.release()
-        await recovered.wait()
-        return web.json_response({})
-
-    monkeypatch.setattr(httpx2, "AsyncClient", Pool)
-    for name in ("exchange.CONNECT_S", "transport.ANSWER_S", "lanes.PLACES_MIN"):
-        monkeypatch.setattr(f"tallyring.{name}", 150)
-    async with RawTestServer(respond) as server:
-        async with AsyncClient([str(server.make_url(""))], timeout_s=120) as game:
-            async with asyncio.TaskGroup() as calls:
-                for _ in range(count):
-                    calls.create_task(game.request("GET", "/v1/ring"))
-                    await arrived.acquire()
-                recovered.set()
-            assert len(created) == ceil(count / pools.REQUESTS_MAX)
-            await game.request("GET", "/v1/ring")
-            assert sum(not each.is_closed for each in created) == pools.KEPT_POOLS < len(created)
-        assert all(each.is_closed for each in created)

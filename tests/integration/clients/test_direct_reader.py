@@ -41,7 +41,7 @@ OPTIONS = (
     "&lib_name=b&lib_version=1&encoding=utf8&encoding_errors=strict&legacy_responses=true"
 )
 # .ci/run provides an interpreter with the oldest redis-py that the client allows.
-PYTHONS = [sys.executable, *filter(None, [os.environ.get("OLDEST_REDIS_PYTHON")])]
+PYTHONS = [sys.executable, *filter(None, [os.environ.get("OLDEST_CLIENT_PYTHON")])]
 
 
 async def fill(url):

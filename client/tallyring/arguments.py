@@ -1,0 +1,54 @@
+"""Validates arguments at the call, before they are queued or merged with other callers' work."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from tallyring.entry import Entry
+from tallyring.errors import Malformed, invalid
+from tallyring.ids import normalized
+
+
+def to_id(field: str, value: object) -> str:
+    """Convert an ID to text, or raise Malformed. The agent checks its length and characters."""
+    text = normalized(value)
+    if not isinstance(text, str):
+        raise invalid(field, "a string, an integer or a UUID", value)
+    return text
+
+
+def with_ids(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Copy a row or a query, and apply `to_id` to the ID fields that are not None."""
+    row = dict(fields)
+    for field in ("member", "actor", "key", "group_of"):
+        if row.get(field) is not None:
+            row[field] = to_id(field, row[field])
+    if row.get("members") is not None and not isinstance(row["members"], str):
+        row["members"] = [to_id("members", member) for member in row["members"]]
+    if "groups" in row and isinstance(row["groups"], Mapping):
+        row["groups"] = {
+            name: None if group is None else to_id(f"groups.{name}", group)
+            for name, group in row["groups"].items()
+        }
+    return row
+
+
+def entry_error(entry: Entry) -> Malformed | None:
+    """Why an entry cannot be sent, if so. The agent checks it against the board's rules."""
+    document = entry.document()
+    if not isinstance(document.get("board"), str):
+        return invalid("board", "a string", entry.board)
+    try:
+        to_id("member", entry.member)
+        with_ids(document)
+    except Malformed as error:
+        return error
+    for name, value in document.items():
+        try:
+            if not isinstance(value, str | int):
+                json.dumps(value, allow_nan=False)
+        except (TypeError, ValueError):
+            return invalid(name, "JSON types and finite numbers", value)
+    return None
