@@ -49,7 +49,7 @@ class LoopSession(NamedTuple):
     http: aiohttp.ClientSession
     responses: weakref.WeakSet[aiohttp.ClientResponse]
     closer: AsyncGenerator[None]
-    detach: Callable[[], object]
+    finalizer: weakref.finalize[[], Sessions]
 
 
 class Sessions:
@@ -76,7 +76,7 @@ class Sessions:
     def _create(self, loop: asyncio.AbstractEventLoop) -> LoopSession:
         for closed in [each for each in [*self._by_loop] if each.is_closed()]:
             if abandoned := self._by_loop.pop(closed, None):
-                abandoned.detach()
+                abandoned.finalizer()
         connector = _Connector(
             ssl=self._tls or True,
             limit=0,  # the lanes bound the attempts; a limit here would also count open streams
@@ -86,15 +86,15 @@ class Sessions:
         )
         session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
         # A session that is detached from its connector does not log that it was left open.
-        detach = weakref.finalize(self, session.detach)
-        detach.atexit = False  # the outbox is flushed at exit
+        finalizer = weakref.finalize(self, session.detach)
+        finalizer.atexit = False  # the outbox is flushed at exit
         closer = at_loop_end(partial(self._close_session, loop, connector))
-        own = self._by_loop[loop] = LoopSession(session, weakref.WeakSet(), closer, detach)
+        own = self._by_loop[loop] = LoopSession(session, weakref.WeakSet(), closer, finalizer)
         return own
 
     async def _close_session(self, loop: asyncio.AbstractEventLoop, connector: _Connector) -> None:
         if own := self._by_loop.pop(loop, None):
             for response in own.responses:
                 response.close()
-            own.detach()
+            own.finalizer.detach()  # requests in flight still need the connector
         await connector.close()
