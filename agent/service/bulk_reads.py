@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from agent import pace
 from agent.boards.catalog import BoardWindow
 from agent.entry import Name, Numbers, Whole, name_bytes
 from agent.errors import Malformed, Refused, TooLarge
@@ -129,6 +130,10 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
         reads = [msgspec.structs.replace(read, profiles=True) for read in reads]
     if (friends := sum(len(read.members or ()) for read in reads)) > AMONG_MAX:
         raise TooLarge(f"reads: {friends} `members` in total; the maximum is {AMONG_MAX}")
+    # Clients merge ranks when they are busiest, which must not look like a drop in traffic.
+    merged_ranks = sum(read.member is not None for read in reads[1:])
+    pace.requests.count += merged_ranks
+    pace.reads.count += merged_ranks
     groups: dict[object, list[int]] = {}  # plain ranks are read together, by window
     for at, read in enumerate(reads):
         subject = read.board, read.window, read.neighbors, read.compare, read.profiles, read.exact

@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 import pytest
 import pytest_asyncio
 
+from agent import pace
 from agent.ranks.reads import Ranks
 from agent.ranks.sorted_sets import SortedSets
 from agent.region.overload import Overload, Reads
@@ -152,3 +153,10 @@ async def test_failed_page_does_not_affect_other_reads(api):
     reads = [{"board": "unknown"}, {"board": "mixed"}, {"board": "mixed", "window": "nope"}]
     codes = [result.get("code") for result in await batch(api, reads)]
     assert codes == ["unknown_board", None, "unknown_window"]
+
+
+async def test_merged_ranks_slow_background_work_like_single_ones(api):
+    await fill(api, "paced")
+    requests, reads = pace.requests.count, pace.reads.count
+    await batch(api, [{"board": "paced", "member": name} for name in MEMBERS])
+    assert (pace.requests.count - requests, pace.reads.count - reads) == (30, 30)
