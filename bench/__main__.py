@@ -21,6 +21,7 @@ from bench.archive import archive
 from bench.background import background
 from bench.backups import backups
 from bench.boards import LAYOUTS, boards
+from bench.call_costs import call_costs
 from bench.catch_up import catch_up
 from bench.continuous import continuous
 from bench.counters import counters
@@ -49,7 +50,7 @@ from bench.reads import reads
 from bench.recovery import STAGES, parse_stages, recovery
 from bench.replication import peer, regions
 from bench.rewind import rewind
-from bench.scale import DAILY, DATA_DIR, FULL, QUICK, Scale
+from bench.scale import DAILY, DATA_DIR, FULL, QUICK, TURNS, Scale
 from bench.shards import shards
 from bench.small_writes import small_writes
 from cluster.local_ring.ring import RingError
@@ -57,6 +58,7 @@ from cluster.processes import log_warnings_only
 
 GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "game": game,
+    "calls": call_costs,
     "failover": failover,
     "failover-busy": failover_busy,
     "overload": overload,
@@ -176,6 +178,21 @@ def _parser() -> argparse.ArgumentParser:
         " In game it is 40, and 0 reports the short rounds' rates",
     )
     parser.add_argument(
+        "--turns",
+        type=int,
+        default=TURNS,
+        metavar="COUNT",
+        help="game: how often each system is measured after the short rounds; default %(default)s",
+    )
+    parser.add_argument(
+        "--page-age",
+        type=float,
+        default=0.0,
+        metavar="SECONDS",
+        help="game: how long every game server keeps the top page;"
+        " by default only concurrent calls share it",
+    )
+    parser.add_argument(
         "--no-after", action="store_true", help="game: no rank read with `after` follows a write"
     )
     parser.add_argument(
@@ -229,6 +246,8 @@ def _check(parser: argparse.ArgumentParser, scale: Scale) -> None:
         parser.error("--search-rounds and --sustain must not be negative")
     if scale.search_rounds == 0 == scale.sustain_s:
         parser.error("--search-rounds and --sustain cannot both be 0")
+    if scale.turns < 1 or not scale.page_age_s >= 0:
+        parser.error("--turns must be at least 1, and --page-age not negative")
     if scale.rate is not None and scale.rate < 10:
         parser.error("--rate must be at least 10")
     if scale.serial and (scale.rate or scale.regions > 1):
@@ -270,6 +289,8 @@ def main() -> int:
         if options.search_rounds is None
         else options.search_rounds,
         sustain_s=options.sustain,
+        turns=options.turns,
+        page_age_s=options.page_age,
         reads_back=not options.no_after,
         design_players=options.players or preset.design_players,
         parts=options.parts,

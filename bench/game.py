@@ -1,10 +1,19 @@
 """Measures a game's mix of small writes and reads, in turns with a PostgreSQL service.
 
+A game server plays through an official client against an agent alone. Its baseline is a
+hand-written caller of the same kind against the service:
+
+    async       `AsyncClient`; compared with aiohttp
+    threads     `Client` on threads; compared with urllib3
+    typescript  the TypeScript client on Node.js; compared with node-http
+
+A raw load generator plays against the other systems:
+
     reader      an agent takes the writes, and one reader process serves the reads
     agent       the same agent serves both
     forwarding  the reader serves the reads, and forwards the writes
     receiver    a second reader process receives the writes
-    service     the baseline
+    service     their baseline
 
 The agent has `redis.details` set. Processes that are not being measured are suspended, so none can
 do its background work between rounds. CPU times cover all of a system's processes and its Valkey.
@@ -24,6 +33,7 @@ from statistics import fmean
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
+from bench.game_process import ASYNC, BARE_CALLERS, CALLER_LABELS, THREADS, URLLIB3, game_server
 from bench.load import Clients, Load, LoadError
 from bench.mix import (
     PER_RESULT,
@@ -31,6 +41,7 @@ from bench.mix import (
     TOP,
     WRITE,
     Mix,
+    Played,
     Target,
     pooled,
     serial_requests,
@@ -53,23 +64,41 @@ from bench.usage import StolenTime
 from cluster.local_ring.agent import LocalAgent
 
 AGENT, FORWARDING, SERVICE = "agent", "forwarding", "service"
-DEFAULT_SYSTEMS = READER, AGENT, SERVICE
-FIRST_RATES = {READER: 675, RECEIVER: 675, AGENT: 450, FORWARDING: 450, SERVICE: 450}
+LAYOUTS = READER, RECEIVER, AGENT, FORWARDING
+BASELINES = dict.fromkeys(LAYOUTS, SERVICE) | BARE_CALLERS
+DEFAULT_SYSTEMS = tuple(CALLER_LABELS)
+RAW_SYSTEMS = READER, AGENT, SERVICE  # the default where game servers do not apply
+FIRST_RATES = {
+    **dict.fromkeys(CALLER_LABELS, 450),
+    THREADS: 200,
+    URLLIB3: 200,
+    READER: 675,
+    RECEIVER: 675,
+    AGENT: 450,
+    FORWARDING: 450,
+    SERVICE: 450,
+}
 LABELS = {
     READER: "agent and reader",
     AGENT: "agent alone",
     FORWARDING: "agent behind a reader",
     RECEIVER: "agent, reader and receiver",
     SERVICE: "postgresql service",
+    **{name: f"{CALLER_LABELS[name]} and agent" for name in BARE_CALLERS},
+    **{name: f"{CALLER_LABELS[name]} and postgresql service" for name in BARE_CALLERS.values()},
 }
-ROUNDS, SERIAL_ROUNDS = 3, 7
+SERIAL_ROUNDS = 7
 WARM_UP, TURN, SERIAL_TURN, LONG_TURN = 0.4, 2, 0.35, 20  # in multiples of `Scale.seconds`
 LOWER, RATE_MIN = 0.9, 10  # the step after a long round that misses, and the last rate
-RATE_AIMS = {READER: Aim(1.5), AGENT: Aim(0.9)}
+WARM_UP_RATE = 300  # results per second
+RATE_AIMS = {READER: Aim(1.5), AGENT: Aim(0.9), **dict.fromkeys(BARE_CALLERS, Aim(1))}
 CPU_AIMS = {RANK: {READER: Aim(1, at_least=False)}, WRITE: {AGENT: Aim(1.5, at_least=False)}}
 RESULT_COST = "agent CPU per result in the mix"
 READ_COST = "agent CPU per rank read and top-100 page in the mix"
 READER_USE = "CPU use of the reader at its highest rate"
+IN_GAME_SERVER = "CPU per result and its reads in the game server"
+IN_SERVERS = "CPU per result and its reads in the servers"
+CALLER_COST = f"{LABELS[ASYNC]}: {IN_GAME_SERVER} at that rate"
 
 
 def _rate_name(scale: Scale, seconds: float) -> str:
@@ -95,19 +124,15 @@ def parse_systems(text: str) -> dict[str, int | None]:
 
 async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure CPU time per request, the highest rate within the limits, and latencies."""
-    chosen = scale.systems or dict.fromkeys(DEFAULT_SYSTEMS)
-    players, keys = scale.mix_population, min(scale.mix_population, KEYS_MAX)
+    is_raw = scale.serial or scale.regions > 1
+    chosen = scale.systems or dict.fromkeys(RAW_SYSTEMS if is_raw else DEFAULT_SYSTEMS)
+    if is_raw and chosen.keys() & CALLER_LABELS.keys():
+        raise LoadError("game servers cannot be combined with --serial or --regions 3")
     async with AsyncExitStack() as stack:
-        clients, systems, baseline = stack.enter_context(Clients()), [], None
-        if chosen.keys() - {SERVICE}:
-            systems += await _layouts(stack, folder, scale, [*chosen])
-        if SERVICE in chosen and scale.regions == 1:
-            baseline = await start_postgres(stack, folder / "pg", players, keys)
-        if baseline:
-            systems.append(_service(baseline))
-        elif SERVICE in (scale.systems or ()):
-            raise LoadError("the service needs PostgreSQL to be installed, and one region")
+        clients = stack.enter_context(Clients())
+        systems = await _start_systems(stack, folder, scale, [*chosen])
         turns = _Turns(systems, clients, scale, stack.enter_context(ExitStack()))
+        await turns.warm_up()
         if scale.rate is not None:
             for figure in await turns.at_rate(scale.rate):
                 yield figure
@@ -121,18 +146,42 @@ async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 yield figure
 
 
-async def _layouts(
+async def _start_systems(
     stack: AsyncExitStack, folder: Path, scale: Scale, names: Sequence[str]
 ) -> list[System]:
-    """Start one ring, and return its named layouts."""
+    """Start the named systems, in that order. Default baselines are left out without PostgreSQL."""
+    servers: dict[str, System] = {}
+    if {*names} & BASELINES.keys():
+        servers |= await _layouts(stack, folder, scale, names)
+        servers |= dict.fromkeys(BARE_CALLERS, servers[AGENT])
+    if {*names} - BASELINES.keys():
+        players, baseline = scale.mix_population, None
+        if scale.regions == 1:
+            baseline = await start_postgres(stack, folder / "pg", players, min(players, KEYS_MAX))
+        if baseline:
+            servers |= dict.fromkeys(BASELINES.values(), _service(baseline))
+        elif scale.systems:
+            raise LoadError("the service needs PostgreSQL to be installed, and one region")
+    systems = [replace(servers[name], name=name) for name in names if name in servers]
+    for system in systems:
+        if system.name in CALLER_LABELS:
+            process = game_server(system.name, scale.page_age_s)
+            system.game_server = await stack.enter_async_context(process)
+    return systems
+
+
+async def _layouts(
+    stack: AsyncExitStack, folder: Path, scale: Scale, names: Sequence[str]
+) -> dict[str, System]:
+    """Start one ring, and return its layouts, which include the named ones."""
     layouts = {AGENT: await start_system(stack, folder, scale, details=True)}
-    if {*names} - {AGENT, SERVICE}:
+    if {*names} & {READER, FORWARDING, RECEIVER}:
         read = layouts[READER] = await with_readers(stack, layouts[AGENT], READER)
         targets = tuple(each._replace(write_port=each.read_port) for each in read.targets)
         layouts[FORWARDING] = replace(read, targets=targets)
     if RECEIVER in names:
         layouts[RECEIVER] = await with_readers(stack, layouts[READER], RECEIVER)
-    return [replace(layouts[name], name=name) for name in names if name != SERVICE]
+    return layouts
 
 
 def _service(baseline: Postgres) -> System:
@@ -149,12 +198,16 @@ def compared(
     aims: Mapping[str, Aim] | None = None,
     note: str = "",
 ) -> Iterator[Figure]:
-    """Yield a figure per system in `values`. Its aim applies to its ratio to the service."""
-    baseline = {LABELS[SERVICE]: tuple(values[SERVICE])} if SERVICE in values else {}
-    for system in [each for each in values if each != SERVICE] or values:
-        beside = {} if system == SERVICE else baseline
+    """Yield a figure per system in `values`. Its aim applies to its ratio to its baseline.
+
+    A baseline has a figure of its own only if no system is compared with it.
+    """
+    baselines = {BASELINES[system] for system in values if system in BASELINES}
+    for system in (each for each in values if each not in baselines):
+        baseline = BASELINES.get(system, "")
+        beside = {LABELS[baseline]: tuple(values[baseline])} if baseline in values else {}
         aim = (aims or {}).get(system) if beside else None
-        title, ratio_to = f"{LABELS[system]}: {name}", LABELS[SERVICE] if aim else None
+        title, ratio_to = f"{LABELS[system]}: {name}", LABELS[baseline] if aim else None
         yield Figure(title, unit, tuple(values[system]), aim, beside, ratio_to, note)
 
 
@@ -167,11 +220,19 @@ class _Turns:
     scale: Scale
     _suspended: ExitStack
 
+    async def warm_up(self) -> None:
+        """Let each game server play unmeasured, so that its code is loaded and compiled."""
+        for system in (each for each in self.systems if each.game_server):
+            system.switch_to(self.systems, self._suspended)
+            mix = self._mix(system, WARM_UP_RATE, self.scale.seconds)
+            await system.warm_up(self.clients, mix, mix.seconds)
+
     async def serial(self) -> AsyncIterator[Figure]:
         """Measure the CPU time of each kind of request on one connection."""
         # The layouts share one agent, so only one of them can be charged for its flush.
         writers = [system for system in self.systems if system.name in (AGENT, SERVICE)]
-        for kind, systems in ((TOP, self.systems), (RANK, self.systems), (WRITE, writers)):
+        raw = [system for system in self.systems if system.game_server is None]
+        for kind, systems in ((TOP, raw), (RANK, raw), (WRITE, writers)):
             load = Load(serial_requests, (kind, self.scale.mix_population), 1, again=False)
             stolen = StolenTime()
             for turn in (WARM_UP / 2, *[SERIAL_TURN] * SERIAL_ROUNDS):
@@ -229,7 +290,7 @@ class _Turns:
     async def _sustained(self, rates: Sequence[int], seconds: float) -> list[Figure]:
         """Find each system's highest rate several times, from one step above the last result."""
         held: dict[str, list[Round]] = {system.name: [] for system in self.systems}
-        for system, first_rate in [*zip(self.systems, rates, strict=True)] * ROUNDS:
+        for system, first_rate in [*zip(self.systems, rates, strict=True)] * self.scale.turns:
             own = held[system.name]
             rate = round(own[-1].rate / LOWER) if own else first_rate
             while not (round_ := await self._play(system, rate, seconds)).played.holds:
@@ -239,9 +300,10 @@ class _Turns:
         name = _rate_name(self.scale, seconds)
         highest = {system: [each.rate for each in own] for system, own in held.items()}
         figures = [*compared(name, "results/s", highest, RATE_AIMS, _stolen_note(held))]
-        for kind in held[self.systems[0].name][0].played.samples:
-            p99 = {s: [r.played.latency_ms(kind, 0.99) for r in own] for s, own in held.items()}
+        for kind, played in _played_by_kind(held).items():
+            p99 = {s: [each.latency_ms(kind, 0.99) for each in own] for s, own in played.items()}
             figures += compared(f"{kind} at that rate, p99", "ms", p99)
+        figures += _game_server_costs(held, "at that rate")
         name = "CPU per result and its reads at that rate"
         for system in self.systems:
             figures.append(held[system.name][-1].cost.figure(f"{LABELS[system.name]}: {name}"))
@@ -251,17 +313,17 @@ class _Turns:
 
     async def at_rate(self, rate: int) -> list[Figure]:
         """Measure latencies and CPU time at one rate."""
-        for _ in range(ROUNDS):
+        for _ in range(self.scale.turns):
             for system in self.systems:
                 await self._play(system, rate)
         rounds = {system.name: system.rounds for system in self.systems}
-        played = {system: [each.played for each in own] for system, own in rounds.items()}
         figures, note = list[Figure](), _stolen_note(rounds)
-        for kind in self.systems[0].rounds[0].played.samples:
+        for kind, played in _played_by_kind(rounds).items():
             medians = {s: [each.latency_ms(kind, 0.5) for each in own] for s, own in played.items()}
             p99 = {s: [pooled(own).latency_ms(kind, 0.99)] for s, own in played.items()}
             figures += compared(f"{kind} at {rate} results/s, median", "ms", medians, note=note)
             figures += compared(f"{kind} at {rate} results/s, p99", "ms", p99, note=note)
+        figures += _game_server_costs(rounds, f"at {rate} results/s")
         costs_us = {system: [each.cost.total_us for each in own] for system, own in rounds.items()}
         name = f"CPU per result and its reads at {rate} results/s"
         figures += [own[-1].cost.figure(f"{LABELS[s]}: {name}") for s, own in rounds.items()]
@@ -271,12 +333,17 @@ class _Turns:
         """Play a short round, or a long one that ends as soon as it cannot hold."""
         warm_up_s = 0.0 if long_s else WARM_UP * self.scale.seconds
         seconds = warm_up_s + (long_s or TURN * self.scale.seconds)
-        mix = Mix(system.targets, self.scale.mix_population, rate, seconds, gives_up=bool(long_s))
-        mix = replace(mix, reads_back=self.scale.reads_back)
+        mix = replace(self._mix(system, rate, seconds), gives_up=bool(long_s))
         system.switch_to(self.systems, self._suspended)
         if long_s and system.agents:
             await self._start_flush(system.agents[0], round(rate * long_s))
         return await system.play(self.clients, mix, warm_up_s)
+
+    def _mix(self, system: System, rate: int, seconds: float) -> Mix:
+        mix = Mix(system.targets, self.scale.mix_population, rate, seconds)
+        if system.game_server:
+            return replace(mix, has_single_writes=True)
+        return replace(mix, reads_back=self.scale.reads_back)
 
     async def _start_flush(self, agent: LocalAgent, results: int) -> None:
         """Write results in batches, and wait until the idle agent starts to flush them.
@@ -292,6 +359,24 @@ class _Turns:
 def _batches(players: int, results: int) -> Iterator[bytes]:
     batches = requests.Results(workload.BOARD, workload.BATCH, players, secrets.randbits(24))
     return islice(batches.requests(), ceil(results / workload.BATCH))
+
+
+def _played_by_kind(rounds: Mapping[str, Sequence[Round]]) -> dict[str, dict[str, list[Played]]]:
+    """By kind of request, the rounds of the systems that measure it."""
+    by_kind: dict[str, dict[str, list[Played]]] = {}
+    for system, own in rounds.items():
+        for kind in own[0].played.samples:
+            by_kind.setdefault(kind, {})[system] = [each.played for each in own]
+    return by_kind
+
+
+def _game_server_costs(rounds: Mapping[str, Sequence[Round]], when: str) -> Iterator[Figure]:
+    """Yield the CPU time on both sides of each game server's calls."""
+    rounds = {system: own for system, own in rounds.items() if system in CALLER_LABELS}
+    caller_us = {system: [each.caller_us for each in own] for system, own in rounds.items()}
+    servers_us = {system: [each.cost.total_us for each in own] for system, own in rounds.items()}
+    yield from compared(f"{IN_GAME_SERVER} {when}", "µs", caller_us)
+    yield from compared(f"{IN_SERVERS} {when}", "µs", servers_us)
 
 
 def _stolen_note(rounds: Mapping[str, Sequence[Round]]) -> str:

@@ -13,12 +13,12 @@ from pathlib import Path
 
 from bench import failover
 from bench.figures import Figure, with_range
-from bench.game import DEFAULT_SYSTEMS
+from bench.game import RAW_SYSTEMS
 from bench.scale import FULL
 
 HEADLINE = replace(
     FULL,
-    systems=dict.fromkeys(DEFAULT_SYSTEMS),  # named, so that a missing PostgreSQL is an error
+    systems=dict.fromkeys(RAW_SYSTEMS),  # named, so that a missing PostgreSQL is an error
     search_rounds=5,
     boards=(1_000,),
     days=2,

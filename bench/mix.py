@@ -71,6 +71,7 @@ class Mix:
     has_markers: rank age is measured, if there are writes.
     reads_back: each write is followed by a rank read with `after`, in place of another rank read.
     calls: by target, the merged writes that it gets instead of clients' writes.
+    has_single_writes: each result is a write of its own, as a game server sends it.
     """
 
     targets: tuple[Target, ...]
@@ -85,12 +86,15 @@ class Mix:
     reads_back: bool = False
     rank_query: str = NEIGHBORS
     calls: tuple[ShardCalls, ...] = ()
+    has_single_writes: bool = False
 
     @property
     def shares(self) -> dict[str, float]:
         """The requests per result, for the kinds that arrive at random times."""
         kinds = [WRITE] * self.has_writes + [TOP, RANK] * self.has_reads
         shares = {kind: PER_RESULT[kind] for kind in kinds}
+        if self.has_single_writes:
+            shares[WRITE] = 1
         if self.calls:
             shares[WRITE] = sum(each.per_s for each in self.calls) / self.results_per_s
         if self.reads_back:

@@ -21,11 +21,11 @@ from tallyring import AsyncClient
 
 from bench import workload
 from bench.figures import Aim, Figure
+from bench.game_process import CHECKOUT
 from bench.load import LoadError
 from bench.overload_client import Call, Plan
 from bench.scale import Scale
 
-CHECKOUT = Path(__file__).parents[1]
 CLIENTS = {
     "Python": (sys.executable, "-m", "bench.overload_client"),
     "TypeScript": ("node", "bench/overload_client.mjs"),

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-SEARCH_ROUNDS, SHORT_ROUNDS = 12, 3
+SEARCH_ROUNDS, SHORT_ROUNDS, TURNS = 12, 3, 3
 DESIGN_PLAYERS = 25_000_000
 DATA_DIR = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tallyring-bench"
 
@@ -30,6 +30,8 @@ class Scale:
     systems: Mapping[str, int | None] | None = None  # game: those to run, with their first rates
     search_rounds: int = SEARCH_ROUNDS  # game: short rounds per system
     sustain_s: float | None = None  # game, design-load: the length of a long round
+    turns: int = TURNS  # game: how often each system's highest rate, or a fixed one, is measured
+    page_age_s: float = 0.0  # game: how long a game server keeps the top page
     reads_back: bool = True  # game: each write is followed by a rank read with `after`
     design_players: int = DESIGN_PLAYERS  # design-load: daily players
     parts: Sequence[str] = ()  # design-load: those to run; empty for all

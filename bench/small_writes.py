@@ -40,7 +40,7 @@ async def small_writes(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             for system in systems:
                 system.switch_to(systems, suspensions)
                 mix = Mix(system.targets, players, rate, TURN * scale.seconds, has_reads=False)
-                _, played, cost, _ = await system.play(clients, mix)
+                _, played, cost, *_ = await system.play(clients, mix)
                 if played.failures:
                     raise LoadError(f"{played.failures} writes failed at {rate} results/s")
                 yield cost.figure(f"CPU per result of {system.name} at {rate} results/s")

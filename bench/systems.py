@@ -18,6 +18,7 @@ from agent.ranks.primary import Finder, Servers
 from bench import workload
 from bench.delayed_ring import REGIONS, delay_links, start_agent_of
 from bench.figures import Figure
+from bench.game_process import GameServer
 from bench.load import Clients
 from bench.mix import Mix, Played, Target, play
 from bench.scale import Scale
@@ -66,6 +67,7 @@ class Round(NamedTuple):
     played: Played
     cost: Cost
     stolen: str  # a warning, or empty
+    caller_us: float = 0.0  # CPU time per result in the game server or the load generator
 
 
 def note_of(rounds: Sequence[Round]) -> str:
@@ -82,6 +84,7 @@ class System:
     pids: the roots of its process trees, without Valkey.
     processes: those that are reported by name. The rest, such as flushes, are OTHERS.
     flush: completes the deferred work of the first region's writes.
+    game_server: plays its rounds; None for the raw load generator.
     """
 
     name: str
@@ -90,6 +93,7 @@ class System:
     processes: Mapping[str, int]
     flush: Callable[[], Awaitable[None]]
     agents: Sequence[LocalAgent] = ()
+    game_server: GameServer | None = None
     rounds: list[Round] = field(default_factory=list, init=False)
     serial: dict[str, list[Cost]] = field(default_factory=dict, init=False)  # first the warm-up
 
@@ -107,26 +111,31 @@ class System:
 
     async def warm_up(self, clients: Clients, mix: Mix, seconds: float) -> Played:
         """Send a mix without recording it."""
-        return await clients.run(play, replace(mix, seconds=seconds))
+        return await self._send(clients, replace(mix, seconds=seconds))
 
     async def play(self, clients: Clients, mix: Mix, warm_up_s: float = 0.0) -> Round:
         """Play, record and print a round."""
         before, stolen = self.cpu_s(), StolenTime()
-        played = await clients.run(play, mix)
+        played = await self._send(clients, mix)
         results = sum(len(played.samples[kind]) for kind in mix.shares) / sum(mix.shares.values())
         cost = self.cost_since(before, results)
         measured = played.between(played.began_s + warm_up_s)
-        self.rounds.append(round_ := Round(round(mix.results_per_s), measured, cost, stolen.mark()))
+        caller_us = 1e6 * played.client_cpu_s / results
+        round_ = Round(round(mix.results_per_s), measured, cost, stolen.mark(), caller_us)
+        self.rounds.append(round_)
         parts = (
             f"  {self.name} at {round_.rate} results/s {measured}",
             f"CPU per result {cost}",
-            f"client {played.client_cpu_s * 1e6 / results:.0f} µs",
+            f"client {caller_us:.0f} µs",
             f"{time.monotonic() - played.began_s:.0f} s",
             round_.stolen,
             played.first_error,
         )
         print("; ".join(filter(None, parts)), file=sys.stderr)
         return round_
+
+    def _send(self, clients: Clients, mix: Mix) -> Awaitable[Played]:
+        return self.game_server.play(mix) if self.game_server else clients.run(play, mix)
 
     def near(self, rate: int) -> list[Round]:
         """The three fastest rounds that held, up to a rate."""
