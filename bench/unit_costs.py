@@ -1,6 +1,7 @@
 """Updates the constants of `tallyring size` from benchmark output.
 
-python -m bench --json game match small-writes shards design-load footprint continuous recovery |
+python -m bench --json --systems async,agent,reader \\
+    game match small-writes shards design-load footprint continuous recovery |
     python -m bench.unit_costs
 """
 
@@ -9,7 +10,7 @@ from __future__ import annotations
 import json
 import sys
 
-from bench.game import GAME_RATE, READ_COST, READER_USE, RESULT_COST
+from bench.game import CALLER_COST, GAME_RATE, READ_COST, READER_USE, RESULT_COST
 from bench.recovery import REBUILD_COST, REBUILD_REDIS_COST
 from bench.small_writes import COPY_COST
 from cluster.unit_costs import COSTS_FILE
@@ -40,6 +41,7 @@ FIGURES = {
     "game_per_s": GAME_RATE,
     "reading_percent": READER_USE,
     "result_us": RESULT_COST,
+    "game_server_us": CALLER_COST,
     "merge_us": COPY_COST,
     "agent_mib": "peak memory of the main process",
     "rank_bytes": "Redis memory per score",

@@ -73,6 +73,8 @@ class Size:
     direct_reads: always false; kept for programs that read the JSON.
     busy: utilization at the peak, by resource.
     cores: in use at the peak, by all processes of one copy.
+    game_server_cores: what the client library uses at the peak, in all of the region's game
+        servers. No other field includes it.
     rings: among which the players are divided. Only the fields in `_PER_RING` are not totals.
     shard_load: the busiest shard's load at the peak, as a share of the measured game's.
     outage_at_peak_s, outage_at_mean_s: how long a region may be unreachable, which stops the
@@ -123,6 +125,7 @@ class Size:
     season_certification_s: int
     rebuild_s: int
     open_rebuild_s: int
+    game_server_cores: float
     rings: int = 1
 
     @property
@@ -276,6 +279,7 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
     day_s = load.players * (costs.final_sort_us / shards + costs.final_write_us) / 1e6
     rebuild_us = max(costs.rebuild_us / shards, costs.rebuild_redis_us / ranking.primaries)
     open_scores = load.modes * sum(members for _, members, _ in _windows(load))
+    client_calls_per_s = traffic.local + 2 * traffic.reads  # a page comes with each rank
     return Size(
         results_a_s=results_per_s,
         reads_per_s=traffic.reads,
@@ -328,6 +332,7 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         season_certification_s=math.ceil(SEASON_MEMBERS * day_s),
         rebuild_s=math.ceil(scores * (1 + load.groupings) * rebuild_us / 1e6),
         open_rebuild_s=math.ceil(open_scores * (1 + load.groupings) * rebuild_us / 1e6),
+        game_server_cores=client_calls_per_s * costs.client_call_us / 1e6,
     )
 
 

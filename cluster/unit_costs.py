@@ -17,6 +17,7 @@ class UnitCosts:
     game_per_s: the most results per second at which an agent alone held the latency limits under
         a game's mix of small requests.
     result_us, read_us: under that mix. A read includes one top-100 page.
+    game_server_us: of a result and its reads in a game server that uses `AsyncClient`.
     shard_result_us: of a result from any region. *_call_us: of a merged write.
     *_read_us: of an exact rank on one shard; each further shard and primary adds to it.
     *_estimate_us: of an estimated rank on one server, and *_cluster_us on a Cluster.
@@ -71,6 +72,12 @@ class UnitCosts:
     final_write_us: float
     rebuild_us: float
     rebuild_redis_us: float
+    game_server_us: float
+
+    @property
+    def client_call_us(self) -> float:
+        """The mean CPU time of a write, a rank or a page in a game server."""
+        return self.game_server_us / (1 + 2 * GAME_READS)
 
     @property
     def full_agent_cores(self) -> float:

@@ -213,6 +213,7 @@ def rows_of(found: Size) -> list[tuple[str, str]]:
         ("machines with 8 cores and 64 GB", str(found.machines)),
         *((name, str(count)) for name, count in readers.items() if count),
         ("cores in use at the peak", f"{found.cores:,.1f}"),
+        ("cores for the client in the game servers", f"{found.game_server_cores:,.1f}"),
         ("Redis", plural(found.redis_servers, "server")),
         *(primaries if found.redis_servers > 1 else ()),
         ("Redis memory", gigabytes(found.redis_bytes)),

@@ -349,6 +349,15 @@ def test_an_outage_needs_disk_for_keys_and_windows():
     assert needed == 70_000 * 300 + (7_000 + 2_000) * 100
 
 
+def test_game_servers_are_charged_for_the_calls_of_their_own_region():
+    costs = replace(COSTS, game_server_us=1_800)
+    game = Workload(3 * 8_640 * 1_000, matches=1, regions=3, reads=GAME_READS)
+    assert size_of(game, costs).game_server_cores == pytest.approx(1.8)
+    assert size_of(replace(game, reads=0), costs).game_server_cores == pytest.approx(0.4)
+    assert size_of(game, costs).cores == size_of(game, COSTS).cores
+    assert "game servers" in CliRunner().invoke(size, "--players 1M").output
+
+
 def test_the_default_key_limit_is_the_agents():
     assert Workload(1).facts_max == AgentSection(region="eu").facts_max
 
