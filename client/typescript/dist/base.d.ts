@@ -1,7 +1,7 @@
-// Made by `make typescript` from 86dabd5ef213079f
+// Made by `make typescript` from 7850ef5d3061150c
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
-import type { Fetch } from "./http.js";
+import type { Fetch } from "./fetch-http.js";
 import { type Id } from "./ids.js";
 import { Sender } from "./sender.js";
 import { type Options, type Query, Transport } from "./transport.js";
@@ -25,7 +25,7 @@ export type Settings = {
      * being queued. Entries that are already queued are still retried.
      */
     retryRateLimited?: boolean;
-    /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
+    /** Sends all requests. For a private CA, use `withCaFile` from tallyring-client/tls. */
     fetch?: Fetch;
 };
 /** The part of `Client` that knows no route. */

@@ -1,8 +1,9 @@
-// Made by `make typescript` from 86dabd5ef213079f
+// Made by `make typescript` from 7850ef5d3061150c
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
+import { chooseHttp } from "./http-choice.js";
 import { withIds } from "./ids.js";
 import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
@@ -17,7 +18,7 @@ export class BaseClient {
     hasOutbox;
     constructor(urls, given = {}) {
         const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
-        const settings = { token, timeoutMs, afterMs, fetch };
+        const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
         this.transport = new Transport([urls].flat(), settings, () => this.started());
         this.sender = new Sender(this.transport, given.retryRateLimited);
         this.timeoutMs = timeoutMs;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7c5518d0aa042f5f
+// Made by `make typescript` from 53a5958dfd29f8d1
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -67,7 +67,7 @@ export declare class VolatileOutbox extends MemoryOutbox {
     remove(numbers: number[]): Promise<void>;
     close(): Promise<void>;
 }
-/** 128 random bits as text. */
+/** 32 random hexadecimal digits. */
 export declare function randomKey(): string;
 /** Validate an entry, and give it the time and key that it keeps across retries. */
 export declare function made(given: WithIds<Entry>): Entry;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7c5518d0aa042f5f
+// Made by `make typescript` from 53a5958dfd29f8d1
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -9,6 +9,7 @@ import { toId, withIds } from "./ids.js";
 import { nowMs } from "./regions.js";
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
+const NUMERIC_FIELDS = ["add", "score", "at"];
 const DECIMALS_MAX = 6;
 const BATCH = 1_000;
 export const TALLY_MS = 1_000;
@@ -73,19 +74,25 @@ export class VolatileOutbox extends MemoryOutbox {
         unsaved.delete(this.waiting);
     }
 }
-/** 128 random bits as text. */
+/** 32 random hexadecimal digits. */
 export function randomKey() {
+    // `randomUUID` is much faster, but browsers offer it only to pages from secure origins.
+    if (crypto.randomUUID)
+        return crypto.randomUUID().replaceAll("-", "");
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 /** Validate an entry, and give it the time and key that it keeps across retries. */
 export function made(given) {
-    for (const field of ["add", "score", "at"])
-        for (const value of [given[field], ...Object.values(given[field] ?? {})])
-            if (typeof value === "number" && !Number.isFinite(value)) // JSON would turn it into null
-                throw invalid(field, "a finite number", value);
+    for (const field of NUMERIC_FIELDS) {
+        const value = given[field];
+        for (const each of typeof value === "object" && value ? Object.values(value) : [value])
+            if (typeof each === "number" && !Number.isFinite(each)) // JSON would turn it into null
+                throw invalid(field, "a finite number", each);
+    }
     const [board, member] = [toId("board", given.board), toId("member", given.member)];
-    return withIds({ ...given, board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() });
+    const fixed = { board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() };
+    return withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
 }
 /**
  * Aggregates increments and sends them once per second, one entry per member. Unsent increments are

@@ -1,19 +1,37 @@
-// Made by `make typescript` from 45ca2c0bc4ef5caa
+// Made by `make typescript` from 481f22a408d0209d
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
+import type { Abort } from "./abort.js";
 import { type TallyringError, Unreachable } from "./errors.js";
-/** The subset of `fetch` that the client uses. */
-export type Fetch = (url: string, request: RequestInit) => Promise<Response>;
+/** The method is in upper case. */
+export type HttpRequest = {
+    method: string;
+    headers: Record<string, string>;
+    body: string | null;
+};
+/** A response whose headers have arrived. Call exactly one of the methods that consume its body. */
+export interface Reply {
+    readonly status: number;
+    /** `name` is in lower case. */
+    header(name: string): string | undefined;
+    json(): Promise<any>;
+    text(): Promise<string>;
+    chunks(): AsyncIterable<Uint8Array>;
+    discard(): Promise<void>;
+}
+/** Sends one request. `abort` also interrupts the reading of the body. */
+export type Http = (url: string, request: HttpRequest, abort: Abort) => Promise<Reply>;
+export declare function isSuccess(reply: Reply): boolean;
 /** Explain a failed request. `fetch` itself says only "fetch failed". */
 export declare function unreachable(url: string, cause: any): Unreachable;
 /**
- * Like `fetch`, but returns a redirect that would change the method to GET. Following it would
- * turn a write into a read that succeeds.
+ * Send a request and follow redirects. A redirect that would change the method to GET is returned,
+ * because following it would turn a write into a read that succeeds.
  */
-export declare function send(fetch: Fetch, url: string, request: RequestInit): Promise<Response>;
+export declare function send(http: Http, url: string, request: HttpRequest, abort: Abort): Promise<Reply>;
 /** Convert an unsuccessful response to an error. A proxy's error has no `code`, except 413. */
-export declare function errorOf(response: Response): Promise<TallyringError>;
-/** Server-sent events, as HTML defines them; also those without data, which are comments. */
-export declare function events(body: ReadableStream<Uint8Array>): AsyncGenerator<{
+export declare function errorOf(reply: Reply): Promise<TallyringError>;
+/** Parse server-sent events. Unlike `EventSource`, this also yields comments. */
+export declare function events(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<{
     name: string;
     id: string;
     data: string;

@@ -1,5 +1,4 @@
-// Made by `make typescript` from 45ca2c0bc4ef5caa
-/** One HTTP exchange, with an agent or with a proxy in front of it. */
+// Made by `make typescript` from 481f22a408d0209d
 import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;
 /** By Node's error code. Browsers do not reveal why a connection failed. */
@@ -12,6 +11,9 @@ const CERTIFICATE_CAUSES = [
         "is from an unknown CA; pass the ring's CA to withCaFile from tallyring-client/tls",
     ],
 ];
+export function isSuccess(reply) {
+    return reply.status >= 200 && reply.status < 300;
+}
 /** Explain a failed request. `fetch` itself says only "fetch failed". */
 export function unreachable(url, cause) {
     const reason = cause?.cause ?? cause;
@@ -23,32 +25,38 @@ export function unreachable(url, cause) {
     return new Unreachable(`${url} did not respond: ${reason}`, { cause });
 }
 /**
- * Like `fetch`, but returns a redirect that would change the method to GET. Following it would
- * turn a write into a read that succeeds.
+ * Send a request and follow redirects. A redirect that would change the method to GET is returned,
+ * because following it would turn a write into a read that succeeds.
  */
-export async function send(fetch, url, request) {
-    const method = request.method?.toUpperCase();
-    if (method === "GET")
-        return fetch(url, request);
-    const keepsMethod = method === "POST" ? [307, 308] : [301, 302, 307, 308];
-    const headers = new Headers(request.headers);
+export async function send(http, url, request, abort) {
     for (let redirects = 0;; redirects++) {
-        const response = await fetch(url, { ...request, headers, redirect: "manual" });
-        const location = response.headers.get("Location");
-        if (!location || !keepsMethod.includes(response.status) || redirects === REDIRECTS_MAX)
-            return response;
-        await response.body?.cancel();
+        const reply = await http(url, request, abort);
+        const location = keepsMethod(reply.status, request.method) && reply.header("location");
+        if (!location)
+            return reply;
+        await reply.discard();
+        if (redirects === REDIRECTS_MAX)
+            throw new Error("too many redirects");
         const target = new URL(location, url);
-        if (target.origin !== new URL(url).origin)
-            headers.delete("Authorization");
+        if (target.origin !== new URL(url).origin) {
+            const { Authorization, ...headers } = request.headers;
+            request = { ...request, headers };
+        }
         url = target.href;
     }
 }
+function keepsMethod(status, method) {
+    if (status === 301 || status === 302)
+        return method !== "POST";
+    if (status === 303)
+        return method === "GET";
+    return status === 307 || status === 308;
+}
 /** Convert an unsuccessful response to an error. A proxy's error has no `code`, except 413. */
-export async function errorOf(response) {
-    const text = await response.text();
-    const { status, headers } = response;
-    const retryAfterMs = 1_000 * (Number(headers.get("Retry-After")) || 1); // it may be a date
+export async function errorOf(reply) {
+    const text = await reply.text();
+    const { status } = reply;
+    const retryAfterMs = 1_000 * (Number(reply.header("retry-after")) || 1); // it may be a date
     try {
         const problem = JSON.parse(text);
         // API gateways also return JSON with a `code`; only an agent adds `definite`.
@@ -57,7 +65,7 @@ export async function errorOf(response) {
     }
     catch { } // not JSON
     // Browsers hide a redirect's location and report status 0.
-    const cause = status < 400 ? `redirect to ${headers.get("Location") ?? "another URL"}` : text.slice(0, 200);
+    const cause = status < 400 ? `redirect to ${reply.header("location") ?? "another URL"}` : text.slice(0, 200);
     const detail = `HTTP ${status} from a server that is not an agent: ${cause}`;
     if (status >= 500)
         return new Unreachable(detail);
@@ -65,16 +73,12 @@ export async function errorOf(response) {
     const code = status === 413 && { code: "too_large" };
     return new Refused({ detail, definite: true, ...code }, status, retryAfterMs);
 }
-/** Server-sent events, as HTML defines them; also those without data, which are comments. */
-export async function* events(body) {
+/** Parse server-sent events. Unlike `EventSource`, this also yields comments. */
+export async function* events(chunks) {
     const decoder = new TextDecoder();
     let rest = "";
-    const reader = body.getReader(); // Safari has no `for await` here
-    for (;;) {
-        const { done, value } = await reader.read();
-        if (done)
-            return;
-        const blocks = (rest + decoder.decode(value, { stream: true })).split("\n\n");
+    for await (const chunk of chunks) {
+        const blocks = (rest + decoder.decode(chunk, { stream: true })).split("\n\n");
         rest = blocks.pop() ?? "";
         for (const block of blocks) {
             const fields = new Map(block.split("\n").map((line) => line.split(/: ?(.*)/s, 2)));

@@ -1,5 +1,5 @@
-// Made by `make typescript` from 09348114cfdfc2cb
-import type { Fetch } from "./http.js";
+// Made by `make typescript` from 61f4e201bfe85243
+import { type Http } from "./http.js";
 import { type Call } from "./regions.js";
 /** Probe the failed regions that a call passed over. */
-export declare function startProbes(fetch: Fetch, call: Call): void;
+export declare function startProbes(http: Http, call: Call): void;

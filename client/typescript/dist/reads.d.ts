@@ -1,4 +1,4 @@
-// Made by `make typescript` from 70826d418a68cd7a
+// Made by `make typescript` from b9ed5e6ff7ae88ff
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 70826d418a68cd7a
+// Made by `make typescript` from b9ed5e6ff7ae88ff
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { late, refusal } from "./errors.js";
@@ -9,7 +9,7 @@ export class ReadMethods extends WriteMethods {
     /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
     async rank(board, member, given = {}) {
         const { around, previous, exact, details } = given;
-        const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
+        const query = Object.assign(rowOptions(given), { neighbors: around, previous, exact, details });
         return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
     }
     /** A member's scores and ranks on up to 100 boards with a name prefix. Pass `next` as `cursor` to continue. */
@@ -27,7 +27,7 @@ export class ReadMethods extends WriteMethods {
     /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
     async top(board, given = {}) {
         const { offset, groupOf } = given;
-        const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, ...withIds({ group_of: groupOf }) };
+        const query = Object.assign(rowOptions(given), { limit: given.limit ?? 10, offset }, withIds({ group_of: groupOf }));
         return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
     }
     /** Yield all pages, best first. A member whose score does not change appears once. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 013a91e92e9350b1
+// Made by `make typescript` from 1c430d44cad9ba00
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 013a91e92e9350b1
+// Made by `make typescript` from 1c430d44cad9ba00
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
@@ -128,7 +128,7 @@ export class Call {
         this.repeatable = repeatable;
         this.waitMaxMs = waitMaxMs;
         this.ranks = ranks;
-        this.regions = [...regions].sort((a, b) => +(b.url === first) - +(a.url === first));
+        this.regions = first ? [...regions].sort((a, b) => +(b.url === first) - +(a.url === first)) : regions;
         this.region = this.regions[0];
         this.#timeoutMs = endsAt - this.#began;
         this.reserveMs = Math.min(this.#timeoutMs / 10, RESERVE_MAX_MS);

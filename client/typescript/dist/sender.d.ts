@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7e81bae0ee2630b1
+// Made by `make typescript` from deb66ba2b6e60f9e
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
 import { type Guard, type Transport } from "./transport.js";

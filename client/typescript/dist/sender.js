@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7e81bae0ee2630b1
+// Made by `make typescript` from deb66ba2b6e60f9e
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "./errors.js";
 import { nowMs } from "./regions.js";
@@ -25,7 +25,7 @@ export class PendingWrite {
         for (const [index, entry] of this.pending.entries()) {
             const outcome = entries[index];
             if (outcome !== null)
-                this.#accepted.set(entry, { ...outcome, position, region });
+                this.#accepted.set(entry, Object.assign({}, outcome, { position, region }));
         }
         this.#positions.push(position);
         this.#region = region;

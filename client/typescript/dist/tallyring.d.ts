@@ -1,4 +1,4 @@
-// Made by `make typescript` from 621ced82aff779bd
+// Made by `make typescript` from cc7024ed995baec9
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -16,9 +16,9 @@ export type { PeriodScore, Periods } from "./counters.js";
 export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
+export type { Fetch } from "./fetch-http.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
 export type { Review, Revision } from "./finals.js";
-export type { Fetch } from "./http.js";
 export type { Id, WithIds } from "./ids.js";
 export type { Imported } from "./importing.js";
 export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";

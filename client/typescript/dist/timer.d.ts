@@ -1,12 +1,13 @@
-// Made by `make typescript` from b89d5cc9dbebdb43
-/** Aborts `signal` after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
-export declare class Timer {
+// Made by `make typescript` from 8b5ed16bf69baef8
+/** Times one attempt without charging the region for this process's own delays; see timer.py. */
+import { Abort } from "./abort.js";
+/** Aborts a request after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
+export declare class Timer extends Abort {
     #private;
     readonly limitMs: number;
     readonly endsAt: number;
     /** Called with the region's own time so far, while the attempt continues. */
     readonly onStep?: ((ownMs: number) => void) | undefined;
-    readonly signal: AbortSignal;
     constructor(limitMs: number, endsAt?: number, 
     /** Called with the region's own time so far, while the attempt continues. */
     onStep?: ((ownMs: number) => void) | undefined);

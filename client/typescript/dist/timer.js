@@ -1,21 +1,21 @@
-// Made by `make typescript` from b89d5cc9dbebdb43
+// Made by `make typescript` from 8b5ed16bf69baef8
 /** Times one attempt without charging the region for this process's own delays; see timer.py. */
+import { Abort } from "./abort.js";
 import { nowMs } from "./regions.js";
 const STEP_MS = 100;
-const STEPS_MIN = 10; // into which a limit is divided, however late they are
-/** Aborts `signal` after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
-export class Timer {
+const STEPS_MIN = 10; // a late step counts for at most this fraction of the limit
+/** Aborts a request after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
+export class Timer extends Abort {
     limitMs;
     endsAt;
     onStep;
-    #controller = new AbortController();
-    signal = this.#controller.signal;
     #steppedAt = nowMs();
     #countedMs = 0;
     #handle;
     constructor(limitMs, endsAt = Infinity, 
     /** Called with the region's own time so far, while the attempt continues. */
     onStep) {
+        super();
         this.limitMs = limitMs;
         this.endsAt = endsAt;
         this.onStep = onStep;
@@ -48,7 +48,7 @@ export class Timer {
             this.onStep?.(this.#countedMs);
         }
         else {
-            this.#controller.abort(new DOMException("no response in time", "TimeoutError"));
+            this.abort(new DOMException("no response in time", "TimeoutError"));
         }
     }
 }

@@ -1,5 +1,5 @@
-// Made by `make typescript` from c6641f2825a0e0ec
-import { type Fetch } from "./http.js";
+// Made by `make typescript` from 055e2805b8ca6e15
+import { type Http } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind } from "./lanes.js";
 import { Call } from "./regions.js";
@@ -13,7 +13,7 @@ export type Options = {
     waitMaxMs?: number;
     timeoutMs?: number;
 };
-/** Refusals that the write of `after` may change, once it arrives. */
+/** Errors that may no longer apply once the `after` write arrives. */
 export declare const MAY_CHANGE: string[];
 export declare const READS_PATH = "/v1/ranks";
 /** Runs before each attempt, and throws to prevent it. */
@@ -26,7 +26,7 @@ type Settings = {
     token?: string | undefined;
     timeoutMs: number;
     afterMs: number;
-    fetch: Fetch | undefined;
+    http: Http;
 };
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
 export declare class Transport {
@@ -34,13 +34,13 @@ export declare class Transport {
     constructor(urls: string[], settings: Settings, checkOpen: () => void);
     /** A transport with the same regions, whose requests name a player. */
     forPlayer(player: Id): Transport;
-    /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
+    /** Begin a call. `first` is the URL of the preferred region. */
     call(options?: CallOptions, first?: string): Call;
-    /** Try until there is an answer; returns its JSON. */
+    /** Retry until a request succeeds, and return the response JSON. */
     answer(call: Call, method: string, where: string, options: Options & {
         kind?: Kind;
     }, guard?: Guard): Promise<any>;
-    /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
+    /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
     read({ after }: After, method: string, where: string, options: Options, ranks?: boolean): Promise<any>;
     /** Yield each `top` event of a live stream, once it includes `write` or `afterMs` has passed. */
     stream(where: string, query: Query, write: Reading["after"]): AsyncGenerator<any>;
@@ -49,6 +49,6 @@ export declare class Transport {
 export declare function path(...parts: string[]): string;
 /** Whether a request needs the agent's disk. */
 export declare function isWrite(method: string, where: string): boolean;
-/** The write that a read is to include, and the region that took it. */
+/** The write that a read is to include, and the region that accepted it. */
 export declare function sought(after?: Reading["after"]): Pick<Written, "position" | "region">;
 export {};

@@ -1,19 +1,20 @@
-// Made by `make typescript` from c6641f2825a0e0ec
+// Made by `make typescript` from 055e2805b8ca6e15
 /** Requests and live streams, with retries and failover between regions. */
+import { Abort } from "./abort.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
-import { errorOf, events, send, unreachable } from "./http.js";
+import { errorOf, events, isSuccess, send, unreachable } from "./http.js";
 import { Lanes } from "./lanes.js";
 import { startProbes } from "./probes.js";
 import { Call, ELSEWHERE_MS, Moves, Region, alternatives, nowMs } from "./regions.js";
 import { Timer } from "./timer.js";
-const ANSWER_MS = 5_000; // of one try
-const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
-const STALLED_MS = 2_000; // without a response, after which the calls in a queue try another region
-const ALTERNATIVE_MS = 1_500; // of one try for current ranks, while stale ones are at hand
-const SILENCE_MS = 12_000; // of a live stream, which reports its state every 5 s
+const ANSWER_MS = 5_000; // the timeout of one attempt
+const REPLICATED_MS = 7_000; // the same with `ack=replicated`, for which an agent waits 5 s by default
+const STALLED_MS = 2_000; // after this long without a response, queued calls try another region
+const ALTERNATIVE_MS = 1_500; // the timeout for current ranks when stale ones are already available
+const SILENCE_MS = 12_000; // the timeout of a live stream, which reports its state every 5 s
 const OLDER_SILENCE_MS = 40_000; // older agents send only an empty comment, every 15 s
-const STALE_MS = 15_000; // between two looks at a region that had no ranks for a stream either
-/** Refusals that the write of `after` may change, once it arrives. */
+const STALE_MS = 15_000; // how long a stream avoids a fallback region that had no ranks
+/** Errors that may no longer apply once the `after` write arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 export const READS_PATH = "/v1/ranks";
 const PLAYER = "Tallyring-Player";
@@ -27,17 +28,18 @@ export class Transport {
     #headers;
     #timeoutMs;
     #afterMs;
-    #fetch;
+    #http;
     #checkOpen;
     constructor(urls, settings, checkOpen) {
-        const { token, timeoutMs, afterMs, fetch } = settings;
+        const { token, timeoutMs, afterMs, http } = settings;
         this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
         this.#writeRegions = this.#regions.map(({ url }) => new Region(url, true));
         if (!this.#regions.length)
             throw new TypeError("at least one agent URL is required");
-        this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
+        // A token that was read from a file may end with a newline.
+        this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}`.trim() };
         this.#timeoutMs = timeoutMs;
-        this.#fetch = (url, request) => (fetch ?? globalThis.fetch)(url, request);
+        this.#http = http;
         this.#afterMs = afterMs;
         this.#checkOpen = checkOpen;
     }
@@ -49,7 +51,7 @@ export class Transport {
         if (player === "")
             throw new TypeError("player: must not be empty");
         const urls = this.#regions.map((region) => region.url);
-        const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
+        const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, http: this.#http };
         const transport = new Transport(urls, settings, this.#checkOpen);
         transport.#regions = this.#regions;
         transport.#writeRegions = this.#writeRegions;
@@ -61,29 +63,32 @@ export class Transport {
     #isPlayersLimit(error) {
         return PLAYER in this.#headers && error instanceof Refused && error.code === "rate_limited";
     }
-    /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
+    /** Begin a call. `first` is the URL of the preferred region. */
     call(options = {}, first) {
         const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
         const regions = options.writes ? this.#writeRegions : this.#regions;
         const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
         return Object.assign(call, { retryRateLimited });
     }
-    /** Try until there is an answer; returns its JSON. */
+    /** Retry until a request succeeds, and return the response JSON. */
     async answer(call, method, where, options, guard) {
-        const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
+        const headers = Object.assign({}, this.#headers, options.body === undefined ? undefined : JSON_BODY);
         const body = options.body === undefined ? null : JSON.stringify(options.body);
         const query = options.query ?? {};
+        const target = where + search(query);
+        const message = { method: method.toUpperCase(), headers, body };
         const request = {
             kind: options.kind ?? kindOf(method, where, query),
             where,
-            send: ({ url }, signal) => send(this.#fetch, url + where + search(query), { method, headers, body, signal }),
+            send: ({ url }, abort) => send(this.#http, url + target, message, abort),
         };
         for (;;) {
             const lane = await this.#takePlace(call, request.kind);
             const { region } = call;
             let outcome;
             try {
-                await guard?.();
+                if (guard)
+                    await guard();
                 this.#checkOpen();
                 outcome = await attempt(call, lane, request, query.after !== undefined);
             }
@@ -116,7 +121,7 @@ export class Transport {
         for (;;) {
             const region = await call.next();
             this.#checkOpen();
-            startProbes(this.#fetch, call);
+            startProbes(this.#http, call);
             const lane = this.#lanes.of(region.url, kind);
             const queuedAt = nowMs();
             const givesUpAt = call.endsAt - call.reserveMs;
@@ -135,7 +140,7 @@ export class Transport {
     }
     /** Try each region briefly. Returns the first current one, and its JSON or `not_ranked`. */
     async #readCurrent(call, regions, request) {
-        startProbes(this.#fetch, call); // a client that only follows streams starts no other calls
+        startProbes(this.#http, call); // a client that only follows streams starts no other calls
         for (const region of alternatives(regions)) {
             const outcome = await this.#tryAlternative(call, region, request);
             if (!outcome)
@@ -160,10 +165,10 @@ export class Transport {
         try {
             if (region.needsProbe)
                 return undefined; // it failed while this call waited
-            return await exchange(lane, region, request, timer.signal);
+            return await exchange(lane, region, request, timer);
         }
         catch {
-            if (!timer.signal.aborted)
+            if (!timer.isAborted)
                 region.noAlternative(false);
             else if (timer.isOverdue || call.isFairTry(timer.ownMs))
                 region.noAlternative(true);
@@ -174,7 +179,7 @@ export class Transport {
             lane.leave();
         }
     }
-    /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
+    /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
     async read({ after }, method, where, options, ranks = true) {
         const endsAt = nowMs() + this.#timeoutMs;
         const { position, region } = sought(after);
@@ -185,7 +190,7 @@ export class Transport {
             try {
                 const query = { ...options.query, after: position };
                 const answer = await this.answer(call, method, where, { ...options, query });
-                return { ...answer, includes_after: true };
+                return Object.assign({}, answer, { includes_after: true });
             }
             catch (error) {
                 if (!passes(error) || this.#isPlayersLimit(error))
@@ -200,7 +205,7 @@ export class Transport {
             throw late();
         try {
             const answer = await this.answer(call, method, where, options);
-            return { ...answer, includes_after: after === undefined };
+            return Object.assign({}, answer, { includes_after: after === undefined });
         }
         catch (error) {
             const mayChange = error instanceof Refused && MAY_CHANGE.includes(error.code);
@@ -219,13 +224,13 @@ export class Transport {
         for (;;) {
             const lane = await this.#takePlace(call, "stream");
             const { region } = call;
-            const silence = new AbortController();
+            const silence = new Abort();
             const leftMs = lateAt - nowMs();
             const after = leftMs > 0 ? position : undefined;
             const pageRequest = {
                 kind: after === undefined ? "read" : "readAfter",
                 where: pagePath,
-                send: ({ url }, signal) => this.#fetch(url + pagePath + search({ ...query, after }), { headers: pageHeaders, signal }),
+                send: ({ url }, abort) => this.#get(url + pagePath + search({ ...query, after }), pageHeaders, abort),
             };
             let better;
             let silenceMs = OLDER_SILENCE_MS;
@@ -236,24 +241,24 @@ export class Transport {
             };
             const openingMs = after === undefined ? SILENCE_MS : call.shareMs(leftMs);
             const opening = new Timer(openingMs, Infinity, (ownMs) => divertIfStalled(call, lane, ownMs));
-            opening.signal.addEventListener("abort", () => silence.abort());
+            opening.listen(() => silence.abort());
             let failure = new Unreachable(`${region.url} closed the stream`);
             let lacks; // why it has no ranks
             try {
-                let response;
+                let reply;
                 try {
                     const url = region.url + where + search({ ...query, after });
                     const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
-                    response = await this.#fetch(url, { headers, signal: silence.signal });
+                    reply = await this.#get(url, headers, silence);
                 }
                 finally {
                     opening.stop();
                     lane.leave();
                 }
-                waitAtMost(response.ok ? silenceMs : ANSWER_MS);
-                if (!response.ok || !response.body)
-                    throw await errorOf(response);
-                for await (const event of events(response.body)) {
+                waitAtMost(isSuccess(reply) ? silenceMs : ANSWER_MS);
+                if (!isSuccess(reply))
+                    throw await errorOf(reply);
+                for await (const event of events(reply.chunks())) {
                     clearTimeout(timer);
                     if (["current", "stale"].includes(event.comment)) {
                         silenceMs = SILENCE_MS;
@@ -275,7 +280,7 @@ export class Transport {
                     }
                     else if (event.name === "stale") {
                         const problem = JSON.parse(event.data);
-                        // It comes back to the home at once where no other region does better.
+                        // If no other region has ranks either, the stream returns to its home region at once.
                         const pauseMs = region === this.#regions[0] ? ELSEWHERE_MS : STALE_MS;
                         lacks = new Refused(problem, problem.status, pauseMs);
                     }
@@ -283,7 +288,7 @@ export class Transport {
                 }
             }
             catch (error) {
-                const broken = silence.signal.aborted ? (lacks ?? late()) : unreachable(region.url, error);
+                const broken = silence.isAborted ? (lacks ?? late()) : unreachable(region.url, error);
                 failure = error instanceof TallyringError ? error : broken;
             }
             finally {
@@ -300,6 +305,9 @@ export class Transport {
                 call.failed(region, failure);
         }
     }
+    #get(url, headers, abort) {
+        return send(this.#http, url, { method: "GET", headers, body: null }, abort);
+    }
 }
 /** Send to `call.region`. If it does not respond, note that in `call` and return undefined. */
 async function attempt(call, lane, request, waitsForWrite) {
@@ -308,11 +316,11 @@ async function attempt(call, lane, request, waitsForWrite) {
     const shareMs = waitsForWrite ? call.shareMs(call.endsAt - nowMs()) : Infinity;
     const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt, (ownMs) => divertIfStalled(call, lane, ownMs));
     try {
-        return await exchange(lane, region, request, timer.signal);
+        return await exchange(lane, region, request, timer);
     }
     catch (cause) {
         const error = unreachable(region.url, cause);
-        if (!timer.signal.aborted)
+        if (!timer.isAborted)
             call.failed(region, error);
         else if (timer.isOverdue && answerMs <= shareMs)
             call.failed(region, error, true);
@@ -338,18 +346,18 @@ function divertIfStalled(call, lane, ownMs) {
     }
 }
 /** Send a request, read its whole response, and tell the lane how long that took. */
-async function exchange(lane, region, request, signal) {
+async function exchange(lane, region, request, abort) {
     const began = nowMs();
-    const response = await request.send(region, signal);
-    const { status, headers } = response;
-    const outcome = { status, isStale: headers.get("Tallyring-Stale") === "true" };
-    if (response.ok)
-        outcome.answer = await response.json();
+    const reply = await request.send(region, abort);
+    const { status } = reply;
+    const outcome = { status, isStale: reply.header("tallyring-stale") === "true" };
+    if (isSuccess(reply))
+        outcome.answer = await reply.json();
     else
-        outcome.error = await errorOf(response);
+        outcome.error = await errorOf(reply);
     lane.noteResponse(nowMs() - began, status >= 500);
     // If every read of a batch failed temporarily, another region may serve it.
-    const reads = response.ok && request.where === READS_PATH ? outcome.answer.reads : undefined;
+    const reads = isSuccess(reply) && request.where === READS_PATH ? outcome.answer.reads : undefined;
     if (reads?.every((read) => read.status >= 500))
         return { status, isStale: outcome.isStale, error: refusal(reads[0]) };
     return outcome;
@@ -386,10 +394,15 @@ export function isWrite(method, where) {
     return method !== "GET" && !(method === "POST" && /\/(v1\/ranks|among|lookup|live)$/.test(where));
 }
 function search(query) {
-    const given = Object.entries(query).filter(([, value]) => value !== undefined);
-    return given.length ? "?" + new URLSearchParams(given) : "";
+    let parameters;
+    for (const name of Object.keys(query)) {
+        const value = query[name];
+        if (value !== undefined)
+            (parameters ??= new URLSearchParams()).append(name, String(value));
+    }
+    return parameters ? `?${parameters}` : "";
 }
-/** The write that a read is to include, and the region that took it. */
+/** The write that a read is to include, and the region that accepted it. */
 export function sought(after = {}) {
     return typeof after === "object" ? after : { position: after };
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from d1f0c5e34fc17ac8
+// Made by `make typescript` from 7c6023fac2080480
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from d1f0c5e34fc17ac8
+// Made by `make typescript` from 7c6023fac2080480
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
@@ -49,7 +49,7 @@ export class WriteMethods extends BaseClient {
         return this.add("counters", toId("counter", counter), amount, options);
     }
     async write(given, { ack = "local" } = {}) {
-        const write = new PendingWrite([given].flat().map(made));
+        const write = new PendingWrite(Array.isArray(given) ? given.map(made) : [made(given)]);
         if (!write.pending.length)
             throw new TypeError("at least one entry is required");
         try {

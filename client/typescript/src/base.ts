@@ -1,8 +1,9 @@
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox, VolatileOutbox } from "./delivery.js";
 import { type Entry, Refused, TallyringError } from "./errors.js";
+import type { Fetch } from "./fetch-http.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
-import type { Fetch } from "./http.js";
+import { chooseHttp } from "./http-choice.js";
 import { type Id, withIds } from "./ids.js";
 import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
@@ -29,7 +30,7 @@ export type Settings = {
    * being queued. Entries that are already queued are still retried.
    */
   retryRateLimited?: boolean;
-  /** Replaces the global `fetch`. For a private CA, use `withCaFile` from tallyring-client/tls. */
+  /** Sends all requests. For a private CA, use `withCaFile` from tallyring-client/tls. */
   fetch?: Fetch;
 };
 
@@ -43,7 +44,7 @@ export class BaseClient {
 
   constructor(urls: string | string[], given: Settings = {}) {
     const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
-    const settings = { token, timeoutMs, afterMs, fetch };
+    const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
     this.transport = new Transport([urls].flat(), settings, () => this.started());
     this.sender = new Sender(this.transport, given.retryRateLimited);
     this.timeoutMs = timeoutMs;

@@ -11,6 +11,7 @@ import type { Score, Written } from "./types.js";
 
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
+const NUMERIC_FIELDS = ["add", "score", "at"] as const;
 const DECIMALS_MAX = 6;
 const BATCH = 1_000;
 export const TALLY_MS = 1_000;
@@ -106,20 +107,25 @@ export class VolatileOutbox extends MemoryOutbox {
   }
 }
 
-/** 128 random bits as text. */
+/** 32 random hexadecimal digits. */
 export function randomKey(): string {
+  // `randomUUID` is much faster, but browsers offer it only to pages from secure origins.
+  if (crypto.randomUUID) return crypto.randomUUID().replaceAll("-", "");
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
 /** Validate an entry, and give it the time and key that it keeps across retries. */
 export function made(given: WithIds<Entry>): Entry {
-  for (const field of ["add", "score", "at"] as const)
-    for (const value of [given[field], ...Object.values(given[field] ?? {})])
-      if (typeof value === "number" && !Number.isFinite(value)) // JSON would turn it into null
-        throw invalid(field, "a finite number", value);
+  for (const field of NUMERIC_FIELDS) {
+    const value = given[field];
+    for (const each of typeof value === "object" && value ? Object.values(value) : [value])
+      if (typeof each === "number" && !Number.isFinite(each)) // JSON would turn it into null
+        throw invalid(field, "a finite number", each);
+  }
   const [board, member] = [toId("board", given.board), toId("member", given.member)];
-  return withIds({ ...given, board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() });
+  const fixed = { board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() };
+  return withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
 }
 
 /**

@@ -1,4 +1,5 @@
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
+import type { Abort } from "./abort.js";
 import { BadCertificate, Refused, type TallyringError, Unreachable } from "./errors.js";
 
 const REDIRECTS_MAX = 20;
@@ -13,8 +14,26 @@ const CERTIFICATE_CAUSES: [RegExp, string][] = [
   ],
 ];
 
-/** The subset of `fetch` that the client uses. */
-export type Fetch = (url: string, request: RequestInit) => Promise<Response>;
+/** The method is in upper case. */
+export type HttpRequest = { method: string; headers: Record<string, string>; body: string | null };
+
+/** A response whose headers have arrived. Call exactly one of the methods that consume its body. */
+export interface Reply {
+  readonly status: number;
+  /** `name` is in lower case. */
+  header(name: string): string | undefined;
+  json(): Promise<any>;
+  text(): Promise<string>;
+  chunks(): AsyncIterable<Uint8Array>;
+  discard(): Promise<void>;
+}
+
+/** Sends one request. `abort` also interrupts the reading of the body. */
+export type Http = (url: string, request: HttpRequest, abort: Abort) => Promise<Reply>;
+
+export function isSuccess(reply: Reply): boolean {
+  return reply.status >= 200 && reply.status < 300;
+}
 
 /** Explain a failed request. `fetch` itself says only "fetch failed". */
 export function unreachable(url: string, cause: any): Unreachable {
@@ -28,31 +47,36 @@ export function unreachable(url: string, cause: any): Unreachable {
 }
 
 /**
- * Like `fetch`, but returns a redirect that would change the method to GET. Following it would
- * turn a write into a read that succeeds.
+ * Send a request and follow redirects. A redirect that would change the method to GET is returned,
+ * because following it would turn a write into a read that succeeds.
  */
-export async function send(fetch: Fetch, url: string, request: RequestInit): Promise<Response> {
-  const method = request.method?.toUpperCase();
-  if (method === "GET") return fetch(url, request);
-  const keepsMethod = method === "POST" ? [307, 308] : [301, 302, 307, 308];
-  const headers = new Headers(request.headers);
+export async function send(http: Http, url: string, request: HttpRequest, abort: Abort): Promise<Reply> {
   for (let redirects = 0; ; redirects++) {
-    const response = await fetch(url, { ...request, headers, redirect: "manual" });
-    const location = response.headers.get("Location");
-    if (!location || !keepsMethod.includes(response.status) || redirects === REDIRECTS_MAX)
-      return response;
-    await response.body?.cancel();
+    const reply = await http(url, request, abort);
+    const location = keepsMethod(reply.status, request.method) && reply.header("location");
+    if (!location) return reply;
+    await reply.discard();
+    if (redirects === REDIRECTS_MAX) throw new Error("too many redirects");
     const target = new URL(location, url);
-    if (target.origin !== new URL(url).origin) headers.delete("Authorization");
+    if (target.origin !== new URL(url).origin) {
+      const { Authorization, ...headers } = request.headers;
+      request = { ...request, headers };
+    }
     url = target.href;
   }
 }
 
+function keepsMethod(status: number, method: string): boolean {
+  if (status === 301 || status === 302) return method !== "POST";
+  if (status === 303) return method === "GET";
+  return status === 307 || status === 308;
+}
+
 /** Convert an unsuccessful response to an error. A proxy's error has no `code`, except 413. */
-export async function errorOf(response: Response): Promise<TallyringError> {
-  const text = await response.text();
-  const { status, headers } = response;
-  const retryAfterMs = 1_000 * (Number(headers.get("Retry-After")) || 1); // it may be a date
+export async function errorOf(reply: Reply): Promise<TallyringError> {
+  const text = await reply.text();
+  const { status } = reply;
+  const retryAfterMs = 1_000 * (Number(reply.header("retry-after")) || 1); // it may be a date
   try {
     const problem = JSON.parse(text);
     // API gateways also return JSON with a `code`; only an agent adds `definite`.
@@ -60,7 +84,7 @@ export async function errorOf(response: Response): Promise<TallyringError> {
   } catch {} // not JSON
   // Browsers hide a redirect's location and report status 0.
   const cause =
-    status < 400 ? `redirect to ${headers.get("Location") ?? "another URL"}` : text.slice(0, 200);
+    status < 400 ? `redirect to ${reply.header("location") ?? "another URL"}` : text.slice(0, 200);
   const detail = `HTTP ${status} from a server that is not an agent: ${cause}`;
   if (status >= 500) return new Unreachable(detail);
   // The proxy's size limit is lower than the agent's, so smaller batches may pass.
@@ -68,17 +92,14 @@ export async function errorOf(response: Response): Promise<TallyringError> {
   return new Refused({ detail, definite: true, ...code }, status, retryAfterMs);
 }
 
-/** Server-sent events, as HTML defines them; also those without data, which are comments. */
+/** Parse server-sent events. Unlike `EventSource`, this also yields comments. */
 export async function* events(
-  body: ReadableStream<Uint8Array>,
+  chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ name: string; id: string; data: string; comment: string }> {
   const decoder = new TextDecoder();
   let rest = "";
-  const reader = body.getReader(); // Safari has no `for await` here
-  for (;;) {
-    const { done, value } = await reader.read();
-    if (done) return;
-    const blocks = (rest + decoder.decode(value, { stream: true })).split("\n\n");
+  for await (const chunk of chunks) {
+    const blocks = (rest + decoder.decode(chunk, { stream: true })).split("\n\n");
     rest = blocks.pop() ?? "";
     for (const block of blocks) {
       const fields = new Map(

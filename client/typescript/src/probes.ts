@@ -1,35 +1,35 @@
 /** Checks in the background whether a failed region responds again, so that no call waits for it. */
 import { IS_REQUEST_SCOPED } from "./host.js";
-import type { Fetch } from "./http.js";
+import { type Http, send } from "./http.js";
 import { type Call, type Region, nowMs } from "./regions.js";
 import { Timer } from "./timer.js";
 
 const TIMEOUT_MS = 2_000;
 
 /** Probe the failed regions that a call passed over. */
-export function startProbes(fetch: Fetch, call: Call): void {
+export function startProbes(http: Http, call: Call): void {
   for (const region of call.takeProbes()) {
     if (IS_REQUEST_SCOPED) region.reopen(); // a probe could be dropped, so a call must try it
-    else void probe(fetch, region);
+    else void probe(http, region);
   }
 }
 
-async function probe(fetch: Fetch, region: Region): Promise<void> {
+async function probe(http: Http, region: Region): Promise<void> {
   const began = nowMs();
-  if (await wouldDelayCalls(fetch, region)) region.failed(began, true);
+  if (await wouldDelayCalls(http, region)) region.failed(began, true);
   else region.reopen();
 }
 
 /** Any other prompt outcome is left to a call: a proxy may serve only the API's paths. */
-async function wouldDelayCalls(fetch: Fetch, region: Region): Promise<boolean> {
+async function wouldDelayCalls(http: Http, region: Region): Promise<boolean> {
   // An agent that is starting, or whose disk stalls, is alive but keeps requests waiting.
   const url = region.url + (region.takesWrites ? "/readyz" : "/readyz?for=reads");
   const timer = new Timer(TIMEOUT_MS);
   try {
-    const response = await fetch(url, { method: "GET", signal: timer.signal });
-    return (await response.json()).ready === false;
+    const reply = await send(http, url, { method: "GET", headers: {}, body: null }, timer);
+    return (await reply.json()).ready === false;
   } catch {
-    return timer.signal.aborted;
+    return timer.isAborted;
   } finally {
     timer.stop();
   }

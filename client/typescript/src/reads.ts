@@ -63,7 +63,7 @@ export class ReadMethods extends WriteMethods {
     given: RankReading = {},
   ): Promise<Rank<S>> {
     const { around, previous, exact, details } = given;
-    const query = { ...rowOptions(given), neighbors: around, previous, exact, details };
+    const query = Object.assign(rowOptions(given), { neighbors: around, previous, exact, details });
     return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
   }
 
@@ -94,7 +94,7 @@ export class ReadMethods extends WriteMethods {
     given: ReadingGroup & Comparing & { limit?: number; offset?: number; groupOf?: Id } = {},
   ): Promise<Page<S>> {
     const { offset, groupOf } = given;
-    const query = { ...rowOptions(given), limit: given.limit ?? 10, offset, ...withIds({ group_of: groupOf }) };
+    const query = Object.assign(rowOptions(given), { limit: given.limit ?? 10, offset }, withIds({ group_of: groupOf }));
     return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
   }
 

@@ -132,7 +132,7 @@ export class Call {
     readonly ranks = false,
     first?: string,
   ) {
-    this.regions = [...regions].sort((a, b) => +(b.url === first) - +(a.url === first));
+    this.regions = first ? [...regions].sort((a, b) => +(b.url === first) - +(a.url === first)) : regions;
     this.region = this.regions[0]!;
     this.#timeoutMs = endsAt - this.#began;
     this.reserveMs = Math.min(this.#timeoutMs / 10, RESERVE_MAX_MS);

@@ -35,7 +35,7 @@ export class PendingWrite {
   accept({ entries, position }: WriteAnswer, region: string): void {
     for (const [index, entry] of this.pending.entries()) {
       const outcome = entries[index];
-      if (outcome !== null) this.#accepted.set(entry, { ...outcome!, position, region });
+      if (outcome !== null) this.#accepted.set(entry, Object.assign({}, outcome, { position, region }));
     }
     this.#positions.push(position);
     this.#region = region;

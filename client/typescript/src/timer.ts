@@ -1,13 +1,12 @@
 /** Times one attempt without charging the region for this process's own delays; see timer.py. */
+import { Abort } from "./abort.js";
 import { nowMs } from "./regions.js";
 
 const STEP_MS = 100;
-const STEPS_MIN = 10; // into which a limit is divided, however late they are
+const STEPS_MIN = 10; // a late step counts for at most this fraction of the limit
 
-/** Aborts `signal` after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
-export class Timer {
-  readonly #controller = new AbortController();
-  readonly signal = this.#controller.signal;
+/** Aborts a request after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
+export class Timer extends Abort {
   #steppedAt = nowMs();
   #countedMs = 0;
   #handle: ReturnType<typeof setTimeout> | undefined;
@@ -18,6 +17,7 @@ export class Timer {
     /** Called with the region's own time so far, while the attempt continues. */
     readonly onStep?: (ownMs: number) => void,
   ) {
+    super();
     this.#schedule();
   }
 
@@ -52,7 +52,7 @@ export class Timer {
       this.#schedule();
       this.onStep?.(this.#countedMs);
     } else {
-      this.#controller.abort(new DOMException("no response in time", "TimeoutError"));
+      this.abort(new DOMException("no response in time", "TimeoutError"));
     }
   }
 }

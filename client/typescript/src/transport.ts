@@ -1,6 +1,7 @@
 /** Requests and live streams, with retries and failover between regions. */
+import { Abort } from "./abort.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
-import { type Fetch, errorOf, events, send, unreachable } from "./http.js";
+import { type Http, type Reply, errorOf, events, isSuccess, send, unreachable } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind, type Lane, Lanes } from "./lanes.js";
 import { startProbes } from "./probes.js";
@@ -18,14 +19,14 @@ export type Options = {
   timeoutMs?: number;
 };
 
-const ANSWER_MS = 5_000; // of one try
-const REPLICATED_MS = 7_000; // of one try with `ack=replicated`; an agent waits 5 s by default
-const STALLED_MS = 2_000; // without a response, after which the calls in a queue try another region
-const ALTERNATIVE_MS = 1_500; // of one try for current ranks, while stale ones are at hand
-const SILENCE_MS = 12_000; // of a live stream, which reports its state every 5 s
+const ANSWER_MS = 5_000; // the timeout of one attempt
+const REPLICATED_MS = 7_000; // the same with `ack=replicated`, for which an agent waits 5 s by default
+const STALLED_MS = 2_000; // after this long without a response, queued calls try another region
+const ALTERNATIVE_MS = 1_500; // the timeout for current ranks when stale ones are already available
+const SILENCE_MS = 12_000; // the timeout of a live stream, which reports its state every 5 s
 const OLDER_SILENCE_MS = 40_000; // older agents send only an empty comment, every 15 s
-const STALE_MS = 15_000; // between two looks at a region that had no ranks for a stream either
-/** Refusals that the write of `after` may change, once it arrives. */
+const STALE_MS = 15_000; // how long a stream avoids a fallback region that had no ranks
+/** Errors that may no longer apply once the `after` write arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 export const READS_PATH = "/v1/ranks";
 const PLAYER = "Tallyring-Player";
@@ -38,7 +39,7 @@ type CallOptions = Options & { writes?: boolean; retryRateLimited?: boolean };
 type Outgoing = {
   kind: Kind;
   where: string;
-  send: (region: Region, signal: AbortSignal) => Promise<Response>;
+  send: (region: Region, abort: Abort) => Promise<Reply>;
 };
 /** A complete response: its JSON, or its error. */
 type Outcome = { status: number; isStale: boolean; answer?: any; error?: TallyringError };
@@ -46,7 +47,7 @@ type Settings = {
   token?: string | undefined;
   timeoutMs: number;
   afterMs: number;
-  fetch: Fetch | undefined;
+  http: Http;
 };
 
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
@@ -58,17 +59,18 @@ export class Transport {
   #headers: Record<string, string>;
   readonly #timeoutMs: number;
   readonly #afterMs: number;
-  readonly #fetch: Fetch;
+  readonly #http: Http;
   readonly #checkOpen: () => void;
 
   constructor(urls: string[], settings: Settings, checkOpen: () => void) {
-    const { token, timeoutMs, afterMs, fetch } = settings;
+    const { token, timeoutMs, afterMs, http } = settings;
     this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
     this.#writeRegions = this.#regions.map(({ url }) => new Region(url, true));
     if (!this.#regions.length) throw new TypeError("at least one agent URL is required");
-    this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
+    // A token that was read from a file may end with a newline.
+    this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}`.trim() };
     this.#timeoutMs = timeoutMs;
-    this.#fetch = (url, request) => (fetch ?? globalThis.fetch)(url, request);
+    this.#http = http;
     this.#afterMs = afterMs;
     this.#checkOpen = checkOpen;
   }
@@ -80,7 +82,7 @@ export class Transport {
     }
     if (player === "") throw new TypeError("player: must not be empty");
     const urls = this.#regions.map((region) => region.url);
-    const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, fetch: this.#fetch };
+    const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, http: this.#http };
     const transport = new Transport(urls, settings, this.#checkOpen);
     transport.#regions = this.#regions;
     transport.#writeRegions = this.#writeRegions;
@@ -94,7 +96,7 @@ export class Transport {
     return PLAYER in this.#headers && error instanceof Refused && error.code === "rate_limited";
   }
 
-  /** The attempts of a call that begins now. `first`: the URL of the preferred region. */
+  /** Begin a call. `first` is the URL of the preferred region. */
   call(options: CallOptions = {}, first?: string): Call {
     const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
     const regions = options.writes ? this.#writeRegions : this.#regions;
@@ -102,7 +104,7 @@ export class Transport {
     return Object.assign(call, { retryRateLimited });
   }
 
-  /** Try until there is an answer; returns its JSON. */
+  /** Retry until a request succeeds, and return the response JSON. */
   async answer(
     call: Call,
     method: string,
@@ -110,20 +112,22 @@ export class Transport {
     options: Options & { kind?: Kind },
     guard?: Guard,
   ): Promise<any> {
-    const headers = { ...this.#headers, ...(options.body !== undefined && JSON_BODY) };
+    const headers = Object.assign({}, this.#headers, options.body === undefined ? undefined : JSON_BODY);
     const body = options.body === undefined ? null : JSON.stringify(options.body);
     const query = options.query ?? {};
+    const target = where + search(query);
+    const message = { method: method.toUpperCase(), headers, body };
     const request: Outgoing = {
       kind: options.kind ?? kindOf(method, where, query),
       where,
-      send: ({ url }, signal) => send(this.#fetch, url + where + search(query), { method, headers, body, signal }),
+      send: ({ url }, abort) => send(this.#http, url + target, message, abort),
     };
     for (;;) {
       const lane = await this.#takePlace(call, request.kind);
       const { region } = call;
       let outcome: Outcome | undefined;
       try {
-        await guard?.();
+        if (guard) await guard();
         this.#checkOpen();
         outcome = await attempt(call, lane, request, query.after !== undefined);
       } finally {
@@ -152,7 +156,7 @@ export class Transport {
     for (;;) {
       const region = await call.next();
       this.#checkOpen();
-      startProbes(this.#fetch, call);
+      startProbes(this.#http, call);
       const lane = this.#lanes.of(region.url, kind);
       const queuedAt = nowMs();
       const givesUpAt = call.endsAt - call.reserveMs;
@@ -175,7 +179,7 @@ export class Transport {
     regions: Region[],
     request: Outgoing,
   ): Promise<(Outcome & { region: Region }) | undefined> {
-    startProbes(this.#fetch, call); // a client that only follows streams starts no other calls
+    startProbes(this.#http, call); // a client that only follows streams starts no other calls
     for (const region of alternatives(regions)) {
       const outcome = await this.#tryAlternative(call, region, request);
       if (!outcome) continue;
@@ -197,9 +201,9 @@ export class Transport {
     const timer = new Timer(ALTERNATIVE_MS, call.endsAt);
     try {
       if (region.needsProbe) return undefined; // it failed while this call waited
-      return await exchange(lane, region, request, timer.signal);
+      return await exchange(lane, region, request, timer);
     } catch {
-      if (!timer.signal.aborted) region.noAlternative(false);
+      if (!timer.isAborted) region.noAlternative(false);
       else if (timer.isOverdue || call.isFairTry(timer.ownMs)) region.noAlternative(true);
       return undefined;
     } finally {
@@ -208,7 +212,7 @@ export class Transport {
     }
   }
 
-  /** Read after a write, if one is given: of `ranks` without it where that does not arrive. */
+  /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
   async read(
     { after }: After,
     method: string,
@@ -224,7 +228,7 @@ export class Transport {
       try {
         const query = { ...options.query, after: position };
         const answer = await this.answer(call, method, where, { ...options, query });
-        return { ...answer, includes_after: true };
+        return Object.assign({}, answer, { includes_after: true });
       } catch (error) {
         if (!passes(error) || this.#isPlayersLimit(error)) throw error;
         if (error instanceof Overloaded && !ranks) throw overloadedAfter(error);
@@ -235,7 +239,7 @@ export class Transport {
     if (after !== undefined && !ranks) throw late();
     try {
       const answer = await this.answer(call, method, where, options);
-      return { ...answer, includes_after: after === undefined };
+      return Object.assign({}, answer, { includes_after: after === undefined });
     } catch (error) {
       const mayChange = error instanceof Refused && MAY_CHANGE.includes(error.code);
       throw after !== undefined && mayChange ? late() : error;
@@ -254,14 +258,13 @@ export class Transport {
     for (;;) {
       const lane = await this.#takePlace(call, "stream");
       const { region } = call;
-      const silence = new AbortController();
+      const silence = new Abort();
       const leftMs = lateAt - nowMs();
       const after = leftMs > 0 ? position : undefined;
       const pageRequest: Outgoing = {
         kind: after === undefined ? "read" : "readAfter",
         where: pagePath,
-        send: ({ url }, signal) =>
-          this.#fetch(url + pagePath + search({ ...query, after }), { headers: pageHeaders, signal }),
+        send: ({ url }, abort) => this.#get(url + pagePath + search({ ...query, after }), pageHeaders, abort),
       };
       let better: Region | undefined;
       let silenceMs = OLDER_SILENCE_MS;
@@ -272,22 +275,22 @@ export class Transport {
       };
       const openingMs = after === undefined ? SILENCE_MS : call.shareMs(leftMs);
       const opening = new Timer(openingMs, Infinity, (ownMs) => divertIfStalled(call, lane, ownMs));
-      opening.signal.addEventListener("abort", () => silence.abort());
+      opening.listen(() => silence.abort());
       let failure: TallyringError = new Unreachable(`${region.url} closed the stream`);
       let lacks: Refused | undefined; // why it has no ranks
       try {
-        let response: Response;
+        let reply: Reply;
         try {
           const url = region.url + where + search({ ...query, after });
           const headers = { ...this.#headers, ...(newest && { "Last-Event-ID": newest }) };
-          response = await this.#fetch(url, { headers, signal: silence.signal });
+          reply = await this.#get(url, headers, silence);
         } finally {
           opening.stop();
           lane.leave();
         }
-        waitAtMost(response.ok ? silenceMs : ANSWER_MS);
-        if (!response.ok || !response.body) throw await errorOf(response);
-        for await (const event of events(response.body)) {
+        waitAtMost(isSuccess(reply) ? silenceMs : ANSWER_MS);
+        if (!isSuccess(reply)) throw await errorOf(reply);
+        for await (const event of events(reply.chunks())) {
           clearTimeout(timer);
           if (["current", "stale"].includes(event.comment)) {
             silenceMs = SILENCE_MS;
@@ -305,14 +308,14 @@ export class Transport {
             throw new Refused(problem, problem.status, 1_000);
           } else if (event.name === "stale") {
             const problem: Schemas["Problem"] = JSON.parse(event.data);
-            // It comes back to the home at once where no other region does better.
+            // If no other region has ranks either, the stream returns to its home region at once.
             const pauseMs = region === this.#regions[0] ? ELSEWHERE_MS : STALE_MS;
             lacks = new Refused(problem, problem.status, pauseMs);
           }
           waitAtMost(lacks ? call.elsewhereMs() : silenceMs);
         }
       } catch (error) {
-        const broken = silence.signal.aborted ? (lacks ?? late()) : unreachable(region.url, error);
+        const broken = silence.isAborted ? (lacks ?? late()) : unreachable(region.url, error);
         failure = error instanceof TallyringError ? error : broken;
       } finally {
         clearTimeout(timer);
@@ -324,6 +327,10 @@ export class Transport {
         if (after !== undefined) lateAt = nowMs() + this.#afterMs;
       } else call.failed(region, failure);
     }
+  }
+
+  #get(url: string, headers: Record<string, string>, abort: Abort): Promise<Reply> {
+    return send(this.#http, url, { method: "GET", headers, body: null }, abort);
   }
 }
 
@@ -339,10 +346,10 @@ async function attempt(
   const shareMs = waitsForWrite ? call.shareMs(call.endsAt - nowMs()) : Infinity;
   const timer = new Timer(Math.min(answerMs, shareMs), call.endsAt, (ownMs) => divertIfStalled(call, lane, ownMs));
   try {
-    return await exchange(lane, region, request, timer.signal);
+    return await exchange(lane, region, request, timer);
   } catch (cause) {
     const error = unreachable(region.url, cause);
-    if (!timer.signal.aborted) call.failed(region, error);
+    if (!timer.isAborted) call.failed(region, error);
     else if (timer.isOverdue && answerMs <= shareMs) call.failed(region, error, true);
     else if (waitsForWrite) call.failed(region, late()); // the region may be healthy
     else if (call.isFairTry(timer.ownMs)) call.failed(region, error);
@@ -368,17 +375,17 @@ async function exchange(
   lane: Lane,
   region: Region,
   request: Outgoing,
-  signal: AbortSignal,
+  abort: Abort,
 ): Promise<Outcome> {
   const began = nowMs();
-  const response = await request.send(region, signal);
-  const { status, headers } = response;
-  const outcome: Outcome = { status, isStale: headers.get("Tallyring-Stale") === "true" };
-  if (response.ok) outcome.answer = await response.json();
-  else outcome.error = await errorOf(response);
+  const reply = await request.send(region, abort);
+  const { status } = reply;
+  const outcome: Outcome = { status, isStale: reply.header("tallyring-stale") === "true" };
+  if (isSuccess(reply)) outcome.answer = await reply.json();
+  else outcome.error = await errorOf(reply);
   lane.noteResponse(nowMs() - began, status >= 500);
   // If every read of a batch failed temporarily, another region may serve it.
-  const reads = response.ok && request.where === READS_PATH ? outcome.answer.reads : undefined;
+  const reads = isSuccess(reply) && request.where === READS_PATH ? outcome.answer.reads : undefined;
   if (reads?.every((read: any) => read.status >= 500))
     return { status, isStale: outcome.isStale, error: refusal(reads[0]) };
   return outcome;
@@ -420,11 +427,15 @@ export function isWrite(method: string, where: string): boolean {
 }
 
 function search(query: Query): string {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined);
-  return given.length ? "?" + new URLSearchParams(given as [string, string][]) : "";
+  let parameters: URLSearchParams | undefined;
+  for (const name of Object.keys(query)) {
+    const value = query[name];
+    if (value !== undefined) (parameters ??= new URLSearchParams()).append(name, String(value));
+  }
+  return parameters ? `?${parameters}` : "";
 }
 
-/** The write that a read is to include, and the region that took it. */
+/** The write that a read is to include, and the region that accepted it. */
 export function sought(after: Reading["after"] = {}): Pick<Written, "position" | "region"> {
   return typeof after === "object" ? after : { position: after };
 }

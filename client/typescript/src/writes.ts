@@ -88,7 +88,7 @@ export class WriteMethods extends BaseClient {
    */
   write<S = number>(entries: WithIds<Entry>[], options?: Writing): Promise<WrittenEntries<S>>;
   async write(given: WithIds<Entry> | WithIds<Entry>[], { ack = "local" }: Writing = {}): Promise<unknown> {
-    const write = new PendingWrite([given].flat().map(made));
+    const write = new PendingWrite(Array.isArray(given) ? given.map(made) : [made(given)]);
     if (!write.pending.length) throw new TypeError("at least one entry is required");
     try {
       await this.sendOrQueue(write, ack);

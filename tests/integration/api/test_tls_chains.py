@@ -18,7 +18,7 @@ from agent.errors import ConfigError
 from agent.tls import Tls
 from cluster.certificate_authority import KeyPair, create_authority, issue
 from tests.integration.api.test_tls import settings_of, write_pair
-from tests.integration.clients.test_client_typescript import NODE
+from tests.integration.fixtures.node_rig import NODE
 from tests.unit.client_types import FOLDER
 
 

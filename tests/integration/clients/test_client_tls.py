@@ -11,7 +11,7 @@ from tallyring import AsyncClient, BadCertificate, Unreachable
 
 from cluster.certificate_authority import create_authority
 from tests.integration.api.test_tls import invalid_pairs, write_pair
-from tests.integration.clients.test_client_typescript import NODE
+from tests.integration.fixtures.node_rig import NODE
 from tests.integration.fixtures.tls_rig import one_port_ring
 from tests.unit.client_types import FOLDER
 

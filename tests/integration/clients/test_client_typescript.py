@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
+from datetime import UTC, datetime
 
 import pytest
 
+from cluster.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Direction, Proxy
 from cluster.local_ring.ring import LocalRing
-from tests.unit.client_types import BUILT, FOLDER, first_line
+from tests.integration.fixtures.node_rig import needs_node, node
+from tests.unit.client_types import BUILT, first_line
 from tests.waiting import eventually
 
-NODE = shutil.which("node")
 ANSWERS_BYTES = 2_000  # some answers arrive, and the next one is lost
 
 
-@pytest.mark.skipif(NODE is None, reason="node is not installed")
+@needs_node
 @pytest.mark.usefixtures("production_deadlines")
 async def test_its_own_tests_pass_while_answers_are_lost() -> None:
-    assert NODE is not None
     async with (
         LocalRing(("eu", "us")) as ring,
         Proxy(("127.0.0.1", ring["eu"].port)) as link,
@@ -36,17 +36,23 @@ async def test_its_own_tests_pass_while_answers_are_lost() -> None:
         losing = group.create_task(lose_answers())
         ports = ring["eu"].port, ring["us"].port, link.address[1], free_port()
         urls = [f"http://127.0.0.1:{port}" for port in ports]
-        node = await asyncio.create_subprocess_exec(
-            NODE, str(FOLDER / "test/client.test.js"), *urls, stdout=asyncio.subprocess.PIPE
-        )
-        try:
-            output, _ = await node.communicate()
-        finally:
-            if node.returncode is None:
-                node.kill()
-                await node.wait()
+        await node("test/client.test.js", *urls)
         losing.cancel()
-        assert node.returncode == 0, output.decode()
+
+
+@needs_node
+async def test_node_http_and_fetch_behave_alike(tmp_path) -> None:
+    now = datetime.now(UTC)
+    authority = create_authority(now)
+    server = issue(authority, "eu", ["127.0.0.1"], now, 1)
+    files = {
+        tmp_path / "ca.pem": authority.certificate_pem,
+        tmp_path / "server.pem": server.certificate_pem,
+        tmp_path / "server.key": server.key_pem,
+    }
+    for file, content in files.items():
+        file.write_bytes(content)
+    await node("test/http.test.js", *files)
 
 
 def test_what_was_built_is_current() -> None:
