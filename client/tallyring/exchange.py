@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import ssl
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import cache, partial
 from io import BytesIO
 from types import MappingProxyType, TracebackType
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypeAlias
 from urllib.parse import quote
 
 import aiohttp
+import msgspec
 from yarl import URL
 
 from tallyring.endpoints import endpoint_of
@@ -23,13 +25,16 @@ from tallyring.tls import handshake_error
 CONNECT_S = 2.0  # for the TCP connection
 HANDSHAKE_S = 1.0  # in addition, with TLS
 LARGE_BYTES = 2**16  # a larger body is sent in pieces, and its upload has a time limit of its own
-_KEPT_IN_PATHS = "/%?=&:@!$'()*+,;"
 _NO_TIMEOUT = aiohttp.ClientTimeout()  # the Timer has the limits
+_needs_no_escape = re.compile(r"[\w-]*", re.ASCII).fullmatch
+
+Decode: TypeAlias = Callable[[bytes], Any]
 
 
 class Request(NamedTuple):
     """A request that any region can serve.
 
+    path: already escaped.
     silence_s: how long the region may take to respond, or to continue its response.
     """
 
@@ -39,22 +44,31 @@ class Request(NamedTuple):
     query: Mapping[str, object] = MappingProxyType({})
     headers: Mapping[str, str] = MappingProxyType({})
     content: bytes | None = None
+    decode: Decode = msgspec.json.decode
 
     @property
     def target(self) -> str:
         """The encoded path and query."""
-        path = quote(self.path, _KEPT_IN_PATHS, errors="surrogatepass")
         if not self.query:
-            return path
+            return self.path
         query = "&".join([_parameter(name, value) for name, value in self.query.items()])
-        return f"{path}{'&' if '?' in path else '?'}{query}"
+        return f"{self.path}{'&' if '?' in self.path else '?'}{query}"
 
 
 def _parameter(name: str, value: object) -> str:
     if isinstance(value, list | tuple):
         return "&".join(_parameter(name, each) for each in value)
     text = str(value).lower() if isinstance(value, bool) else str(value)
-    return f"{quote(name, '')}={quote(text, '', errors='surrogatepass')}"
+    return f"{escaped(name)}={escaped(text)}"
+
+
+def escaped(text: str) -> str:
+    """Percent-encode a segment of a path, or a name or value in a query."""
+    if _needs_no_escape(text):
+        return text
+    if text in (".", ".."):  # a member with such a name would address its board
+        return "%2E" * len(text)
+    return quote(text, safe="", errors="surrogatepass")
 
 
 class Response(NamedTuple):

@@ -17,7 +17,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from time import monotonic
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
-from weakref import WeakValueDictionary
 
 from tallyring.errors import TallyringError, Unreachable, copy_of
 from tallyring.regions import Call, is_regional
@@ -60,7 +59,7 @@ class Merger(Generic[Result]):
 
     def __init__(self, send_batch: SendBatch[Result], hold_s: float) -> None:
         self._send_batch, self._hold_s = send_batch, hold_s
-        self._queues = WeakValueDictionary[tuple[asyncio.AbstractEventLoop, int], _Queue]()
+        self._queues: dict[tuple[asyncio.AbstractEventLoop, int], _Queue] = {}
 
     async def run(
         self, call: Call, part: Part, send_alone: Callable[[], Awaitable[Result]], shard: int = 0
@@ -69,6 +68,8 @@ class Merger(Generic[Result]):
         key = asyncio.get_running_loop(), shard
         queue = self._queues.get(key)
         if queue is None:
+            for ended in [each for each in [*self._queues] if each[0].is_closed()]:
+                self._queues.pop(ended, None)
             queue = self._queues[key] = _Queue(self._send_batch, self._hold_s)
         if queue.is_gathering:
             result: Result | None = await queue.gather(call, part)

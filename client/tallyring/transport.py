@@ -36,7 +36,7 @@ from tallyring.errors import (
     refusal,
 )
 from tallyring.events import events_in
-from tallyring.exchange import Connections, OutOfTime, Request, Response
+from tallyring.exchange import Connections, Decode, OutOfTime, Request, Response, escaped
 from tallyring.ids import Id
 from tallyring.lanes import Kind, Lane, Lanes
 from tallyring.probes import Probes, Submit
@@ -53,6 +53,7 @@ OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
 STALE_S = 15.0  # between two looks at a region that had no ranks for a live stream either
 STREAM_STATES = ("current", "stale")  # the text of its keep-alive comments
 POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
+KEPT_IN_PATHS = "/%?=&:@!$'()*+,;"  # unescaped, in the path that an application passes
 JSON_BODY = {"Content-Type": "application/json"}
 STREAM_HEADERS = {"Accept": "text/event-stream", "Cache-Control": "no-store"}
 
@@ -119,6 +120,7 @@ class Transport:
             repeatable=repeatable,
             wait_max_s=wait_max_s,
         )
+        path = quote(path, KEPT_IN_PATHS, errors="surrogatepass")
         return await self.answer(call, method, path, body, query)
 
     async def read(
@@ -181,13 +183,14 @@ class Transport:
         *,
         guard: Guard | None = None,
         kind: Kind | None = None,
+        decode: Decode = msgspec.json.decode,
     ) -> Any:
-        """Try until there is an answer; returns its JSON."""
-        # In ASCII, so that a name which is no valid Unicode is refused by the agent, as others are.
+        """Make attempts until one succeeds, and return its decoded response."""
+        # `json` escapes a name that is not valid Unicode, which the agent then rejects.
         content = None if body is None else json.dumps(body).encode()
         headers = self._player_header | ({} if content is None else JSON_BODY)
         silence_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
-        request = Request(method, path, silence_s, _given(query), headers, content)
+        request = Request(method, path, silence_s, _given(query), headers, content, decode)
         kind = kind or _kind_of(request)
         while True:
             lane = await self._take_place(call, kind)
@@ -200,7 +203,7 @@ class Transport:
                 lane.leave()
             if response is None:
                 continue
-            document, error = _outcome(region, path, response)
+            document, error = _outcome(region, request, response)
             # A stale 404 may be about a member or board that other regions have by now.
             if call.ranks and _is_stale(response) and (not error or response.status == 404):
                 others = [each for each in self._regions if each is not region]
@@ -268,7 +271,7 @@ class Transport:
             response = await self._try_alternative(call, region, request)
             if response is None:
                 continue
-            document, error = _outcome(region, request.path, response)
+            document, error = _outcome(region, request, response)
             if _is_stale(response) or response.status >= 500 or isinstance(error, Unreachable):
                 region.no_alternative(monotonic(), timed_out=False)
                 continue
@@ -432,23 +435,21 @@ def _is_stale(response: Response) -> bool:
 
 
 def _outcome(
-    region: Region, path: str, response: Response
+    region: Region, request: Request, response: Response
 ) -> tuple[Any, Refused | Unreachable | None]:
     """A response's JSON if it succeeded, and its error."""
     if not 200 <= response.status < 300:
         return None, error_of(response.status, response.headers, response.content)
     try:
-        document = msgspec.json.decode(response.content)
+        document = request.decode(response.content)
     except (ValueError, msgspec.DecodeError) as error:  # such as a proxy's sign-in page
         return None, Unreachable(f"{region.url} did not respond: {error}")
-    return document, region_failure(path, document)
+    return document, region_failure(request.path, document)
 
 
 def path_of(*parts: str) -> str:
     """The path of a resource, with each part escaped."""
-    quoted = (quote(part, safe="", errors="surrogatepass") for part in parts)
-    # Unescaped, a member named ".." would address its board.
-    return "/v1/" + "/".join({".": "%2E", "..": "%2E%2E"}.get(part, part) for part in quoted)
+    return "/v1/" + "/".join(map(escaped, parts))
 
 
 def is_write(method: str, path: str) -> bool:

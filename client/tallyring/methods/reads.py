@@ -24,6 +24,7 @@ from tallyring.entry import Score, json_score
 from tallyring.errors import invalid
 from tallyring.ids import Id
 from tallyring.methods.base import PAGE, BaseClient, flag, given
+from tallyring.page_rows import split_page
 from tallyring.ranks import is_mergeable
 from tallyring.transport import Query, path_of
 
@@ -161,7 +162,7 @@ class ReadMethods(BaseClient):
 
         async def fetch(used_s: float) -> Any:
             call = self._transport.call(self._timeout_s - used_s, ranks=True)
-            return await self._transport.answer(call, "GET", path, None, query)
+            return await self._transport.answer(call, "GET", path, None, query, decode=split_page)
 
         key = repr((path, *query.values()))
         return await self._pages.get(key, fetch, max_age_s, may_share=self._merges_reads)
