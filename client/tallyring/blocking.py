@@ -60,7 +60,7 @@ class _Deferred(Coroutine[Any, Any, T]):
 def waits(
     method: Callable[Concatenate[Wrapped, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Blocking[Wrapped], P], T]:
-    """The same method, which returns when the answer is there."""
+    """Wrap an async method in one that blocks until it returns."""
 
     @wraps(method)
     def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -73,7 +73,7 @@ def waits(
 def iterates(
     method: Callable[Concatenate[Wrapped, P], AsyncGenerator[T]],
 ) -> Callable[Concatenate[Blocking[Wrapped], P], Iterator[T]]:
-    """The same method, as an ordinary iterator."""
+    """Wrap an async generator method in one that returns an ordinary iterator."""
 
     @wraps(method)
     def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
@@ -107,7 +107,7 @@ def iterates(
 def _made_like(
     kind: Callable[P, AsyncClient],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Client, P], None]]:
-    """Give a constructor the arguments of another one."""
+    """Give a constructor the signature of another one."""
     return wraps(kind.__init__)
 
 

@@ -36,7 +36,7 @@ TALLY_S = 1.0
 AGAIN_S = 1.0  # before a temporary rejection is retried, and between checks of an idle file
 POLL_S = 0.1  # between checks for other processes' progress while entries are queued
 SCAN_S = 60.0  # between searches for abandoned outbox files
-BOARD_ARRIVES_MS = 60_000  # a region may not have heard of a board yet
+BOARD_ARRIVES_MS = 60_000  # a new board may not have reached a region yet
 EXIT_GRACE_S = 30.0  # beyond `timeout_s`, for `on_refused`, which must not prevent the exit
 
 P = ParamSpec("P")
@@ -78,7 +78,7 @@ class Delivery:
         process.reset_after_fork(self)
 
     def _after_fork(self) -> None:
-        """The parent sends what is in its memory."""
+        """Start with empty state in a child process. The parent sends the entries in its memory."""
         self._lock = process.new_lock()
         self._outbox: Outbox
         self._is_started = self._is_finished = self._has_timed_out = False
@@ -231,7 +231,7 @@ class Delivery:
         with suppress(TallyringError):
             await self._queue_tallies()
         while self._sending is not None and not self._sending.done():
-            self._sending.cancel()  # again if the HTTP library swallows the cancellation
+            self._sending.cancel()  # again if a callback swallows the cancellation
             await asyncio.wait([self._sending], timeout=AGAIN_S)
         # Take them in one step, before another thread's write can restart the sending.
         rows = [] if self._path else await self._on_disk(self._outbox.take)
@@ -306,7 +306,7 @@ class Delivery:
                 self._background.disk.submit(self._outbox.release)
 
     async def _send_after(self, number: int, again: set[Name]) -> int:
-        """Send each later entry once, and return the last number. See `_send_part`."""
+        """Send the entries after a sequence number once, and return the last number."""
         while rows := await self._on_disk(self._outbox.after, number, BATCH):
             number = rows[-1][0]
             valid = []
@@ -329,7 +329,8 @@ class Delivery:
     async def _send_part(self, part: Sequence[Row], again: set[Name]) -> None:
         """Send entries in one request, and add the names of those that are to be sent again.
 
-        An actor's later word waits for the earlier one, which would else come last and stand.
+        An actor's like or unlike waits while its previous one is unsent. Otherwise the previous one
+        would arrive last, and win.
         """
         ready = [row for row in part if row[1].actor is None or _name(row[1]) not in again]
         if not ready:
@@ -360,7 +361,7 @@ class Delivery:
             raise TallyringError("this process stalled, and another took over the outbox")
 
     async def _remove_done(self) -> None:
-        """Remove what is done from the outbox; it stays noted where that fails."""
+        """Remove finished entries from the outbox. If that fails, they are remembered as done."""
         if not (done := {*self._done}):
             return
         try:
@@ -373,7 +374,7 @@ class Delivery:
             self._done -= done
 
     async def _is_refused(self, entry: Entry, error: Refused) -> bool:
-        """Whether an entry was refused for good, and its caller knows."""
+        """Pass a permanent rejection to `on_refused`. Returns whether the entry is finished."""
         assert isinstance(entry.at, int)
         arrives = entry.at > (self._clock or time.time)() * 1000 - BOARD_ARRIVES_MS
         if isinstance(error, Unavailable):
@@ -455,7 +456,7 @@ def _name(entry: Entry) -> Name:
 
 
 def _parts(rows: Iterable[Row]) -> Iterator[list[Row]]:
-    """Divide rows where an actor changes its word: a request may have the first refused alone."""
+    """Split rows between an actor's like and unlike, since one request could reject only one."""
     part, words = list[Row](), dict[Name, bool | None]()
     for row in rows:
         _, entry = row

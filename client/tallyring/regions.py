@@ -1,13 +1,14 @@
-"""Where each try of a call goes, and when. No I/O and no clock: `now` is an argument, in seconds.
+"""Chooses the region and the time of each attempt. It has no I/O or clock: `now` is in seconds.
 
-The first region of the list is the home: it is preferred whenever it answers. A failure is followed
-by one more try there at once, since most are a connection that broke; the next one holds the region
-off, and the call goes on in another. So do calls that follow, until a background probe finds the
-region responsive or no other region is available. Then one call at a time tries it again.
-A region without ranks, or without the write that a read is to include, still takes all else: where
-another one did better, reads of ranks that follow ask that one first for a while.
+The first region in the list is preferred whenever it responds. After a failure it is retried
+immediately, because most failures are a broken connection. A second failure starts a back-off, and
+the call continues in another region. Later calls avoid the region too, until a background probe
+gets a response or no other region is available. One call at a time then tries it again.
 
-A region that reports stale ranks is still tried first, so that its response is at hand as a last
+A region that has no ranks, or lacks the write of `after`, still serves all other requests. If
+another region could serve such a read, later reads of ranks prefer that one for a few seconds.
+
+A region that reports stale ranks is still tried first, so that its response is available as a last
 resort. The call then makes one brief attempt in each of its `alternatives`.
 """
 
@@ -35,8 +36,8 @@ from tallyring.errors import (
 )
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 5.0
-ELSEWHERE_S = 0.05  # in which another region is tried first, if there is one
-PROBE_S = 1.0  # between two calls that try a region which has failed: others go elsewhere
+ELSEWHERE_S = 0.05  # the delay that makes a call prefer another region, if there is one
+PROBE_S = 1.0  # between two calls that try a failed region; other calls go elsewhere
 IN_PROGRESS_S = 900.0  # the longest extension of a call whose work continues in the agent
 RESERVE_MAX_S = 5.0  # see `Call.reserve_s`
 RETURN_S = 4.0  # before a stream checks nearer regions, so that its first page does not wait
@@ -45,32 +46,32 @@ FAILED_MOVE_S = 30.0  # in which a stream does not move to a region that has rej
 
 @dataclass(slots=True)
 class Region:
-    """A region's URL, and what all calls know of it."""
+    """A region's URL and its health, which all calls share."""
 
     url: str
     takes_writes: bool = False  # reads and writes judge a region separately
-    failures: int = 0  # in a row
+    failures: int = 0  # consecutive
     failed_at: float = -inf
-    free_at: float = -inf
-    ranks_at: float = -inf  # until then reads of ranks ask others first
+    free_at: float = -inf  # the end of its back-off
+    ranks_at: float = -inf  # until then reads of ranks prefer other regions
     alternative_at: float = -inf  # until then it is not tried as an alternative
     needs_probe: bool = False  # calls prefer other regions until it responds
     probe_at: float = -inf  # until then a probe may still be running
 
     def failed(self, now: float, began: float, *, timed_out: bool) -> None:
-        """Note that a try failed which began at `began`; those that failed together are one."""
+        """Record a failed attempt. Attempts that were in flight together count as one failure."""
         if began < self.failed_at:
             return
         self.failed_at = now
         self.failures += 1
         if self.failures > 1 or timed_out:
             growing = min(BACKOFF_MIN_S * 2.0 ** min(self.failures, 30), BACKOFF_MAX_S)
-            pause = BACKOFF_MAX_S if timed_out else growing  # each try there takes seconds
+            pause = BACKOFF_MAX_S if timed_out else growing  # another timeout would cost seconds
             self.free_at = now + pause * random.uniform(0.5, 1.0)  # noqa: S311 -- spreads load
             self.needs_probe = True
 
     def was_held_off(self, since: float, now: float) -> bool:
-        """Whether it is held off because of a failure after `since`."""
+        """Whether it is in a back-off because of a failure after `since`."""
         return self.failed_at > since and self.free_at > now
 
     def reopen(self) -> None:
@@ -78,7 +79,7 @@ class Region:
         self.needs_probe, self.probe_at = False, -inf
 
     def no_alternative(self, now: float, *, timed_out: bool) -> None:
-        """Note that it had no current ranks to offer. This does not hold it off."""
+        """Record that it had no current ranks. This starts no back-off."""
         self.needs_probe |= timed_out
         self.alternative_at = now + (BACKOFF_MAX_S if timed_out else PROBE_S)
 
@@ -124,20 +125,20 @@ def is_regional(error: TallyringError) -> bool:
 
 
 class Call:
-    """The tries of one call.
+    """The attempts of one call.
 
     Args:
         regions: shared by all reads, or by all writes, of a client.
-        timeout_s: for all tries together.
-        wait_max_s: the longest pause between two tries.
-        repeatable: whether it may be sent again where a try may have been carried out.
+        timeout_s: for all attempts together.
+        wait_max_s: the longest pause between two attempts.
+        repeatable: whether it may be resent after an attempt whose outcome is unknown.
         ranks: whether it reads ranks.
         retry_rate_limited: whether to wait for a rate limit, instead of raising at once.
-        first: the URL of the region that is preferred to the home.
+        first: the URL of a region to prefer to the first in the list.
 
-    region: of the last try.
-    reserve_s: the end of the call's time, in which it no longer waits in a queue. A try that began
-        then would probably be served too late, and waste the work.
+    region: that of the latest attempt.
+    reserve_s: the end of the call's time, in which it no longer waits in a queue. An attempt that
+        began then would probably be served too late, and waste the work.
     """
 
     def __init__(
@@ -153,17 +154,17 @@ class Call:
         first: str = "",
     ) -> None:
         self._regions = sorted(regions, key=lambda region: region.url != first)
-        self.deadline = now + timeout_s  # may be changed between tries
+        self.deadline = now + timeout_s  # may be changed between attempts
         self._timeout_s, self._latest = timeout_s, self.deadline + IN_PROGRESS_S
         self._wait_max_s = wait_max_s
-        self.repeatable = repeatable  # may be changed between tries
+        self.repeatable = repeatable  # may be changed between attempts
         self.ranks = ranks
         self._retry_rate_limited = retry_rate_limited
-        self._worse: list[Region] = []  # could not read what another one may
-        self._refused_until: dict[str, float] = {}  # by this call's region: others may be served
+        self._worse: list[Region] = []  # failed a read that another region may serve
+        self._refused_until: dict[str, float] = {}  # by URL; it affects only this call
         self._error: TallyringError | None = None
         self._untrusted: set[str] = set()  # URLs whose certificate was rejected
-        self._is_definite = True  # no try of it may have been carried out
+        self._is_definite = True  # no attempt can have stored anything
         self._is_batch = False
         self._began = now
         self.region = self._regions[0]
@@ -186,49 +187,49 @@ class Call:
         self._is_definite = self._is_definite and batch._is_definite
 
     def left_s(self, now: float) -> float:
-        """How long a try that begins now may take."""
+        """The time until the deadline."""
         return self.deadline - now
 
     def share_s(self, left_s: float, now: float) -> float:
-        """How much of this time a try may wait, so that others that can be asked have some, too."""
+        """This attempt's share of `left_s`, which leaves as much for each available region."""
         return left_s / (1 + self.others_available(now))
 
     def others_available(self, now: float) -> int:
-        """How many regions, besides that of the last try, could take this call now."""
+        """How many regions, besides that of the latest attempt, could take this call now."""
         others = (its for its in self._regions if its is not self.region)
         return sum(self._wait_s(its, now) == 0 and not its.needs_probe for its in others)
 
     def elsewhere_s(self, now: float) -> float:
-        """How long it is until another region than that of the last try may be asked."""
+        """The time until a region other than that of the latest attempt is available."""
         others = (self._wait_s(its, now) for its in self._regions if its is not self.region)
         return min(others, default=inf)
 
     def next(self, now: float) -> tuple[Region, float]:
-        """The region of the next try, and the seconds to wait before it.
+        """Choose the region of the next attempt, and the seconds to wait before it.
 
         Raises:
-            TallyringError: the last try's error, where there is no time for another one.
+            TallyringError: the latest attempt's error, if there is no time for another.
         """
 
         def order(region: Region) -> tuple[float, bool, bool]:
             lacks_ranks = self.ranks and region.ranks_at > now
             return self._wait_s(region, now), region.needs_probe, lacks_ranks
 
-        region = min(self._regions, key=order)  # of equal ones the first
+        region = min(self._regions, key=order)  # a tie goes to the earlier region
         pause = self._wait_s(region, now)
         if pause > self._wait_max_s or now + pause > self.deadline:
             raise self._error or self.note(
                 Unreachable("all regions failed recently", definite=True)
             )
         self._began, self.region = now + pause, region
-        if region.free_at > -inf and not pause:  # those that wait go together
+        if region.free_at > -inf and not pause:  # calls that wait out the back-off leave together
             region.free_at = now + PROBE_S
         if self.ranks and region.ranks_at > -inf:
             region.ranks_at = self._began + BACKOFF_MAX_S
         return region, pause
 
     def begin(self, now: float) -> None:
-        """Note that the try leaves, after any wait in a queue."""
+        """Record that the attempt leaves, after any wait in a queue."""
         self._began = now
 
     def take_probes(self, now: float) -> list[Region]:
@@ -255,10 +256,10 @@ class Call:
         return own_s >= self._timeout_s / 2
 
     def failed(self, region: Region, error: TallyringError, now: float) -> None:
-        """Note why a try failed.
+        """Record why an attempt failed, and when each region may be tried again.
 
         Raises:
-            TallyringError: another try would not help, or count twice.
+            TallyringError: another attempt would not help, or could count twice.
         """
         self.note(error)
         if not (self.repeatable or error.definite):
@@ -277,7 +278,7 @@ class Call:
                     self._refused_until[region.url] = now + ELSEWHERE_S
             case RateLimited() if not self._retry_rate_limited:
                 raise error
-            case RateLimited():  # in another region the rate would be exceeded
+            case RateLimited():  # trying another region would evade the limit
                 until = now + error.retry_after_s
                 self._refused_until = dict.fromkeys((its.url for its in self._regions), until)
             case Unavailable() if error.document.get("in_progress"):
@@ -292,16 +293,16 @@ class Call:
                 raise error
 
     def begin_again(self, now: float) -> None:
-        """Forget refusals, for a request that asks for less.
+        """Forget the rejections of a read with `after`, before it is repeated without.
 
-        Regions that were given up come last: the one of the last try too, if it was the only one.
+        The regions that rejected it earlier come last. If there are none, the latest one does.
         """
         before = [region.url for region in self._worse if region is not self.region]
         self._refused_until = dict.fromkeys(before or [self.region.url], now + ELSEWHERE_S)
         self._worse.clear()
 
     def succeeded(self, region: Region, now: float) -> None:
-        """Note that a region answers, and which ones it did better than."""
+        """Record a success. Later reads of ranks avoid the regions that failed this one."""
         region.failures, region.free_at, region.needs_probe = 0, -inf, False
         if self.ranks:
             for worse in self._worse:

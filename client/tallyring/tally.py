@@ -31,7 +31,7 @@ class Tally:
         process.reset_after_fork(self)
 
     def _after_fork(self) -> None:
-        """The parent sends its own increments."""
+        """Start empty in a child process. The parent sends its own increments."""
         self._lock = process.new_lock()
         self._noted: dict[tuple[str, str, str | None], int | Decimal] = {}
 

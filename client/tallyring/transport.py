@@ -1,4 +1,4 @@
-"""Requests over HTTP: each is tried, in one region or another, until it is answered or refused."""
+"""Sends requests and follows streams, with retries and failover between regions."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ from tallyring.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
 from tallyring.timer import Timer
 from tallyring.tls import default_context
 
-ANSWER_S = 5.0  # of one try; an agent lets a read wait 2 s for a write
-REPLICATED_S = 7.0  # of one try with `ack=replicated`, for which an agent waits 5 s by default
+ANSWER_S = 5.0  # per attempt; an agent lets a read wait 2 s for a write
+REPLICATED_S = 7.0  # per attempt with `ack=replicated`, for which an agent waits 5 s by default
 STALLED_S = 2.0  # without a response, after which the calls in a queue try another region
-ALTERNATIVE_S = 1.5  # of one try for current ranks, while stale ones are at hand
+ALTERNATIVE_S = 1.5  # per attempt to get current ranks after a stale response
 SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
 OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
-STALE_S = 15.0  # between two looks at a region that had no ranks for a live stream either
+STALE_S = 15.0  # before a stream retries a region other than the first that had no ranks
 STREAM_STATES = ("current", "stale")  # the text of its keep-alive comments
 POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
 KEPT_IN_PATHS = "/%?=&:@!$'()*+,;"  # unescaped, in the path that an application passes
@@ -62,7 +62,7 @@ Guard = Callable[[], Awaitable[None]]  # runs before each attempt, and raises to
 
 
 class Transport:
-    """The regions' agents behind one set of connections."""
+    """The regions' agents, and the connections, queues and health records that all calls share."""
 
     def __init__(
         self,
@@ -108,11 +108,11 @@ class Transport:
         wait_max_s: float = inf,
         timeout_s: float | None = None,
     ) -> Any:
-        """Send a request until it is answered; returns the answer's JSON. See `Call`.
+        """Send a request with retries, and return its JSON. `Call` describes the options.
 
         Raises:
-            Refused: for good, or still at the last try.
-            Unreachable: no region answered in time.
+            Refused: the error is permanent, or lasted until the deadline.
+            Unreachable: no region responded in time.
         """
         call = self.call(
             self._timeout_s if timeout_s is None else timeout_s,
@@ -134,19 +134,19 @@ class Transport:
         *,
         ranks: bool,
     ) -> tuple[Any, bool]:
-        """Read what includes a write, if one is given, or else what there is.
+        """Send a read. With `after`, prefer a response that includes that write.
 
         Args:
             after: the write, or its position.
-            wait_s: how long to wait for it, in all regions together, if it reads ranks.
-            ranks: whether it does: then an answer without the write will do. Else every region is
-                asked, until time is up.
+            wait_s: how long a read of ranks waits for the write, in all regions together.
+            ranks: whether it reads ranks, which fall back to a response without the write. Other
+                reads try every region until the deadline.
 
         Returns:
-            The answer's JSON, and whether it includes the write.
+            The response's JSON, and whether it includes the write.
 
         Raises:
-            TooStale: it does not, and none else will do, or there is none.
+            TooStale: no region has the write, and there is no acceptable fallback.
         """
         position, first = sought(after)
         call = self.call(self._timeout_s, ranks=ranks, first=first)
@@ -312,12 +312,12 @@ class Transport:
     async def stream(
         self, path: str, query: Query, after: Written | str | None, wait_s: float
     ) -> AsyncGenerator[tuple[Any, bool]]:
-        """Yield the JSON of each `top` event, through outages and from region to region.
+        """Yield the JSON of each `top` event, and whether it includes the write of `after`.
 
-        With each comes whether it includes the write of `after`: see `read`.
+        The stream reconnects after any temporary failure, to another region if necessary.
 
         Raises:
-            Refused: for good.
+            Refused: the error is permanent.
         """
         newest, late_at = "", monotonic() + wait_s
         position, first = sought(after)
@@ -371,7 +371,7 @@ class Transport:
         """Yield the events and comments of one region.
 
         Raises:
-            Refused: it ended the stream, or has no ranks now and another region may be asked.
+            Refused: it ended the stream, or it has no ranks and another region is available.
             TimeoutError: it stopped reporting its state.
         """
         if not 200 <= response.status < 300:
@@ -398,7 +398,7 @@ class Transport:
                     document = json.loads(event["data"])
                     if name == "end":
                         raise refusal(document, document["status"])
-                    # It comes back to the home at once where no other region does better.
+                    # If no other region has ranks, the stream returns to the first at once.
                     pause_s = ELSEWHERE_S if region is self._regions[0] else STALE_S
                     stale = refusal(document, document["status"], pause_s)
                 yield event
@@ -408,7 +408,7 @@ class Transport:
         await self._connections.close()
 
     def call(self, timeout_s: float, *, writes: bool = False, **options: Any) -> Call:
-        """The tries of a call that begins now; `options` are those of `Call`."""
+        """Start a call, whose deadline runs from now. `options` are those of `Call`."""
         regions = self._write_regions if writes else self._regions
         return Call(regions, monotonic(), timeout_s=timeout_s, **options)
 
@@ -462,7 +462,7 @@ def _given(query: Query) -> dict[str, str | int]:
 
 
 def sought(after: Written | str | None) -> tuple[str | None, str]:
-    """The position of a write that a read is to include, and the region that took it."""
+    """The position of the write that a read must include, and the region that accepted it."""
     return (after.position, after.region) if isinstance(after, Written) else (after, "")
 
 

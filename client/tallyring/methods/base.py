@@ -30,7 +30,7 @@ PAGE = 1_000
 
 
 class BaseClient:
-    """The part of AsyncClient that knows no route. AsyncClient documents the arguments."""
+    """The part of AsyncClient that all methods use. AsyncClient documents the arguments."""
 
     def __init__(  # noqa: PLR0913 -- keyword-only options
         self,
@@ -154,7 +154,7 @@ class BaseClient:
         await self.close()
 
     def _started(self) -> Delivery:
-        """The delivery. With a file it starts on first use, since entries may be queued there."""
+        """Check that the client is open, and start sending what its outbox file may hold."""
         process.notice_fork()
         if self._delivery.is_closed:
             raise TallyringError("this client is closed")
@@ -175,7 +175,7 @@ class BaseClient:
         *,
         ranks: bool = True,
     ) -> dict[str, Any]:
-        """Read after a write, if one is given; `includes_after` says whether that is included."""
+        """Send a read, and add `includes_after`: whether it includes the write of `after`."""
         self._started()
         found, includes = await self._transport.read(
             after, method, path, body, query, self._after_s, ranks=ranks

@@ -17,7 +17,7 @@ from tallyring.sender import Ack, PendingWrite
 from tallyring.tally import Tally
 from tallyring.transport import Query, path_of, sought
 
-OUTBOX_AFTER_S = 1.0  # with an outbox a write waits no longer than this for a region to come back
+OUTBOX_AFTER_S = 1.0  # how long a write waits for a region to recover before it is queued
 
 
 class WriteMethods(BaseClient):
