@@ -43,8 +43,9 @@ class Pages:
         if (kept := self._kept.get(key)) and began_at - kept.requested_at < max_age_s:
             return self._decoder.decode(kept.encoded, age_s=began_at - kept.received_at)
         loop = asyncio.get_running_loop()
-        request = self._requests.get((loop, key))
-        if may_share and request and began_at - request.began_at < JOIN_S:
+        while may_share and (request := self._requests.get((loop, key))):
+            if began_at - request.began_at >= JOIN_S:
+                break
             future: asyncio.Future[_SharedPage | None] = loop.create_future()
             request.followers.append(future)
             if shared := await future:
@@ -66,7 +67,7 @@ class Pages:
         finally:
             if self._requests.get((loop, key)) is request:
                 del self._requests[loop, key]
-            for follower in _waiting(request):  # this call was cancelled, so they ask themselves
+            for follower in _waiting(request):  # this call was cancelled, so one takes over
                 follower.set_result(None)
 
     def _take(self, key: str, shared: _SharedPage, max_age_s: float) -> Page:

@@ -184,7 +184,8 @@ async def test_a_page_outlives_the_cancellation_of_its_first_caller(game, eu):
     await asyncio.sleep(1)
     first.cancel()
     eu.thaw()
-    assert len(await asyncio.gather(*others)) == 2
+    await asyncio.gather(*others)
+    assert eu.paths.total() == 2
 
 
 async def test_a_late_call_for_a_page_keeps_its_own_deadline(game, eu):
