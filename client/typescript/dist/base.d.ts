@@ -1,9 +1,11 @@
-// Made by `make typescript` from 7850ef5d3061150c
+// Made by `make typescript` from 105b1b8007a87b3b
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./fetch-http.js";
 import { type Id } from "./ids.js";
+import { MergedRanks } from "./merged-ranks.js";
 import { Sender } from "./sender.js";
+import { SharedPages } from "./shared-pages.js";
 import { type Options, type Query, Transport } from "./transport.js";
 import type { Reading } from "./types.js";
 export declare const PAGE = 1000;
@@ -25,15 +27,23 @@ export type Settings = {
      * being queued. Entries that are already queued are still retried.
      */
     retryRateLimited?: boolean;
+    /**
+     * If false, every call has its own request. By default, concurrent writes and ranks leave in
+     * batches, and identical `top` calls share a request.
+     */
+    merge?: boolean;
     /** Sends all requests. For a private CA, use `withCaFile` from tallyring-client/tls. */
     fetch?: Fetch;
 };
-/** The part of `Client` that knows no route. */
+/** The part of `Client` that is independent of the API's routes. */
 export declare class BaseClient {
     private readonly timeoutMs;
     private readonly delivery;
     protected readonly transport: Transport;
     protected readonly sender: Sender;
+    /** Undefined if each read must have its own request. */
+    protected readonly mergedRanks: MergedRanks | undefined;
+    protected readonly sharedPages: SharedPages;
     protected readonly hasOutbox: boolean;
     constructor(urls: string | string[], given?: Settings);
     /**
@@ -59,7 +69,7 @@ export declare class BaseClient {
      * are passed to `onRefused`.
      */
     close(): Promise<void>;
-    /** The delivery, until it is closed. */
+    /** The delivery. Throws if the client is closed. */
     protected started(): Delivery;
     /** Send a repeatable request, and add the `region` that responded to its JSON. */
     protected requestWithRegion(method: string, where: string, options: Options): Promise<any>;

@@ -1,26 +1,34 @@
-// Made by `make typescript` from 7850ef5d3061150c
+// Made by `make typescript` from 105b1b8007a87b3b
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { chooseHttp } from "./http-choice.js";
 import { withIds } from "./ids.js";
+import { MergedRanks } from "./merged-ranks.js";
 import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
+import { SharedPages } from "./shared-pages.js";
 import { Transport, isWrite } from "./transport.js";
 export const PAGE = 1_000;
-/** The part of `Client` that knows no route. */
+/** The part of `Client` that is independent of the API's routes. */
 export class BaseClient {
     timeoutMs;
     delivery;
     transport;
     sender;
+    /** Undefined if each read must have its own request. */
+    mergedRanks;
+    sharedPages = new SharedPages();
     hasOutbox;
     constructor(urls, given = {}) {
         const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
         const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
         this.transport = new Transport([urls].flat(), settings, () => this.started());
-        this.sender = new Sender(this.transport, given.retryRateLimited);
+        // A host that drops one request's work would leave other requests' calls waiting forever.
+        const merge = (given.merge ?? true) && !IS_REQUEST_SCOPED;
+        this.sender = new Sender(this.transport, merge, given.retryRateLimited);
+        this.mergedRanks = merge ? new MergedRanks(this.transport) : undefined;
         this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
         const send = this.sender.sendQueued.bind(this.sender);
@@ -36,7 +44,11 @@ export class BaseClient {
      */
     forPlayer(player) {
         // A view inherits from this object, so the client's classes cannot have `#` members.
-        const own = { transport: this.transport.forPlayer(player), close: async () => { } };
+        const own = {
+            transport: this.transport.forPlayer(player),
+            mergedRanks: undefined, // a request names only one player
+            close: async () => { },
+        };
         return Object.assign(Object.create(this), own);
     }
     /** Wait until the outbox is open, and throw if it is unusable. Sending starts without this. */
@@ -63,10 +75,12 @@ export class BaseClient {
      * are passed to `onRefused`.
      */
     async close() {
+        this.sender.release();
+        this.mergedRanks?.release();
         await this.flush(this.timeoutMs).catch(() => { });
         await this.delivery.close(this.hasOutbox);
     }
-    /** The delivery, until it is closed. */
+    /** The delivery. Throws if the client is closed. */
     started() {
         if (this.delivery.closed)
             throw new TallyringError("this client is closed");

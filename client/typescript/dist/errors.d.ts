@@ -1,10 +1,10 @@
-// Made by `make typescript` from 64e4b3d9821afa8b
+// Made by `make typescript` from ca6981d8cbc3aefb
 /** Error types, and which errors are retryable. */
 import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];
 /** Base class of client errors. */
 export declare class TallyringError extends Error {
-    /** Those of a failed write that were not accepted. Pass them to `write` to retry safely. */
+    /** The entries of a failed write that were not accepted. Pass them to `write` to retry safely. */
     entries?: Entry[];
     /** The first of `entries`. */
     entry?: Entry;
@@ -35,6 +35,10 @@ export declare class Refused extends TallyringError {
 }
 /** Whether the request may succeed later or in another region. */
 export declare function passes(error: unknown): boolean;
+/** Whether an error is independent of the content of its request. */
+export declare function isRegional(error: TallyringError): boolean;
+/** A copy that another caller can change. */
+export declare function copyOf(error: TallyringError): TallyringError;
 /** The error of a problem document that arrived inside a successful response. */
 export declare function refusal(problem: Partial<Schemas["Problem"]>): Refused;
 /** The error for an argument that is rejected before anything is sent or queued. */

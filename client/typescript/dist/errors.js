@@ -1,17 +1,19 @@
-// Made by `make typescript` from 64e4b3d9821afa8b
+// Made by `make typescript` from ca6981d8cbc3aefb
 /**
- * Refusals by one agent alone, or for now: another region, or a later try, may do. So may it after
- * each 5xx; but a refused entry of a batch has a code alone.
+ * Errors of one agent, or temporary ones: another region or a later attempt may succeed. That holds
+ * for every 5xx too, but a rejected entry of a batch has only a code and no status.
  */
 const PASSING = new Set([
     ...["rate_limited", "removed", "leaving", "fork"],
     ...["busy", "internal", "not_counted", "not_replicated", "rebuilding"],
 ]);
+/** Errors that describe the region, whatever the request contains. */
+const REGIONAL = new Set(["busy", "rank_store_down", "leaving", "removed", "fork"]);
 /** These blame the request or its credentials. After any other proxy status, try another region. */
 const FINAL_PROXY_STATUSES = [400, 401, 403, 407, 414, 431];
 /** Base class of client errors. */
 export class TallyringError extends Error {
-    /** Those of a failed write that were not accepted. Pass them to `write` to retry safely. */
+    /** The entries of a failed write that were not accepted. Pass them to `write` to retry safely. */
     entries;
     /** The first of `entries`. */
     entry;
@@ -53,6 +55,19 @@ export function passes(error) {
     if (!error.code)
         return !FINAL_PROXY_STATUSES.includes(error.status);
     return error.status >= 500 || PASSING.has(error.code);
+}
+/** Whether an error is independent of the content of its request. */
+export function isRegional(error) {
+    if (!(error instanceof Refused))
+        return error instanceof Unreachable;
+    return error.code ? REGIONAL.has(error.code) : error.status === 429;
+}
+/** A copy that another caller can change. */
+export function copyOf(error) {
+    if (error instanceof Refused)
+        return new Refused(JSON.parse(JSON.stringify(error.problem)), error.status, error.retryAfterMs);
+    const ErrorClass = error.constructor;
+    return Object.assign(new ErrorClass(error.message, "cause" in error ? { cause: error.cause } : {}), error);
 }
 /** The error of a problem document that arrived inside a successful response. */
 export function refusal(problem) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from b9ed5e6ff7ae88ff
+// Made by `make typescript` from fd2c7db3ff7fb2ec
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
@@ -71,11 +71,17 @@ export declare class ReadMethods extends WriteMethods {
     }): Promise<MemberRanks<S>>;
     /** The rank that a score would have, without writing it. */
     rankOfScore<S = number>(board: string, score: Score, given?: Reading): Promise<ScoreRank<S>>;
-    /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
+    /**
+     * The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`.
+     *
+     * `maxAgeMs` reuses a page that this client requested so recently. New scores and bans then appear
+     * that much later. A call with `after` always sends a request.
+     */
     top<S = number>(board: string, given?: ReadingGroup & Comparing & {
         limit?: number;
         offset?: number;
         groupOf?: Id;
+        maxAgeMs?: number;
     }): Promise<Page<S>>;
     /** Yield all pages, best first. A member whose score does not change appears once. */
     pages<S = number>(board: string, given?: ReadingGroup & Comparing & {

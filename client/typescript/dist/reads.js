@@ -1,16 +1,22 @@
-// Made by `make typescript` from b9ed5e6ff7ae88ff
+// Made by `make typescript` from fd2c7db3ff7fb2ec
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
-import { late, refusal } from "./errors.js";
+import { invalid, late, refusal } from "./errors.js";
 import { toId, withIds } from "./ids.js";
-import { MAY_CHANGE, READS_PATH, path } from "./transport.js";
+import { isMergeable } from "./merged-ranks.js";
+import { MAY_CHANGE, READS_PATH, path, search } from "./transport.js";
 import { WriteMethods } from "./writes.js";
 export class ReadMethods extends WriteMethods {
     /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */
     async rank(board, member, given = {}) {
         const { around, previous, exact, details } = given;
         const query = Object.assign(rowOptions(given), { neighbors: around, previous, exact, details });
-        return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
+        member = toId("member", member);
+        const where = path("boards", board, "entries", member);
+        const read = { board, member, where, query };
+        if (this.mergedRanks && given.after === undefined && isMergeable(read))
+            return this.mergedRanks.read(read);
+        return this.transport.read(given, "GET", where, { query });
     }
     /** A member's scores and ranks on up to 100 boards with a name prefix. Pass `next` as `cursor` to continue. */
     async memberRanks(member, given = {}) {
@@ -24,11 +30,23 @@ export class ReadMethods extends WriteMethods {
         const query = { window: given.window, score: typeof score === "object" ? `${columns}` : score };
         return this.transport.read(given, "GET", path("boards", board, "rank"), { query });
     }
-    /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
+    /**
+     * The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`.
+     *
+     * `maxAgeMs` reuses a page that this client requested so recently. New scores and bans then appear
+     * that much later. A call with `after` always sends a request.
+     */
     async top(board, given = {}) {
-        const { offset, groupOf } = given;
+        const { offset, groupOf, maxAgeMs = 0 } = given;
+        if (typeof maxAgeMs !== "number" || !(maxAgeMs >= 0))
+            throw invalid("maxAgeMs", "a number, 0 or more", maxAgeMs);
         const query = Object.assign(rowOptions(given), { limit: given.limit ?? 10, offset }, withIds({ group_of: groupOf }));
-        return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
+        const where = path("boards", board, "entries");
+        const read = () => this.transport.read(given, "GET", where, { query });
+        if (given.after !== undefined)
+            return read();
+        this.started(); // a closed client returns no kept pages either
+        return this.sharedPages.get(where + search(query), read, maxAgeMs, this.mergedRanks !== undefined);
     }
     /** Yield all pages, best first. A member whose score does not change appears once. */
     async *pages(board, given = {}) {

@@ -1,8 +1,8 @@
-// Made by `make typescript` from 1c430d44cad9ba00
+// Made by `make typescript` from bef906e19bda535f
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
-/** For all waiting: the clock of `Date` may be set back meanwhile. */
+/** A monotonic clock for all deadlines, since `Date` can be set back. */
 export declare const nowMs: () => number;
 export declare class Region {
     readonly url: string;
@@ -10,7 +10,7 @@ export declare class Region {
     failures: number;
     failedAt: number;
     freeAt: number;
-    /** Until then reads of ranks ask others first. */
+    /** Until then, rank reads prefer other regions. */
     ranksAt: number;
     /** Until then it is not tried as an alternative. */
     alternativeAt: number;
@@ -20,7 +20,7 @@ export declare class Region {
     probeAt: number;
     /** Reads and writes judge a region separately. */
     constructor(url: string, takesWrites?: boolean);
-    /** Note that a try failed which began at `began`. Those that failed together count as one. */
+    /** Record a failed attempt that started at `began`. Concurrent failures count as one. */
     failed(began: number, timedOut: boolean): void;
     /** Whether it is held off because of a failure after `since`. */
     wasHeldOff(since: number): boolean;
@@ -41,7 +41,7 @@ export declare class Moves {
     /** Bar the target until its first keep-alive: it may serve pages, but reject streams. */
     begin(region: Region): void;
 }
-/** The tries of one call: see client/tallyring/regions.py, which decides in the same way. */
+/** The attempts of one call, by the rules of client/tallyring/regions.py. */
 export declare class Call {
     #private;
     endsAt: number;
@@ -49,29 +49,33 @@ export declare class Call {
     readonly waitMaxMs: number;
     readonly ranks: boolean;
     regions: Region[];
-    /** Of the last try. */
+    /** The region of the last attempt. */
     region: Region;
     /** Whether to wait for a rate limit, instead of throwing at once. */
     retryRateLimited: boolean;
     /**
-     * The end of the call's time, in which it no longer waits in a queue. A try that began then would
+     * The end of the call's time, in which it no longer waits in a queue. An attempt that began then would
      * probably be served too late, and waste the work.
      */
     readonly reserveMs: number;
     /**
-     * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
+     * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
      */
     constructor(regions: Region[], endsAt: number, repeatable?: boolean, waitMaxMs?: number, ranks?: boolean, first?: string);
-    /** How much of this time a try may wait, so that others that can be asked have some, too. */
+    /** A call with the same options and deadline, which retries only after regional errors. */
+    forBatch(): Call;
+    /** Take over from a batch that included this call, and may have stored it. */
+    continueAfter(batch: Call): void;
+    /** An attempt's share of the remaining time, which leaves as much for each other available region. */
     shareMs(leftMs: number): number;
-    /** How many regions, besides that of the last try, could take this call now. */
+    /** How many regions, besides the last attempt's, could take this call now. */
     othersAvailable(): number;
-    /** How long it is until another region than that of the last try may be asked. */
+    /** The time until a region other than the last attempt's is available. */
     elsewhereMs(): number;
-    /** Wait until the next try may begin; returns where. Throws the last error if time is up. */
+    /** Wait until the next attempt may begin, and return its region. Throws the last error if time is up. */
     next(): Promise<Region>;
-    /** Note that the try leaves, after any wait in a queue. */
+    /** Note that the attempt starts, after any wait in a queue. */
     begin(): void;
     /** The regions that this call passed over and that are due for a probe, now reserved. */
     takeProbes(): Region[];
@@ -79,13 +83,13 @@ export declare class Call {
     note(error: TallyringError): TallyringError;
     /** Whether a region has had enough of this call's time to be blamed for its timeout. */
     isFairTry(ownMs: number): boolean;
-    /** Note why a try failed. Throws where another one would not help, or count twice. */
+    /** Record why an attempt failed. Throws if a retry would not help, or could count twice. */
     failed(region: Region, error: TallyringError, timedOut?: boolean): void;
     /**
-     * Forget refusals, for a request that asks for less. Regions that were given up come last: the
-     * one of the last try too, if it was the only one.
+     * Forget rejections, before the read is repeated without `after`. Regions that were abandoned come
+     * last. That includes the last attempt's region only if no other was tried.
      */
     beginAgain(): void;
-    /** Note that a region answers, and which ones it did better than. */
+    /** Record a success. For a while, rank reads avoid the regions that could not serve this call. */
     succeeded(region: Region): void;
 }

@@ -1,10 +1,13 @@
-// Made by `make typescript` from deb66ba2b6e60f9e
+// Made by `make typescript` from df9e96968b4a4d7c
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "./errors.js";
+import { Merger } from "./merging.js";
 import { nowMs } from "./regions.js";
+import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { path } from "./transport.js";
 const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
-const BOARDS_MAX = 10_000; // such boards that are remembered
+const BOARDS_MAX = 10_000; // the most keyless boards to remember
+const HOLD_MS = 10; // the longest that a write waits to be merged with others
 const ENTRIES_PATH = "/v1/entries";
 /** The progress of one write. With shards, an agent can accept only some of its entries. */
 export class PendingWrite {
@@ -16,12 +19,15 @@ export class PendingWrite {
     constructor(entries) {
         this.#entries = entries;
     }
+    get isSingle() {
+        return this.#entries.length === 1;
+    }
     /** The entries that no region has acknowledged. */
     get pending() {
         return this.#entries.filter((entry) => !this.#accepted.has(entry));
     }
     /** Record the response to a request with the pending entries. */
-    accept({ entries, position }, region) {
+    accept({ response: { entries, position }, region }) {
         for (const [index, entry] of this.pending.entries()) {
             const outcome = entries[index];
             if (outcome !== null)
@@ -41,10 +47,14 @@ export class PendingWrite {
 }
 /** Sends entries, without their keys on `trend` boards, which reject them. */
 export class Sender {
+    merges;
     retryRateLimited;
     #transport;
     #keylessUntil = new Map(); // by board
-    constructor(transport, retryRateLimited = true) {
+    #mergers = new Map(); // by shard
+    #shardCount = SHARDS_MAX;
+    constructor(transport, merges, retryRateLimited = true) {
+        this.merges = merges;
         this.retryRateLimited = retryRateLimited;
         this.#transport = transport;
     }
@@ -58,11 +68,14 @@ export class Sender {
             // After `not_replicated`, a retry without a key would certainly count twice.
             call.repeatable = ack === "local" || documents.every((document) => "key" in document);
             try {
-                const response = await this.#post(call, documents, ack);
-                write.accept(response, call.region.url);
+                const isMerged = this.merges && ack === "local" && write.isSingle && isMergeable(documents[0]);
+                const receipt = await (isMerged ? this.#merge(call, documents[0]) : this.#post(call, documents, ack));
+                const { position, refused } = receipt.response;
+                this.#shardCount = shardCount(position);
+                write.accept(receipt);
                 isDefinite = false;
-                if (response.refused?.length)
-                    call.failed(call.region, decisive(response.refused));
+                if (refused?.length)
+                    call.failed(call.region, decisive(refused));
             }
             catch (error) {
                 if (error instanceof Unreachable)
@@ -76,6 +89,11 @@ export class Sender {
                 call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
             }
         }
+    }
+    /** Send the writes that are waiting for others. */
+    release() {
+        for (const merger of this.#mergers.values())
+            merger.release();
     }
     /** Send entries from the outbox. Each is accepted or rejected independently. */
     async sendQueued(entries, guard) {
@@ -97,7 +115,7 @@ export class Sender {
             if (!(error instanceof Refused) || !["malformed", "too_large"].includes(error.code))
                 throw error;
             if (entries.length === 1)
-                return [error]; // it would spoil the whole request
+                return [error]; // one entry can invalidate the whole request
             const half = entries.length >> 1;
             return [
                 ...(await this.sendQueued(entries.slice(0, half), guard)),
@@ -105,12 +123,39 @@ export class Sender {
             ];
         }
     }
-    #post(call, entries, ack) {
+    /** Only members of one shard are merged, so each gets that shard's position and waits for no other. */
+    #merge(call, document) {
+        const shard = shardOf(document.member, this.#shardCount);
+        let merger = this.#mergers.get(shard);
+        if (!merger) {
+            merger = new Merger({
+                holdMs: HOLD_MS,
+                sendAlone: (alone, entry) => this.#post(alone, [entry], "local"),
+                sendBatch: (batch, entries) => this.#postBatch(batch, entries),
+            });
+            this.#mergers.set(shard, merger);
+        }
+        return merger.run(call, document);
+    }
+    async #post(call, entries, ack) {
         const query = ack === "local" ? {} : { ack };
-        if (entries.length > 1)
-            return this.#transport.answer(call, "POST", ENTRIES_PATH, { body: { entries }, query });
-        const { board, ...body } = entries[0];
-        return this.#transport.answer(call, "POST", path("boards", board, "entries"), { body, query });
+        const { board, ...first } = entries[0];
+        const where = entries.length > 1 ? ENTRIES_PATH : path("boards", board, "entries");
+        const body = entries.length > 1 ? { entries } : first;
+        const response = await this.#transport.answer(call, "POST", where, { body, query });
+        return { response, region: call.region.url };
+    }
+    /** Send the entries of several calls. Each is accepted or rejected independently. */
+    async #postBatch(call, entries) {
+        const options = { body: { entries }, query: { partial: "true" } };
+        const response = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
+        for (const problem of response.refused ?? []) {
+            const isDefinite = problem.definite ?? impliesNotStored(refusal(problem));
+            if (!isDefinite)
+                call.note(new Unreachable(problem.detail));
+        }
+        const { position } = response;
+        return response.entries.map((outcome) => outcome ? { response: { position, entries: [outcome] }, region: call.region.url } : undefined);
     }
     #document(entry) {
         const isKeyless = nowMs() < (this.#keylessUntil.get(entry.board) ?? -Infinity);
@@ -136,13 +181,20 @@ export class Sender {
         return true;
     }
 }
+/** A batch can be sent again only if it has keys, and likes must keep their order. */
+function isMergeable(document) {
+    return "key" in document && document.actor == null;
+}
 /** The error that decides what follows a partial write: permanent first, then unknown outcomes. */
 function decisive(errors) {
     const priority = (error) => ["rate_limited", "no_keys", "not_counted"].indexOf(error.code) * 2 + Number(passes(error));
     const error = errors
         .map((problem) => refusal({ ...problem, errors }))
         .reduce((first, each) => (priority(each) < priority(first) ? each : first));
-    const inferred = error.code === "rate_limited" || !passes(error); // older agents omit `definite`
-    error.problem.definite = errors.every((each) => each.definite ?? inferred);
+    error.problem.definite = errors.every((each) => each.definite ?? impliesNotStored(error));
     return error;
+}
+/** Older agents omit `definite` from an entry's error, so it is inferred from the code. */
+function impliesNotStored(error) {
+    return error.code === "rate_limited" || !passes(error);
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 055e2805b8ca6e15
+// Made by `make typescript` from cfbbd87db66a4b2e
 import { type Http } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind } from "./lanes.js";
@@ -20,6 +20,7 @@ export declare const READS_PATH = "/v1/ranks";
 export type Guard = () => Promise<void>;
 type CallOptions = Options & {
     writes?: boolean;
+    ranks?: boolean;
     retryRateLimited?: boolean;
 };
 type Settings = {
@@ -49,6 +50,8 @@ export declare class Transport {
 export declare function path(...parts: string[]): string;
 /** Whether a request needs the agent's disk. */
 export declare function isWrite(method: string, where: string): boolean;
+/** The query string, with its `?`. Undefined values are omitted. */
+export declare function search(query: Query): string;
 /** The write that a read is to include, and the region that accepted it. */
 export declare function sought(after?: Reading["after"]): Pick<Written, "position" | "region">;
 export {};

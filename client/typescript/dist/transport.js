@@ -1,4 +1,4 @@
-// Made by `make typescript` from 055e2805b8ca6e15
+// Made by `make typescript` from cfbbd87db66a4b2e
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
@@ -67,7 +67,7 @@ export class Transport {
     call(options = {}, first) {
         const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
         const regions = options.writes ? this.#writeRegions : this.#regions;
-        const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
+        const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, options.ranks, first);
         return Object.assign(call, { retryRateLimited });
     }
     /** Retry until a request succeeds, and return the response JSON. */
@@ -393,7 +393,8 @@ export function path(...parts) {
 export function isWrite(method, where) {
     return method !== "GET" && !(method === "POST" && /\/(v1\/ranks|among|lookup|live)$/.test(where));
 }
-function search(query) {
+/** The query string, with its `?`. Undefined values are omitted. */
+export function search(query) {
     let parameters;
     for (const name of Object.keys(query)) {
         const value = query[name];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7c6023fac2080480
+// Made by `make typescript` from c4291cf1bf447730
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7c6023fac2080480
+// Made by `make typescript` from c4291cf1bf447730
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
@@ -6,7 +6,7 @@ import { Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { toId } from "./ids.js";
 import { PendingWrite } from "./sender.js";
 import { path, sought } from "./transport.js";
-const OUTBOX_AFTER_MS = 1_000; // with an outbox a write waits no longer for a region to come back
+const OUTBOX_AFTER_MS = 1_000; // the longest wait for a region before a write is queued in the outbox
 export class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
     add(board, member, amount = 1, { ack, ...given } = {}) {

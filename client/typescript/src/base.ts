@@ -5,8 +5,10 @@ import type { Fetch } from "./fetch-http.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { chooseHttp } from "./http-choice.js";
 import { type Id, withIds } from "./ids.js";
+import { MergedRanks } from "./merged-ranks.js";
 import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
+import { SharedPages } from "./shared-pages.js";
 import { type Options, type Query, Transport, isWrite } from "./transport.js";
 import type { Reading } from "./types.js";
 
@@ -30,23 +32,34 @@ export type Settings = {
    * being queued. Entries that are already queued are still retried.
    */
   retryRateLimited?: boolean;
+  /**
+   * If false, every call has its own request. By default, concurrent writes and ranks leave in
+   * batches, and identical `top` calls share a request.
+   */
+  merge?: boolean;
   /** Sends all requests. For a private CA, use `withCaFile` from tallyring-client/tls. */
   fetch?: Fetch;
 };
 
-/** The part of `Client` that knows no route. */
+/** The part of `Client` that is independent of the API's routes. */
 export class BaseClient {
   private readonly timeoutMs: number;
   private readonly delivery: Delivery;
   protected readonly transport: Transport;
   protected readonly sender: Sender;
+  /** Undefined if each read must have its own request. */
+  protected readonly mergedRanks: MergedRanks | undefined;
+  protected readonly sharedPages = new SharedPages();
   protected readonly hasOutbox: boolean;
 
   constructor(urls: string | string[], given: Settings = {}) {
     const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
     const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
     this.transport = new Transport([urls].flat(), settings, () => this.started());
-    this.sender = new Sender(this.transport, given.retryRateLimited);
+    // A host that drops one request's work would leave other requests' calls waiting forever.
+    const merge = (given.merge ?? true) && !IS_REQUEST_SCOPED;
+    this.sender = new Sender(this.transport, merge, given.retryRateLimited);
+    this.mergedRanks = merge ? new MergedRanks(this.transport) : undefined;
     this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
     const send = this.sender.sendQueued.bind(this.sender);
@@ -62,7 +75,11 @@ export class BaseClient {
    */
   forPlayer(player: Id): this {
     // A view inherits from this object, so the client's classes cannot have `#` members.
-    const own = { transport: this.transport.forPlayer(player), close: async () => {} };
+    const own = {
+      transport: this.transport.forPlayer(player),
+      mergedRanks: undefined, // a request names only one player
+      close: async () => {},
+    };
     return Object.assign(Object.create(this), own);
   }
 
@@ -93,11 +110,13 @@ export class BaseClient {
    * are passed to `onRefused`.
    */
   async close(): Promise<void> {
+    this.sender.release();
+    this.mergedRanks?.release();
     await this.flush(this.timeoutMs).catch(() => {});
     await this.delivery.close(this.hasOutbox);
   }
 
-  /** The delivery, until it is closed. */
+  /** The delivery. Throws if the client is closed. */
   protected started(): Delivery {
     if (this.delivery.closed) throw new TallyringError("this client is closed");
     return this.delivery;

@@ -1,9 +1,10 @@
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
-import { type Refused, late, refusal } from "./errors.js";
+import { type Refused, invalid, late, refusal } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds, toId, withIds } from "./ids.js";
-import { MAY_CHANGE, type Query, READS_PATH, path } from "./transport.js";
+import { isMergeable } from "./merged-ranks.js";
+import { MAY_CHANGE, type Query, READS_PATH, path, search } from "./transport.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "./types.js";
 import { WriteMethods } from "./writes.js";
 
@@ -64,7 +65,11 @@ export class ReadMethods extends WriteMethods {
   ): Promise<Rank<S>> {
     const { around, previous, exact, details } = given;
     const query = Object.assign(rowOptions(given), { neighbors: around, previous, exact, details });
-    return this.transport.read(given, "GET", path("boards", board, "entries", toId("member", member)), { query });
+    member = toId("member", member);
+    const where = path("boards", board, "entries", member);
+    const read = { board, member, where, query };
+    if (this.mergedRanks && given.after === undefined && isMergeable(read)) return this.mergedRanks.read(read);
+    return this.transport.read(given, "GET", where, { query });
   }
 
   /** A member's scores and ranks on up to 100 boards with a name prefix. Pass `next` as `cursor` to continue. */
@@ -88,14 +93,24 @@ export class ReadMethods extends WriteMethods {
     return this.transport.read(given, "GET", path("boards", board, "rank"), { query });
   }
 
-  /** The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`. */
+  /**
+   * The best `limit` members, skipping `offset`. `groupOf` selects a member's own `group`.
+   *
+   * `maxAgeMs` reuses a page that this client requested so recently. New scores and bans then appear
+   * that much later. A call with `after` always sends a request.
+   */
   async top<S = number>(
     board: string,
-    given: ReadingGroup & Comparing & { limit?: number; offset?: number; groupOf?: Id } = {},
+    given: ReadingGroup & Comparing & { limit?: number; offset?: number; groupOf?: Id; maxAgeMs?: number } = {},
   ): Promise<Page<S>> {
-    const { offset, groupOf } = given;
+    const { offset, groupOf, maxAgeMs = 0 } = given;
+    if (typeof maxAgeMs !== "number" || !(maxAgeMs >= 0)) throw invalid("maxAgeMs", "a number, 0 or more", maxAgeMs);
     const query = Object.assign(rowOptions(given), { limit: given.limit ?? 10, offset }, withIds({ group_of: groupOf }));
-    return this.transport.read(given, "GET", path("boards", board, "entries"), { query });
+    const where = path("boards", board, "entries");
+    const read = () => this.transport.read(given, "GET", where, { query });
+    if (given.after !== undefined) return read();
+    this.started(); // a closed client returns no kept pages either
+    return this.sharedPages.get(where + search(query), read, maxAgeMs, this.mergedRanks !== undefined);
   }
 
   /** Yield all pages, best first. A member whose score does not change appears once. */

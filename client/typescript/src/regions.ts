@@ -1,5 +1,5 @@
 /** Decides where each attempt of a call goes, and when. */
-import { BadCertificate, Refused, type TallyringError, Unreachable, passes } from "./errors.js";
+import { BadCertificate, Refused, type TallyringError, Unreachable, isRegional, passes } from "./errors.js";
 
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
@@ -7,19 +7,19 @@ const PROBE_MS = 1_000;
 const IN_PROGRESS_MS = 900_000; // the longest extension of a call whose work continues in the agent
 const RESERVE_MAX_MS = 5_000; // see `Call.reserveMs`
 const RETURN_MS = 4_000; // before a stream checks nearer regions, so that its first page does not wait
-const FAILED_MOVE_MS = 30_000; // in which a stream does not move to a region that has rejected it
-export const ELSEWHERE_MS = 50; // in which another region is tried first, if there is one
-/** Refusals of a region that has no ranks, or lacks the write of `after`. */
+const FAILED_MOVE_MS = 30_000; // for this long, a stream does not move to a region that rejected it
+export const ELSEWHERE_MS = 50; // for this long, another region is preferred if there is one
+/** Errors of a region that has no ranks, or lacks the `after` write. */
 const LACKS = ["rank_store_down", "too_stale"];
 
-/** For all waiting: the clock of `Date` may be set back meanwhile. */
+/** A monotonic clock for all deadlines, since `Date` can be set back. */
 export const nowMs = (): number => Math.floor(performance.now());
 
 export class Region {
   failures = 0;
   failedAt = -Infinity;
   freeAt = -Infinity;
-  /** Until then reads of ranks ask others first. */
+  /** Until then, rank reads prefer other regions. */
   ranksAt = -Infinity;
   /** Until then it is not tried as an alternative. */
   alternativeAt = -Infinity;
@@ -34,7 +34,7 @@ export class Region {
     readonly takesWrites = false,
   ) {}
 
-  /** Note that a try failed which began at `began`. Those that failed together count as one. */
+  /** Record a failed attempt that started at `began`. Concurrent failures count as one. */
   failed(began: number, timedOut: boolean): void {
     if (began < this.failedAt) return;
     this.failedAt = nowMs();
@@ -99,29 +99,30 @@ export class Moves {
   }
 }
 
-/** The tries of one call: see client/tallyring/regions.py, which decides in the same way. */
+/** The attempts of one call, by the rules of client/tallyring/regions.py. */
 export class Call {
   #began = nowMs();
   #error: TallyringError | undefined;
   #refusedUntil = new Map<Region, number>();
-  #worse: Region[] = []; // could not read what another one may
+  #worse: Region[] = []; // lacked ranks or a write that another region may have
   #untrusted = new Set<Region>();
-  #isDefinite = true; // no try of it may have been carried out
+  #isDefinite = true; // every attempt so far is known to have stored nothing
+  #isBatch = false;
   readonly #timeoutMs: number;
   readonly #latest: number;
   regions: Region[];
-  /** Of the last try. */
+  /** The region of the last attempt. */
   region: Region;
   /** Whether to wait for a rate limit, instead of throwing at once. */
   retryRateLimited = true;
   /**
-   * The end of the call's time, in which it no longer waits in a queue. A try that began then would
+   * The end of the call's time, in which it no longer waits in a queue. An attempt that began then would
    * probably be served too late, and waste the work.
    */
   readonly reserveMs: number;
 
   /**
-   * `endsAt` and `repeatable` may be changed between tries. `ranks`: whether it reads ranks.
+   * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
    * `first`: the URL of the preferred region.
    */
   constructor(
@@ -139,30 +140,42 @@ export class Call {
     this.#latest = endsAt + IN_PROGRESS_MS;
   }
 
+  /** A call with the same options and deadline, which retries only after regional errors. */
+  forBatch(): Call {
+    const batch = new Call(this.regions, this.endsAt, true, this.waitMaxMs, this.ranks);
+    batch.#isBatch = true;
+    return batch;
+  }
+
+  /** Take over from a batch that included this call, and may have stored it. */
+  continueAfter(batch: Call): void {
+    this.#isDefinite &&= batch.#isDefinite;
+  }
+
   #freeAt(region: Region, now: number): number {
     return Math.max(region.freeAt, this.#refusedUntil.get(region) ?? now, now);
   }
 
-  /** How much of this time a try may wait, so that others that can be asked have some, too. */
+  /** An attempt's share of the remaining time, which leaves as much for each other available region. */
   shareMs(leftMs: number): number {
     return leftMs / (1 + this.othersAvailable());
   }
 
-  /** How many regions, besides that of the last try, could take this call now. */
+  /** How many regions, besides the last attempt's, could take this call now. */
   othersAvailable(): number {
     const now = nowMs();
     const others = this.regions.filter((its) => its !== this.region);
     return others.filter((its) => this.#freeAt(its, now) === now && !its.needsProbe).length;
   }
 
-  /** How long it is until another region than that of the last try may be asked. */
+  /** The time until a region other than the last attempt's is available. */
   elsewhereMs(): number {
     const now = nowMs();
     const others = this.regions.filter((its) => its !== this.region);
     return Math.min(...others.map((its) => this.#freeAt(its, now) - now));
   }
 
-  /** Wait until the next try may begin; returns where. Throws the last error if time is up. */
+  /** Wait until the next attempt may begin, and return its region. Throws the last error if time is up. */
   async next(): Promise<Region> {
     const now = nowMs();
     const lacks = (region: Region): number => +(this.ranks && region.ranksAt > now);
@@ -171,16 +184,16 @@ export class Call {
     const region = this.regions.reduce((best, its) => (order(its, best) < 0 ? its : best));
     this.#began = this.#freeAt(region, now);
     if (this.#began > this.endsAt || this.#began - now > this.waitMaxMs)
-      throw this.#error ?? Object.assign(new Unreachable("all regions failed recently"), { definite: true });
+      throw this.#error ?? this.note(Object.assign(new Unreachable("all regions failed recently"), { definite: true }));
     this.region = region;
-    // Those that wait go together.
+    // One call at a time tests a region that has failed, but calls that had to wait go together.
     if (region.freeAt > -Infinity && this.#began === now) region.freeAt = now + PROBE_MS;
     if (this.ranks && region.ranksAt > -Infinity) region.ranksAt = this.#began + BACKOFF_MAX_MS;
     if (this.#began > now) await new Promise((done) => setTimeout(done, this.#began - now));
     return region;
   }
 
-  /** Note that the try leaves, after any wait in a queue. */
+  /** Note that the attempt starts, after any wait in a queue. */
   begin(): void {
     this.#began = nowMs();
   }
@@ -214,10 +227,11 @@ export class Call {
     return ownMs >= this.#timeoutMs / 2;
   }
 
-  /** Note why a try failed. Throws where another one would not help, or count twice. */
+  /** Record why an attempt failed. Throws if a retry would not help, or could count twice. */
   failed(region: Region, error: TallyringError, timedOut = false): void {
     const now = nowMs();
     this.note(error);
+    if (this.#isBatch && !isRegional(error)) throw error;
     if (!(error instanceof Refused)) {
       if (error instanceof BadCertificate) this.#untrusted.add(region); // nothing was sent
       else if (!this.repeatable) throw error;
@@ -242,8 +256,8 @@ export class Call {
   }
 
   /**
-   * Forget refusals, for a request that asks for less. Regions that were given up come last: the
-   * one of the last try too, if it was the only one.
+   * Forget rejections, before the read is repeated without `after`. Regions that were abandoned come
+   * last. That includes the last attempt's region only if no other was tried.
    */
   beginAgain(): void {
     const before = this.#worse.filter((its) => its !== this.region);
@@ -252,7 +266,7 @@ export class Call {
     this.#worse = [];
   }
 
-  /** Note that a region answers, and which ones it did better than. */
+  /** Record a success. For a while, rank reads avoid the regions that could not serve this call. */
   succeeded(region: Region): void {
     region.failures = 0;
     region.freeAt = -Infinity;

@@ -1,17 +1,22 @@
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused, Unreachable, passes, refusal } from "./errors.js";
+import { Merger, type PartOutcome } from "./merging.js";
 import { type Call, nowMs } from "./regions.js";
+import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { type Guard, type Transport, path } from "./transport.js";
 import type { Schemas, Written } from "./types.js";
 
 type WriteAnswer = Schemas["WriteAnswer"];
+/** A successful response, and the URL of the region that sent it. */
+type Receipt = { response: Pick<WriteAnswer, "entries" | "position" | "refused">; region: string };
 /** The result of a write of several entries. Pass it as `after` like any other write. */
 export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "queued"> & {
   entries: Written<S>[];
 };
 
 const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
-const BOARDS_MAX = 10_000; // such boards that are remembered
+const BOARDS_MAX = 10_000; // the most keyless boards to remember
+const HOLD_MS = 10; // the longest that a write waits to be merged with others
 const ENTRIES_PATH = "/v1/entries";
 
 /** The progress of one write. With shards, an agent can accept only some of its entries. */
@@ -26,13 +31,17 @@ export class PendingWrite {
     this.#entries = entries;
   }
 
+  get isSingle(): boolean {
+    return this.#entries.length === 1;
+  }
+
   /** The entries that no region has acknowledged. */
   get pending(): Entry[] {
     return this.#entries.filter((entry) => !this.#accepted.has(entry));
   }
 
   /** Record the response to a request with the pending entries. */
-  accept({ entries, position }: WriteAnswer, region: string): void {
+  accept({ response: { entries, position }, region }: Receipt): void {
     for (const [index, entry] of this.pending.entries()) {
       const outcome = entries[index];
       if (outcome !== null) this.#accepted.set(entry, Object.assign({}, outcome, { position, region }));
@@ -56,9 +65,12 @@ export class PendingWrite {
 export class Sender {
   readonly #transport: Transport;
   readonly #keylessUntil = new Map<string, number>(); // by board
+  readonly #mergers = new Map<number, Merger<Entry, Receipt>>(); // by shard
+  #shardCount = SHARDS_MAX;
 
   constructor(
     transport: Transport,
+    readonly merges: boolean,
     readonly retryRateLimited = true,
   ) {
     this.#transport = transport;
@@ -74,10 +86,13 @@ export class Sender {
       // After `not_replicated`, a retry without a key would certainly count twice.
       call.repeatable = ack === "local" || documents.every((document) => "key" in document);
       try {
-        const response = await this.#post(call, documents, ack);
-        write.accept(response, call.region.url);
+        const isMerged = this.merges && ack === "local" && write.isSingle && isMergeable(documents[0]!);
+        const receipt = await (isMerged ? this.#merge(call, documents[0]!) : this.#post(call, documents, ack));
+        const { position, refused } = receipt.response;
+        this.#shardCount = shardCount(position);
+        write.accept(receipt);
         isDefinite = false;
-        if (response.refused?.length) call.failed(call.region, decisive(response.refused));
+        if (refused?.length) call.failed(call.region, decisive(refused));
       } catch (error) {
         if (error instanceof Unreachable) error.definite &&= isDefinite;
         if (!(error instanceof Refused)) throw error;
@@ -87,6 +102,11 @@ export class Sender {
         call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
       }
     }
+  }
+
+  /** Send the writes that are waiting for others. */
+  release(): void {
+    for (const merger of this.#mergers.values()) merger.release();
   }
 
   /** Send entries from the outbox. Each is accepted or rejected independently. */
@@ -106,7 +126,7 @@ export class Sender {
     } catch (error) {
       if (!(error instanceof Refused) || !["malformed", "too_large"].includes(error.code))
         throw error;
-      if (entries.length === 1) return [error]; // it would spoil the whole request
+      if (entries.length === 1) return [error]; // one entry can invalidate the whole request
       const half = entries.length >> 1;
       return [
         ...(await this.sendQueued(entries.slice(0, half), guard)),
@@ -115,12 +135,42 @@ export class Sender {
     }
   }
 
-  #post(call: Call, entries: Entry[], ack: string): Promise<WriteAnswer> {
+  /** Only members of one shard are merged, so each gets that shard's position and waits for no other. */
+  #merge(call: Call, document: Entry): Promise<Receipt> {
+    const shard = shardOf(document.member, this.#shardCount);
+    let merger = this.#mergers.get(shard);
+    if (!merger) {
+      merger = new Merger<Entry, Receipt>({
+        holdMs: HOLD_MS,
+        sendAlone: (alone, entry) => this.#post(alone, [entry], "local"),
+        sendBatch: (batch, entries) => this.#postBatch(batch, entries),
+      });
+      this.#mergers.set(shard, merger);
+    }
+    return merger.run(call, document);
+  }
+
+  async #post(call: Call, entries: Entry[], ack: string): Promise<Receipt> {
     const query = ack === "local" ? {} : { ack };
-    if (entries.length > 1)
-      return this.#transport.answer(call, "POST", ENTRIES_PATH, { body: { entries }, query });
-    const { board, ...body } = entries[0]!;
-    return this.#transport.answer(call, "POST", path("boards", board, "entries"), { body, query });
+    const { board, ...first } = entries[0]!;
+    const where = entries.length > 1 ? ENTRIES_PATH : path("boards", board, "entries");
+    const body = entries.length > 1 ? { entries } : first;
+    const response = await this.#transport.answer(call, "POST", where, { body, query });
+    return { response, region: call.region.url };
+  }
+
+  /** Send the entries of several calls. Each is accepted or rejected independently. */
+  async #postBatch(call: Call, entries: Entry[]): Promise<PartOutcome<Receipt>[]> {
+    const options = { body: { entries }, query: { partial: "true" } };
+    const response: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
+    for (const problem of response.refused ?? []) {
+      const isDefinite = problem.definite ?? impliesNotStored(refusal(problem));
+      if (!isDefinite) call.note(new Unreachable(problem.detail));
+    }
+    const { position } = response;
+    return response.entries.map((outcome) =>
+      outcome ? { response: { position, entries: [outcome] }, region: call.region.url } : undefined,
+    );
   }
 
   #document(entry: Entry): Entry {
@@ -146,6 +196,11 @@ export class Sender {
   }
 }
 
+/** A batch can be sent again only if it has keys, and likes must keep their order. */
+function isMergeable(document: Entry): boolean {
+  return "key" in document && document.actor == null;
+}
+
 /** The error that decides what follows a partial write: permanent first, then unknown outcomes. */
 function decisive(errors: Schemas["EntryProblem"][]): Refused {
   const priority = (error: Refused): number =>
@@ -153,7 +208,11 @@ function decisive(errors: Schemas["EntryProblem"][]): Refused {
   const error = errors
     .map((problem) => refusal({ ...problem, errors }))
     .reduce((first, each) => (priority(each) < priority(first) ? each : first));
-  const inferred = error.code === "rate_limited" || !passes(error); // older agents omit `definite`
-  error.problem.definite = errors.every((each) => each.definite ?? inferred);
+  error.problem.definite = errors.every((each) => each.definite ?? impliesNotStored(error));
   return error;
+}
+
+/** Older agents omit `definite` from an entry's error, so it is inferred from the code. */
+function impliesNotStored(error: Refused): boolean {
+  return error.code === "rate_limited" || !passes(error);
 }

@@ -34,7 +34,7 @@ const JSON_BODY = { "Content-Type": "application/json" };
 
 /** Runs before each attempt, and throws to prevent it. */
 export type Guard = () => Promise<void>;
-type CallOptions = Options & { writes?: boolean; retryRateLimited?: boolean };
+type CallOptions = Options & { writes?: boolean; ranks?: boolean; retryRateLimited?: boolean };
 /** A request that any region can serve. */
 type Outgoing = {
   kind: Kind;
@@ -100,7 +100,7 @@ export class Transport {
   call(options: CallOptions = {}, first?: string): Call {
     const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
     const regions = options.writes ? this.#writeRegions : this.#regions;
-    const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, false, first);
+    const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, options.ranks, first);
     return Object.assign(call, { retryRateLimited });
   }
 
@@ -426,7 +426,8 @@ export function isWrite(method: string, where: string): boolean {
   return method !== "GET" && !(method === "POST" && /\/(v1\/ranks|among|lookup|live)$/.test(where));
 }
 
-function search(query: Query): string {
+/** The query string, with its `?`. Undefined values are omitted. */
+export function search(query: Query): string {
   let parameters: URLSearchParams | undefined;
   for (const name of Object.keys(query)) {
     const value = query[name];

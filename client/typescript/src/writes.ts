@@ -12,7 +12,7 @@ export type Writing = { ack?: "local" | "replicated" | undefined };
 type Timed = Writing & Pick<Entry, "at">;
 type Liking = Timed & { after?: After["after"] | null };
 
-const OUTBOX_AFTER_MS = 1_000; // with an outbox a write waits no longer for a region to come back
+const OUTBOX_AFTER_MS = 1_000; // the longest wait for a region before a write is queued in the outbox
 
 export class WriteMethods extends BaseClient {
   /** Add to a member's score on a `sum`, `mean` or `trend` board. */

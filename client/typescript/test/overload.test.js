@@ -72,17 +72,19 @@ class Region {
       const start = (stream) => stream.enqueue(new TextEncoder().encode("event: top\ndata: {}\n\n"));
       return new Response(new ReadableStream({ start }));
     }
-    const entries = body ? (JSON.parse(body).entries ?? [JSON.parse(body)]) : [];
+    const { reads, ...written } = JSON.parse(body ?? "{}");
+    const entries = written.entries ?? (written.member ? [written] : []);
     this.stored.push(...entries.map((entry) => entry.member));
-    const json = async () => ({ ready: this.isReady, position: "1.1", entries });
+    const json = async () => ({ ready: this.isReady, position: "1.1", entries, reads });
     return { ok: true, status: 200, headers: new Headers(), json };
   }
 }
 
+/** Most tests count requests, so by default each call has its own. */
 function ring(settings = {}, names = ["eu", "us"]) {
   const regions = Object.fromEntries(names.map((name) => [name, new Region()]));
   const fetch = (url, request) => regions[new URL(url).host].respond(new URL(url), request);
-  const game = new Client(names.map((name) => `http://${name}`), { fetch, ...settings });
+  const game = new Client(names.map((name) => `http://${name}`), { fetch, merge: false, ...settings });
   const mixed = (number) => (number % 2 ? game.rank("b", number) : game.add("b", number));
   return { game, mixed, ...regions };
 }
@@ -147,6 +149,31 @@ virtual("of twice as many writes as fit, the rest never leave", async () => {
   }
   assert.match(errors(outcomes)[0].message, /client is overloaded/);
   assert.deepEqual(us.paths, []);
+});
+
+virtual("of more merged writes than fit, the rest never leave", async () => {
+  const { game, eu, us } = ring({ merge: true });
+  eu.costMs = 3 * COST_MS;
+  await game.add("b", "first"); // shows that there is one shard
+  const outcomes = await burst((number) => game.add("b", number), 6_000);
+  const succeeded = outcomes.flatMap((each, number) => (each.error ? [] : [`${number}`]));
+  assert.ok(4_000 < succeeded.length && succeeded.length < outcomes.length);
+  assert.deepEqual(eu.stored.slice(1), succeeded);
+  assert.ok(longestMs(outcomes) <= 11_000);
+  for (const [number, { error }] of outcomes.entries())
+    if (error) assert.ok(error instanceof Overloaded && error.definite && error.entry.member === `${number}`);
+  assert.deepEqual(us.paths, []);
+});
+
+virtual("no merged call fails when the home freezes", async () => {
+  const { mixed, eu, us } = ring({ merge: true });
+  Object.assign(eu, { costMs: 0, delayMs: 20 });
+  Object.assign(us, { costMs: 0, delayMs: 20 });
+  setTimeout(() => (eu.holds = () => true), 200);
+  assert.deepEqual(errors(await offer(mixed, 1_000, 1)), []);
+  assert.ok(us.paths.includes("/v1/entries") && us.paths.includes("/v1/ranks"));
+  assert.equal(eu.stored.length + us.stored.length, 500);
+  assert.ok(eu.mostInFlight <= 3 * PLACES_MIN);
 });
 
 virtual("under lasting overload the calls that succeed are prompt", async () => {
