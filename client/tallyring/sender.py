@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from binascii import crc_hqx
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -131,6 +132,8 @@ class Sender:
         # A batch can be sent again only if it has keys, and likes must keep their order.
         is_mergeable = ack == "local" and "key" in first and "actor" not in first
         if self._merger and is_mergeable and write.is_single:
+            if "data" in first:  # the caller may change it while the call gathers
+                first["data"] = json.loads(json.dumps(first["data"]))
             # Members of one shard get the position of that shard, and wait for no other.
             shard = crc_hqx(first["member"].encode(errors="surrogatepass"), 0) % self._shards
             response, region = await self._merger.run(call, first, send_alone, shard)

@@ -231,3 +231,11 @@ async def test_an_invalid_max_age_is_rejected(game, value):
 async def test_a_value_of_a_newer_agent_is_passed_through(game, eu):
     eu.rows = [ROW | {"move": "sideways", "new": 1}]
     assert (await game.top("b")).entries[0].move == "sideways"
+
+
+async def test_a_write_that_gathers_ignores_later_changes_of_its_data(game, eu):
+    data = {"lap": 1}
+    calls = start(game.score("b", number, 1, data=data) for number in range(REQUESTS_MAX + 2))
+    await asyncio.sleep(0)
+    data["lap"] = {"not JSON"}
+    assert len(await asyncio.gather(*calls)) == len(eu.stored)
