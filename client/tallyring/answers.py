@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, is_dataclass
+from dataclasses import MISSING, dataclass, field, fields, is_dataclass
 from datetime import datetime
 from functools import cache, partial
 from typing import (
@@ -461,18 +461,27 @@ class Definition(BoardOptions):
     rule: Literal["sum", "mean", "best", "latest", "distinct", "unique", "trend"]
 
 
-_FREQUENT = frozenset({Written, Rank, Page, Among})
+# The most frequent results, each with its field that holds ranked entries, if any.
+_FREQUENT = {Written: "", RankedEntry: "", Rank: "neighbors", Page: "entries", Among: "entries"}
+# msgspec takes twice as long if fields are missing. It would turn a default tuple into a list.
+_DEFAULTS: dict[type, dict[str, Any]] = {
+    kind: {each.name: each.default for each in fields(kind) if each.default not in (MISSING, ())}
+    for kind in _FREQUENT
+}
 
 
 def answer(kind: type[Kind], document: Mapping[str, Any]) -> Kind:
     """Decode a response as a dataclass, by its type hints. Unknown fields are ignored.
 
-    msgspec is several times faster, but rejects values that a newer agent may have added. Those are
-    passed through unchanged.
+    msgspec is faster, but rejects values that a newer agent may have added. Those are passed
+    through unchanged.
     """
     if kind in _FREQUENT:
+        complete, rows_field = {**_DEFAULTS[kind], **document}, _FREQUENT[kind]
+        if rows := document.get(rows_field):
+            complete[rows_field] = [_DEFAULTS[RankedEntry] | row for row in rows]
         try:
-            return msgspec.convert(document, kind)
+            return msgspec.convert(complete, kind)
         except msgspec.ValidationError:
             pass
     decoders = _decoders(kind)  # type: ignore[arg-type]

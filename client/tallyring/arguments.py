@@ -37,18 +37,19 @@ def with_ids(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 def entry_error(entry: Entry) -> Malformed | None:
     """Why an entry cannot be sent, if so. The agent checks it against the board's rules."""
-    document = entry.document()
-    if not isinstance(document.get("board"), str):
+    if not isinstance(entry.board, str):
         return invalid("board", "a string", entry.board)
     try:
         to_id("member", entry.member)
-        with_ids(document)
+        if entry.actor is not None or entry.groups is not None or type(entry.key) is not str:
+            with_ids(entry.document())
     except Malformed as error:
         return error
-    for name, value in document.items():
-        try:
-            if not isinstance(value, str | int):
+    for name in ("add", "score", "present", "data", "groups", "skip_closed"):
+        value = getattr(entry, name)
+        if value is not None and type(value) is not int:
+            try:
                 json.dumps(value, allow_nan=False)
-        except (TypeError, ValueError):
-            return invalid(name, "JSON types and finite numbers", value)
+            except (TypeError, ValueError):
+                return invalid(name, "JSON types and finite numbers", value)
     return None

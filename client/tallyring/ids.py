@@ -14,7 +14,7 @@ AnyId = TypeVar("AnyId", bound=Id)  # for the keys of a Mapping, which are invar
 
 def normalized(value: object) -> object:
     """Convert an ID to text. A value that is not an ID is returned unchanged."""
-    if value is None or isinstance(value, str | bool):
+    if value is None or isinstance(value, (str, bool)):
         return value
     if type(value) is int or isinstance(value, UUID):
         return str(value)

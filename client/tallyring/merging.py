@@ -1,7 +1,7 @@
 """Sends concurrent calls as one batch request, in a way that their callers cannot detect.
 
-A call leaves at once on its ordinary route, unless similar requests have only just left. It then
-gathers with later calls until one of those requests ends, or for a few milliseconds at most.
+A call leaves at once on its ordinary route, unless two similar calls, or one batch, have only just
+left. It then gathers with later calls until such a request ends, or for a few milliseconds at most.
 
 A batch is retried, and fails, only for reasons that would have affected each call alone, such as
 an unreachable region. After any other failure, its calls are sent alone with their remaining time,
@@ -23,7 +23,7 @@ from tallyring.regions import Call, is_regional
 from tallyring.transport import Guard
 
 CALLS_MAX = 16  # per batch; agents queue a larger one behind other large requests
-REQUESTS_MAX = 2  # recent ones in flight, from which on calls gather
+REQUESTS_MAX = 2  # calls gather behind this many lone ones, so a pair of calls is never delayed
 
 Result = TypeVar("Result")
 Part: TypeAlias = dict[str, Any]
@@ -83,7 +83,7 @@ class Merger(Generic[Result]):
 
 
 class _Queue:
-    """The most recent requests in flight, and the calls that gather behind them."""
+    """The departures of the latest calls that are in flight, and the calls that gather."""
 
     def __init__(self, send_batch: SendBatch[Any], hold_s: float) -> None:
         self._send_batch, self._hold_s = send_batch, hold_s
@@ -108,16 +108,17 @@ class _Queue:
             self._timer = self._loop.call_at(self._recent[0].holds_until, self._release)
         return outcome
 
-    def depart(self) -> _Departure:
+    def depart(self, calls: int = 1) -> _Departure:
         departure = _Departure(self._loop.time() + self._hold_s)
-        self._recent.append(departure)
+        self._recent.extend([departure] * calls)
         return departure
 
     def arrive(self, departure: _Departure) -> None:
-        if departure in self._recent:
+        is_recent = departure in self._recent
+        while departure in self._recent:
             self._recent.remove(departure)
-            if self._waiters and not self._loop.is_closed():
-                self._release()
+        if is_recent and self._waiters and not self._loop.is_closed():
+            self._release()
 
     def _release(self) -> None:
         if self._timer is not None:
@@ -128,7 +129,7 @@ class _Queue:
             waiters[0].outcome.set_result(None)
         elif waiters:
             batch = _Batch(waiters)
-            task = self._loop.create_task(self._send(batch, self.depart()))
+            task = self._loop.create_task(self._send(batch, self.depart(len(waiters))))
             self._batches.add(task)
             task.add_done_callback(self._batches.discard)
             task.add_done_callback(batch.send_rest_alone)

@@ -16,7 +16,6 @@ Key = TypeVar("Key")
 Value = TypeVar("Value")
 
 _split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_decode_rows = msgspec.json.Decoder(list[RankedEntry]).decode
 
 
 class EncodedPage(NamedTuple):
@@ -51,10 +50,7 @@ class PageDecoder:
     def _rows(self, encoded: bytes) -> list[RankedEntry]:
         if recent := self._recent.get(encoded):
             return [*recent]
-        try:
-            rows = _decode_rows(encoded)
-        except msgspec.ValidationError:  # see `answer`
-            rows = [answer(RankedEntry, row) for row in msgspec.json.decode(encoded)]
+        rows = [answer(RankedEntry, row) for row in msgspec.json.decode(encoded)]
         if len(encoded) <= RECENT_BYTES_MAX and _are_immutable(rows):
             store(self._recent, encoded, tuple(rows), RECENT_MAX)
         return rows

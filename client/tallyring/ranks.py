@@ -11,7 +11,7 @@ from tallyring.merging import Merger, Part
 from tallyring.regions import Call
 from tallyring.transport import Guard, Query, Transport, path_of
 
-HOLD_S = 0.005
+HOLD_S = 0.01  # the longest that a rank waits for others to merge with
 NEIGHBORS_MAX = 10  # a rank with more would delay the others
 
 

@@ -33,7 +33,7 @@ from tallyring.transport import Guard, Transport, path_of
 KEYLESS_S = 60.0  # how long to remember that a board rejects keys
 BOARDS_MAX = 10_000  # such boards that are remembered
 ENTRIES_PATH = "/v1/entries"
-HOLD_S = 0.01  # the longest that a write waits for others to merge with
+HOLD_S = 0.02  # the longest that a write waits for others to merge with
 SHARDS_MAX = 64  # every number of shards divides it
 
 Ack: TypeAlias = Literal["local", "replicated"]
@@ -52,6 +52,7 @@ class PendingWrite:
 
     def __init__(self, entries: Sequence[Entry]) -> None:
         self._entries = entries
+        self._pending = dict(enumerate(entries))
         self._accepted: dict[int, Written] = {}
         self._positions: list[str] = []
         self._region = ""
@@ -61,14 +62,15 @@ class PendingWrite:
     @property
     def pending(self) -> tuple[Entry, ...]:
         """The entries that no region has acknowledged."""
-        return tuple(self._entries[index] for index in self._pending_indexes())
+        return tuple(self._pending.values())
 
     def accept(self, response: Mapping[str, Any], region: str) -> None:
         """Record the response to a request with the pending entries."""
         receipt = {"position": response["position"], "region": region}
-        for index, outcome in zip(self._pending_indexes(), response["entries"], strict=True):
+        for index, outcome in zip([*self._pending], response["entries"], strict=True):
             if outcome is not None:
                 self._accepted[index] = answer(Written, outcome | receipt)
+                del self._pending[index]
         self._positions.append(response["position"])
         self._region, self.is_definite = region, False
 
@@ -80,13 +82,10 @@ class PendingWrite:
         ]
         if len(outcomes) == 1:
             return outcomes[0]
-        if self.pending:
+        if self._pending:
             return Written(member=outcomes[0].member, queued=True, entries=outcomes)
         position = ",".join(self._positions)  # each response covers different shards
         return replace(outcomes[0], position=position, region=self._region, entries=outcomes)
-
-    def _pending_indexes(self) -> list[int]:
-        return [index for index in range(len(self._entries)) if index not in self._accepted]
 
 
 class Sender:

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 1b121296a2040000
+// Made by `make typescript` from 321723adf6aeca8f
 import { type Query, type Transport } from "./transport.js";
 /** `where` and `query` are those of the request that reads this rank alone. */
 type RankRead = {

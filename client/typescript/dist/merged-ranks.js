@@ -1,9 +1,9 @@
-// Made by `make typescript` from 1b121296a2040000
+// Made by `make typescript` from 321723adf6aeca8f
 /** Reads single ranks, merged with concurrent ones into `POST /v1/ranks`. */
 import { refusal } from "./errors.js";
 import { Merger } from "./merging.js";
 import { READS_PATH } from "./transport.js";
-const HOLD_MS = 5;
+const HOLD_MS = 10;
 const NEIGHBORS_MAX = 10; // a rank with more would delay the others
 /** Whether a batch has the read's options, and they certainly mean the same in JSON as in a URL. */
 export function isMergeable({ board, query }) {

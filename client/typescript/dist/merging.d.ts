@@ -1,9 +1,9 @@
-// Made by `make typescript` from 8b066c9efdb0fcad
+// Made by `make typescript` from 9acc710ddfea9773
 /**
  * Sends concurrent calls as one batch request, by the rules of client/tallyring/merging.py.
  *
- * A call leaves at once on its ordinary route, unless similar requests have only just left. It then
- * gathers with later calls until one of those requests ends, or for a few milliseconds at most.
+ * A call leaves at once on its ordinary route, unless two similar calls, or one batch, have only just
+ * left. It then gathers with later calls until such a request ends, or for a few milliseconds at most.
  *
  * A batch is retried, and fails, only for reasons that would have affected each call alone, such as
  * an unreachable region. After any other failure, its calls are sent alone with their remaining time,
@@ -22,7 +22,7 @@ export type Route<Part, Result> = {
     sendAlone(call: Call, part: Part): Promise<Result>;
     sendBatch(call: Call, parts: Part[]): Promise<PartOutcome<Result>[]>;
 };
-/** The most recent requests in flight, and the calls that gather behind them. */
+/** The departures of the latest calls that are in flight, and the calls that gather behind them. */
 export declare class Merger<Part, Result> {
     #private;
     constructor(route: Route<Part, Result>);

@@ -1,4 +1,4 @@
-// Made by `make typescript` from df9e96968b4a4d7c
+// Made by `make typescript` from 0fe087521f5e4958
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
 import { type Guard, type Transport } from "./transport.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from df9e96968b4a4d7c
+// Made by `make typescript` from 0fe087521f5e4958
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "./errors.js";
 import { Merger } from "./merging.js";
@@ -7,7 +7,7 @@ import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { path } from "./transport.js";
 const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
 const BOARDS_MAX = 10_000; // the most keyless boards to remember
-const HOLD_MS = 10; // the longest that a write waits to be merged with others
+const HOLD_MS = 20; // the longest that a write waits to be merged with others
 const ENTRIES_PATH = "/v1/entries";
 /** The progress of one write. With shards, an agent can accept only some of its entries. */
 export class PendingWrite {

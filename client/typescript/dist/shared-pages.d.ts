@@ -1,4 +1,4 @@
-// Made by `make typescript` from f85270449610308f
+// Made by `make typescript` from aad2fa29750b1ac7
 /** A client's top pages, by URL. Callers get copies of whatever another one can see. */
 export declare class SharedPages {
     #private;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from f85270449610308f
+// Made by `make typescript` from aad2fa29750b1ac7
 /** Shares a top page between concurrent calls, and keeps it for calls with `maxAgeMs`. */
 import { TallyringError, copyOf } from "./errors.js";
 import { nowMs } from "./regions.js";
@@ -51,7 +51,7 @@ export class SharedPages {
 function aged(page, ageMs) {
     const copy = copyJson(page);
     if (typeof copy.max_lag_ms === "number")
-        copy.max_lag_ms += ageMs;
+        copy.max_lag_ms += Math.floor(ageMs);
     return copy;
 }
 /** A deep copy. `structuredClone` would cost more than parsing the response again. */

@@ -4,7 +4,7 @@ import { Merger, type PartOutcome } from "./merging.js";
 import type { Call } from "./regions.js";
 import { type Query, READS_PATH, type Transport } from "./transport.js";
 
-const HOLD_MS = 5;
+const HOLD_MS = 10;
 const NEIGHBORS_MAX = 10; // a rank with more would delay the others
 
 /** `where` and `query` are those of the request that reads this rank alone. */

@@ -1,8 +1,8 @@
 /**
  * Sends concurrent calls as one batch request, by the rules of client/tallyring/merging.py.
  *
- * A call leaves at once on its ordinary route, unless similar requests have only just left. It then
- * gathers with later calls until one of those requests ends, or for a few milliseconds at most.
+ * A call leaves at once on its ordinary route, unless two similar calls, or one batch, have only just
+ * left. It then gathers with later calls until such a request ends, or for a few milliseconds at most.
  *
  * A batch is retried, and fails, only for reasons that would have affected each call alone, such as
  * an unreachable region. After any other failure, its calls are sent alone with their remaining time,
@@ -14,7 +14,7 @@ import { TallyringError, Unreachable, copyOf, isRegional } from "./errors.js";
 import { type Call, nowMs } from "./regions.js";
 
 const CALLS_MAX = 16; // per batch; agents queue a larger one behind other large requests
-const REQUESTS_MAX = 2; // calls gather while this many recent requests are in flight
+const REQUESTS_MAX = 2; // calls gather behind this many lone ones, so a pair of calls is never delayed
 
 /** A call's result or error, or undefined if it must be sent alone. */
 export type PartOutcome<Result> = Result | TallyringError | undefined;
@@ -31,10 +31,10 @@ type Waiter<Part, Result> = { call: Call; part: Part; end: (outcome: PartOutcome
 /** A request in flight. Later calls wait for it until `holdsUntil` at most. */
 type Departure = { holdsUntil: number };
 
-/** The most recent requests in flight, and the calls that gather behind them. */
+/** The departures of the latest calls that are in flight, and the calls that gather behind them. */
 export class Merger<Part, Result> {
   readonly #route: Route<Part, Result>;
-  readonly #recent: Departure[] = [];
+  #recent: Departure[] = [];
   #waiters: Waiter<Part, Result>[] = [];
   #timer: ReturnType<typeof setTimeout> | undefined;
 
@@ -85,24 +85,23 @@ export class Merger<Part, Result> {
     });
   }
 
-  #depart(): Departure {
+  #depart(calls = 1): Departure {
     const departure = { holdsUntil: nowMs() + this.#route.holdMs };
-    this.#recent.push(departure);
-    if (this.#recent.length > REQUESTS_MAX) this.#recent.shift();
+    for (let count = 0; count < calls; count++) this.#recent.push(departure);
+    this.#recent = this.#recent.slice(-REQUESTS_MAX);
     return departure;
   }
 
   #arrive(departure: Departure): void {
-    const index = this.#recent.indexOf(departure);
-    if (index < 0) return;
-    this.#recent.splice(index, 1);
+    if (!this.#recent.includes(departure)) return;
+    this.#recent = this.#recent.filter((each) => each !== departure);
     if (this.#waiters.length) this.release();
   }
 
   /** The batch has the deadline of its oldest call. This never throws. */
   async #sendBatch(waiters: Waiter<Part, Result>[]): Promise<void> {
     const batch = waiters[0]!.call.forBatch();
-    const departure = this.#depart();
+    const departure = this.#depart(waiters.length);
     let outcomes: PartOutcome<Result>[] = [];
     try {
       outcomes = await this.#route.sendBatch(batch, waiters.map(({ part }) => part));

@@ -16,7 +16,7 @@ export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "
 
 const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
 const BOARDS_MAX = 10_000; // the most keyless boards to remember
-const HOLD_MS = 10; // the longest that a write waits to be merged with others
+const HOLD_MS = 20; // the longest that a write waits to be merged with others
 const ENTRIES_PATH = "/v1/entries";
 
 /** The progress of one write. With shards, an agent can accept only some of its entries. */

@@ -48,7 +48,7 @@ export class SharedPages {
 /** Copy a page that has been kept for `ageMs`. It may lack that much more of the recent writes. */
 function aged(page: any, ageMs: number): any {
   const copy = copyJson(page);
-  if (typeof copy.max_lag_ms === "number") copy.max_lag_ms += ageMs;
+  if (typeof copy.max_lag_ms === "number") copy.max_lag_ms += Math.floor(ageMs);
   return copy;
 }
 

@@ -34,7 +34,10 @@ async def test_threads_share_the_places_and_a_forked_child_has_its_own():
     loop = asyncio.get_running_loop()
     async with scripted_region() as eu:
         eu.held = lambda request: "held" in request.path
-        with Client(eu.url, timeout_s=600) as game, ThreadPoolExecutor(THREADS) as threads:
+        with (
+            Client(eu.url, timeout_s=600, merge=False) as game,
+            ThreadPoolExecutor(THREADS) as threads,
+        ):
             try:
                 ranks = [
                     loop.run_in_executor(threads, game.rank, "b", "held") for _ in range(THREADS)
@@ -59,7 +62,7 @@ async def test_an_event_loop_that_ends_with_waiting_calls_keeps_no_places():
         assert (await asyncio.to_thread(asyncio.run, game.rank("b", "m"))).rank == 1
         return tasks
 
-    async with scripted_region() as eu, AsyncClient(eu.url, timeout_s=600) as game:
+    async with scripted_region() as eu, AsyncClient(eu.url, timeout_s=600, merge=False) as game:
         eu.held = lambda request: "held" in request.path
         tasks = await asyncio.to_thread(asyncio.run, abandon())
         assert all(task.cancelled() for task in tasks)
@@ -95,7 +98,7 @@ async def test_a_probe_outlives_the_event_loop_of_the_call_that_started_it(monke
 async def test_an_agent_stores_no_write_that_failed_as_definite():
     async with LocalRing(("eu",)) as ring, AsyncClient(ring["eu"].url) as operator:
         await operator.create("b", rule="sum")
-        async with AsyncClient(ring["eu"].url, timeout_s=1) as game:
+        async with AsyncClient(ring["eu"].url, timeout_s=1, merge=False) as game:
             outcomes = []
             for size in (1_000, 5_000, 25_000):  # until it is too much for this machine
                 writes = (game.add("b", "ann") for _ in range(size))

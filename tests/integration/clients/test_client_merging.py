@@ -7,7 +7,16 @@ import asyncio
 import copy
 
 import pytest
-from tallyring import AsyncClient, Entry, Malformed, TallyringError, Unreachable, pages, sender
+from tallyring import (
+    AsyncClient,
+    Entry,
+    Malformed,
+    TallyringError,
+    Unreachable,
+    pages,
+    ranks,
+    sender,
+)
 from tallyring.merging import CALLS_MAX, REQUESTS_MAX
 
 from agent.region.consistency import Position
@@ -86,7 +95,7 @@ async def test_slow_calls_delay_others_only_briefly(game, eu):
     slow = start(game.rank("b", "slow") for _ in range(REQUESTS_MAX))
     for outcome in await asyncio.gather(*start(outcome_of(game.rank("b", n)) for n in range(5))):
         assert outcome.error is None
-        assert outcome.wait_s < 0.01
+        assert outcome.wait_s < ranks.HOLD_S + 3 * eu.delay_s
     eu.released.set()
     await asyncio.gather(*slow)
 
