@@ -147,6 +147,9 @@ def _serve(
         return
     created(loop)
     loop.set_default_executor(executors[0])
+    # asyncio allocates 256 KiB for every read. Until glibc has freed a larger block, it maps and
+    # unmaps each of them, which costs about 6% of a call.
+    bytes(2**19)
     try:
         with closing(loop):
             loop.run_forever()
