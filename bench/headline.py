@@ -14,11 +14,12 @@ from pathlib import Path
 from bench import failover
 from bench.figures import Figure, with_range
 from bench.game import RAW_SYSTEMS
+from bench.game_process import AIOHTTP, ASYNC
 from bench.scale import FULL
 
 HEADLINE = replace(
     FULL,
-    systems=dict.fromkeys(RAW_SYSTEMS),  # named, so that a missing PostgreSQL is an error
+    systems=dict.fromkeys((ASYNC, AIOHTTP, *RAW_SYSTEMS)),  # named, so PostgreSQL is required
     search_rounds=5,
     boards=(1_000,),
     days=2,
