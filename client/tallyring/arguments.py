@@ -37,8 +37,9 @@ def with_ids(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 def entry_error(entry: Entry) -> Malformed | None:
     """Why an entry cannot be sent, if so. The agent checks it against the board's rules."""
-    if not isinstance(entry.board, str):
-        return invalid("board", "a string", entry.board)
+    board: object = entry.board
+    if not isinstance(board, str):
+        return invalid("board", "a string", board)
     try:
         to_id("member", entry.member)
         if entry.actor is not None or entry.groups is not None or type(entry.key) is not str:
