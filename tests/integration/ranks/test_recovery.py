@@ -172,10 +172,12 @@ async def test_the_remaining_time_follows_the_rate_so_far(agent, held, monkeypat
     clock = SimpleNamespace(monotonic=lambda: 0)
     monkeypatch.setattr(outlook, "time", clock)
     monkeypatch.setattr(outlook, "WINDOW_MEMBERS", 0)
+    monkeypatch.setattr(backfill, "COUNT_S", 0)  # one window per slice, as on a busy machine
     three_days(agent)
     held.add("large")
     async with agent.projecting():
         await eventually(lambda: agent.projector.serves(("medium", TODAY)))
+        await eventually(lambda: agent.projector.status().refill_total is not None)
         status = agent.projector.status()
         assert (status.refill_done, status.refill_total) == (121, 1_083)
         assert agent.projector.outlook() == (4, ["large"], ["medium", "small"], None, None)
