@@ -113,7 +113,7 @@ def _results(task: UploadTask, request: Accepted, accepted_ms: int) -> Iterator[
 
 
 def _require_room(bucket: Bucket, task: UploadTask, spool: Path, size_bytes: int) -> None:
-    shares_disk = bucket.folder is not None and bucket.folder.stat().st_dev == spool.stat().st_dev
+    shares_disk = bucket.shares_disk(spool)
     if shares_disk and missing_bytes(spool, task.free_min_bytes, task.local_shards, size_bytes):
         raise StoreError(f"{bucket.url}: the archive would use the data disk's reserve")
 

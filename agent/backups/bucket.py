@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import IO
 
 from agent.backups.folder_store import FolderStore
+from agent.backups.mounts import missing_mount
 from agent.backups.object_store import ObjectStore, Stored
 from agent.config import S3, backup_location
 from agent.errors import AccessDenied, StoreError
@@ -21,14 +22,18 @@ DELETES_AT_ONCE = 32
 class Bucket:
     """Objects by key. Every method raises StoreError, whose text has no credentials.
 
+    A folder whose file system is not mounted is unavailable, never empty.
+
     Attributes:
         folder: None for S3.
     """
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, *, create: bool = False) -> None:
         self.url = backup_location("URL", url, Path())
         self.folder = None if self.url.startswith(S3) else Path(self.url)
         with self._errors("open"):
+            if create and self.folder is not None:
+                make_folder(self.folder)
             self._store = _s3_store(self.url) if self.folder is None else FolderStore(self.folder)
 
     def folders(self, prefix: str = "") -> list[str]:
@@ -68,10 +73,24 @@ class Bucket:
             with suppress(PermissionError):  # then this agent has written nothing there
                 self._store.delete_unfinished(prefix, before_ms)
 
+    def shares_disk(self, path: Path) -> bool:
+        """Whether the store is a folder on the same file system as a path."""
+        with self._errors("open"):
+            return self.folder is not None and self.folder.stat().st_dev == path.stat().st_dev
+
+    def _require_mount(self) -> None:
+        if self.folder is not None and (mount := missing_mount(self.folder)):
+            raise StoreError(
+                f"{self.url}: is unavailable, because {mount} is not mounted; mount it, or remove"
+                " its entry from /etc/fstab or its mount unit"
+            )
+
     @contextmanager
     def _errors(self, action: str) -> Iterator[None]:
+        self._require_mount()
         try:
             yield
+            self._require_mount()  # a listing is incomplete if the mount disappeared meanwhile
         except OSError as error:
             kind = AccessDenied if isinstance(error, PermissionError) else StoreError
             raise kind(f"{self.url}: cannot {action}: {error.strerror or error}") from None
@@ -79,9 +98,7 @@ class Bucket:
 
 def bucket_at(url: str) -> Bucket:
     """Open the store, creating it if it is a folder."""
-    if Path(url).is_absolute():
-        make_folder(Path(url))
-    return Bucket(url)
+    return Bucket(url, create=True)
 
 
 def _s3_store(url: str) -> ObjectStore:

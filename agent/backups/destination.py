@@ -26,8 +26,7 @@ class Destination:
 
     def write(self, key: str, content: IO[bytes]) -> None:
         """Store the whole content of a file."""
-        folder = self.bucket.folder
-        if folder is not None and folder.stat().st_dev == self._folder.stat().st_dev:
+        if self.bucket.shares_disk(self._folder):
             self.require_room(content.seek(0, os.SEEK_END))
         content.seek(0)
         self.bucket.write(key, content)

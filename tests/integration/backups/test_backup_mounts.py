@@ -1,0 +1,85 @@
+"""An agent whose backup folder is on a mount that comes and goes, in a private mount namespace."""
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import aiohttp
+import pytest
+
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import complete_backups
+from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, define, metric, scores
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.skipif(
+    sys.platform != "linux" or os.geteuid() != 0, reason="only root on Linux has mount namespaces"
+)
+
+ALARMS = [f'tallyring_alarm_raised{{alarm="{name}"}}' for name in ("backup", "archive")]
+# The second mount is what systemd makes of ReadWritePaths.
+BOOT = 'mount --bind "$1" /etc/fstab && mount --bind "$2" "$2" && shift 2 && exec "$@"'
+
+
+@contextmanager
+def booted(agent, fstab, point):
+    """Run an agent on a machine whose backup mount has failed."""
+    command = [sys.executable, "-m", "agent", "--config", agent.config]
+    with agent.log.open("ab") as log:
+        line = ["unshare", "--mount", "sh", "-c", BOOT, "sh", fstab, point, *command]
+        with subprocess.Popen(line, stdout=log, stderr=log) as process:
+            try:
+                yield process
+            finally:
+                process.terminate()
+
+
+def run_beside(process, *command):
+    line = ["nsenter", f"--target={process.pid}", "--mount", *command]
+    subprocess.run(line, check=True)
+
+
+async def test_an_agent_serves_without_its_mount_and_resumes_backups(tmp_path):
+    disk, point, fstab = tmp_path / "disk", tmp_path / "point", tmp_path / "fstab"
+    disk.mkdir()
+    point.mkdir()
+    fstab.write_text(f"{disk} {point} none bind,nofail 0 0\n")
+    settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 1}}
+    async with LocalRing(["eu"], settings=settings) as ring, aiohttp.ClientSession() as session:
+        agent = ring["eu"]
+        await define(session, ring, SUM)
+        await add(session, agent, "ann", 1)
+        await ring.stop("eu")
+        backup = {"to": str(point), "continuous": True, "upload_every": "1s", "restore": "latest"}
+        for name, value in backup.items():
+            ring.change("eu", "backup", name, value)
+        ring.change("eu", "archive", "enabled", True)
+        ring.change("eu", "archive", "every", "1s")
+
+        async def alarms_are(value):
+            return {await metric(session, agent, name) for name in ALARMS} == {value}
+
+        async def is_ready():
+            return not await agent.why_not_ready(session)
+
+        with booted(agent, fstab, point) as process:
+            await eventually(is_ready)
+            for score in (2, 3):  # the mount is missing at the start, and then disappears
+                await add(session, agent, "ann", 1)
+                await eventually(lambda: alarms_are(1), poll_s=0.1)
+                assert await scores(session, agent) == {"ann": score}
+                assert [*point.iterdir()] == []
+                run_beside(process, "mount", point)
+                await eventually(lambda: alarms_are(0), poll_s=0.1)
+                assert complete_backups(Bucket(str(disk)).objects())
+                run_beside(process, "umount", "--lazy", point)
+
+        shutil.rmtree(agent.data_dir)
+        with booted(agent, fstab, point) as process:
+            assert await asyncio.to_thread(process.wait, 30) == 2
+        assert f"{point} is not mounted" in agent.log.read_text().splitlines()[-1]
+        assert [*point.iterdir(), *agent.data_dir.glob("*.db")] == []

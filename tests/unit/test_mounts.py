@@ -1,0 +1,63 @@
+"""Which declarations make a folder unavailable. Real mounts are in test_backup_mounts.py."""
+
+from pathlib import Path
+
+import pytest
+
+from agent.backups import mounts
+from agent.backups.bucket import Bucket, bucket_at
+from agent.errors import StoreError
+
+
+@pytest.fixture
+def point(tmp_path, monkeypatch):
+    """An empty mount point on a machine that declares nothing yet."""
+    monkeypatch.setattr(mounts, "FSTAB", tmp_path / "fstab")
+    monkeypatch.setattr(mounts, "UNITS", tmp_path)
+    (point := tmp_path.resolve() / "my backups").mkdir()
+    (tmp_path / "link").symlink_to(point)
+    return point
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "is_missing"),
+    [
+        ("fstab", r"nas:/export {parent}/my\040backups/ nfs nofail 0 0", True),
+        ("fstab", "\n/dev/sdb\t{parent}/link\text4", True),
+        ("fstab", r"  #nas:/export {parent}/my\040backups nfs nofail", False),
+        ("fstab", "/dev/sda / ext4 defaults\n/swap none swap sw\n/dev/sdb {parent}/my xfs", False),
+        ("fstab", "{parent} {parent}/link none bind,nofail", True),
+        ("fstab", "{parent}/gone {parent}/link none bind", True),
+        ("fstab", r"{parent}/my\040backups {parent}/link none rbind", False),
+        ("a.mount", "[Mount]\nWhat=nas:/export\nWhere = {parent}/my backups\n", True),
+        ("a.mount", "[Mount]\nWhat={parent}/link\nWhere={parent}/my backups\nOptions=bind", False),
+        ("a.mount", "[Mount]\n;Where={parent}/my backups\n", False),
+    ],
+)
+def test_declarations(point, file, text, is_missing):
+    (point.parent / file).write_text(text.format(parent=point.parent))
+    for folder in (point.parent / "link", point.parent / "link/not/created"):
+        assert mounts.missing_mount(folder) == (point if is_missing else None)
+    assert mounts.missing_mount(point.parent) is None
+
+
+def test_a_mounted_folder_does_not_need_the_mounts_above_it(point, monkeypatch):
+    mounts.FSTAB.write_text(f"/dev/sdb {point.parent} auto nofail")
+    assert mounts.missing_mount(point) == point.parent
+    monkeypatch.setattr("os.path.ismount", lambda path: Path(path) == point)
+    assert mounts.missing_mount(point / "ring") is None
+
+
+def test_an_unavailable_store_is_neither_empty_nor_written(point):
+    bucket = Bucket(str(point))
+    (point.parent / "a.mount").write_text(f"Where={point}")
+    for action in (
+        bucket.objects,
+        bucket.folders,
+        lambda: bucket.write("ring/key", b""),
+        lambda: bucket.delete(["ring/key"]),
+        lambda: bucket_at(str(point / "new")),
+    ):
+        with pytest.raises(StoreError, match="is not mounted"):
+            action()
+    assert [*point.iterdir()] == []
