@@ -8,11 +8,13 @@ from pathlib import Path
 
 from agent.errors import ConfigError, StoreError
 from agent.processes import CANNOT_START
+from agent.standard_error import mark_plain_text_as_errors
 from agent.supervisor import run
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the agents of this machine; the exit code is 0 after a clean stop, else 2."""
+    mark_plain_text_as_errors()
     parser = argparse.ArgumentParser(prog="python -m agent", description=__doc__)
     parser.add_argument(
         "--config", type=Path, required=True, help="path to the TOML configuration file"

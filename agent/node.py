@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import logging
 import os
 import signal
 import socket
@@ -15,7 +14,6 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
-from io import FileIO, TextIOWrapper
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -31,6 +29,7 @@ from agent.config import Config
 from agent.crdt import hybrid_clock
 from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
+from agent.log import configure_logging
 from agent.ranks.rank_store import RankStore
 from agent.ranks.saved_copy import save
 from agent.region.reader_reports import ReaderReports
@@ -54,8 +53,6 @@ from agent.store.token import Token, file_id, read_token, write_token
 from agent.tls import tls_of
 
 if TYPE_CHECKING:  # optional at run time
-    from _typeshed import ReadableBuffer
-
     from agent.tracing import Tracing
 
 log = structlog.get_logger("tallyring.node")
@@ -86,7 +83,7 @@ def monotonic_ms() -> int:
 def prepare(config: Config, path: Path) -> None:
     """Set up this process and its log, and warn of secrets in files that everybody can read."""
     os.umask(UMASK)
-    _configure_logging(config.agent.log_level)
+    configure_logging(config.agent.log_level)
     with_password = path if "@" in config.redis.url else None
     secrets = config.ring.secret_file, config.auth.tokens_file, config.tls.key_file, with_password
     for file in exposed(secrets):
@@ -383,33 +380,3 @@ async def _watch_disk(disk: Disk, queue: CommitQueue) -> None:
                 log.error("writes_refused", reason=fault.detail, hint=fault.hint)
             queue.refusing["disk"] = partial(Unavailable, "busy", fault.detail, hint=fault.hint)
         await asyncio.sleep(DISK_CHECK_S)
-
-
-class _StandardError(FileIO):
-    """Standard error, where a line is left out that its disk does not take: it may be full."""
-
-    def write(self, data: ReadableBuffer, /) -> int:
-        """Write a line."""
-        with suppress(OSError):
-            super().write(data)
-        return len(memoryview(data))
-
-
-def _configure_logging(level: str) -> None:
-    """One JSON object a line on standard error."""
-    errors = None  # it was closed: then to standard output
-    if sys.stderr is not None:
-        output = _StandardError(sys.stderr.fileno(), "wb", closefd=False)
-        errors = TextIOWrapper(output, "utf-8", write_through=True)
-    structlog.configure(
-        processors=[
-            structlog.contextvars.merge_contextvars,
-            structlog.processors.add_log_level,
-            structlog.processors.TimeStamper(fmt="iso", utc=True),
-            structlog.processors.format_exc_info,
-            structlog.processors.JSONRenderer(),
-        ],
-        wrapper_class=structlog.make_filtering_bound_logger(getattr(logging, level.upper())),
-        logger_factory=structlog.WriteLoggerFactory(errors),
-        cache_logger_on_first_use=True,
-    )

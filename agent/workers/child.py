@@ -10,6 +10,7 @@ from threading import Thread
 from typing import NoReturn
 
 from agent.errors import StoreError, TallyringError
+from agent.standard_error import EventLog, mark_plain_text_as_errors
 from agent.workers.channel import RAISE, RETURN, Channel, Closed, channel_to_agent
 
 
@@ -29,6 +30,8 @@ def _serve(channel: Channel) -> None:
 
 
 if __name__ == "__main__":
+    mark_plain_text_as_errors()
+    EventLog().include_libraries()
     if "--outlives-agent" not in sys.argv:
         Thread(target=_exit_with_agent, daemon=True).start()
     try:

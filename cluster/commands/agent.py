@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from agent.standard_error import mark_plain_text_as_errors
 from cluster.commands.terminal import config_option, file_errors
 
 
@@ -13,6 +14,7 @@ from cluster.commands.terminal import config_option, file_errors
 @config_option
 def agent(config_file: Path) -> None:
     """Run the agent, with one process per shard, until SIGTERM or Ctrl-C."""
+    mark_plain_text_as_errors()
     from agent.config import load
 
     with file_errors():

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from agent.standard_error import mark_plain_text_as_errors
 from cluster.commands.terminal import config_option, file_errors
 
 
@@ -26,6 +27,7 @@ def reader(config_file: Path, listen: str, processes: int) -> None:
     It stores nothing, so any number can run behind a load balancer. On the agent's own machine,
     set agent.readers instead.
     """
+    mark_plain_text_as_errors()
     from agent.config import load
 
     with file_errors():
