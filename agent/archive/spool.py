@@ -24,7 +24,7 @@ import structlog
 from agent.archive.coverage import Run
 from agent.config import Config
 from agent.store.disk_reserve import missing_bytes
-from agent.store.lock import make_folder, sync_file, sync_folder, write_all
+from agent.store.lock import sync_file, sync_folder, write_all
 
 log = structlog.get_logger("tallyring.archive")
 
@@ -158,7 +158,7 @@ class Spool:
         self._file, self._file_bytes = None, 0
 
     def _begin_run(self) -> None:
-        make_folder(self._folder)
+        self._folder.mkdir(parents=True, exist_ok=True)
         self._require_room()
         run = Run(self._now_ms(), secrets.token_hex(4))
         with (self._folder / "run").open("wb", buffering=0) as file:

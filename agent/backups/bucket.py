@@ -14,7 +14,6 @@ from agent.backups.mounts import missing_mount
 from agent.backups.object_store import ObjectStore, Stored
 from agent.config import S3, backup_location
 from agent.errors import AccessDenied, StoreError
-from agent.store.lock import make_folder
 
 DELETES_AT_ONCE = 32
 
@@ -33,7 +32,7 @@ class Bucket:
         self.folder = None if self.url.startswith(S3) else Path(self.url)
         with self._errors("open"):
             if create and self.folder is not None:
-                make_folder(self.folder)
+                self.folder.mkdir(parents=True, exist_ok=True)
             self._store = _s3_store(self.url) if self.folder is None else FolderStore(self.folder)
 
     def folders(self, prefix: str = "") -> list[str]:

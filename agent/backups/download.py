@@ -30,7 +30,6 @@ from agent.limits import TIME_MS_MAX
 from agent.store.backup import advance
 from agent.store.backup_format import Progress, no_progress, pack, unpack, verify
 from agent.store.journal import Changes
-from agent.store.lock import make_folder
 
 Result = TypeVar("Result")
 LATEST = "latest"
@@ -64,7 +63,7 @@ def download_part(
         return path
 
     try:
-        make_folder(target.parent)
+        target.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=target.parent) as name:
             copy, manifest, lists = _read_chain(bucket, part, Path(name), progress)
             stored = bucket.objects(copy.folder).get(copy.data_key)

@@ -11,7 +11,7 @@ from typing import IO
 from agent.backups.object_store import BLOCK_BYTES, Stored
 from agent.config import NAME
 from agent.store.gradual_files import STEP_BYTES, sync_step
-from agent.store.lock import make_folder, sync_file, sync_folder
+from agent.store.lock import sync_file, sync_folder
 
 KEY_SEGMENTS = 4  # see catalog.py
 
@@ -51,7 +51,7 @@ class FolderStore:
         """Sync in small steps, because the agent's writes may wait for the same disk."""
         path = self._root / key
         unfinished = path.with_name(f"{path.name}#{secrets.randbits(63)}")  # never listed
-        make_folder(path.parent)
+        path.parent.mkdir(parents=True, exist_ok=True)
         try:
             with unfinished.open("xb") as file:
                 while block := content.read(STEP_BYTES):

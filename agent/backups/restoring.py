@@ -23,7 +23,7 @@ from agent.shards import ShardId, ring_name
 from agent.store.backup import RESTORE_NOTE, Adopted, adopt
 from agent.store.backup_format import Progress
 from agent.store.identity import identity_of
-from agent.store.lock import DATABASE, copy_owner, sync_file, sync_folder
+from agent.store.lock import DATABASE, sync_file, sync_folder
 
 GAP_WARNING_MS = 60_000
 
@@ -112,7 +112,6 @@ def write_note(folder: Path, note: RestoreNote) -> None:
             output.write(msgspec.msgpack.encode(note))
             output.flush()
             sync_file(output.fileno())
-        copy_owner(draft, folder)
         draft.replace(path)
         sync_folder(folder)
     except OSError as error:

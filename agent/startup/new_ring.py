@@ -10,7 +10,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.errors import StoreError
-from agent.store.lock import copy_owner, make_folder
 
 DECLARATION = "new-ring"
 
@@ -18,9 +17,8 @@ DECLARATION = "new-ring"
 def declare_new_ring(folder: Path) -> None:
     """Write the declaration, also while the agent runs. Raises StoreError."""
     try:
-        make_folder(folder)
+        folder.mkdir(parents=True, exist_ok=True)
         (folder / DECLARATION).touch()
-        copy_owner(folder / DECLARATION, folder)
     except OSError as error:
         raise StoreError(f"{folder}: cannot be written: {error.strerror}") from error
 

@@ -38,7 +38,7 @@ from agent.store.gradual_files import remove_gradually, sync_step
 from agent.store.identity import Identity
 from agent.store.journal import Changes, Segment, segments
 from agent.store.lists.folder import RestoredLists, list_files, lists_folder
-from agent.store.lock import copy_owner, sync_file, sync_folder
+from agent.store.lock import sync_file, sync_folder
 from agent.store.log_blocks import purge_log
 from agent.store.runs import sweep
 from agent.store.schema import (
@@ -194,7 +194,6 @@ def adopt(
             checkpoint(connection, "TRUNCATE")  # closing would hide a failure
         with fresh.open("rb+") as file:
             sync_file(file.fileno())
-        copy_owner(fresh, database if database.exists() else database.parent)
         moved_to = _move_aside(database)
         fresh.replace(database)
         sync_folder(database.parent)

@@ -1,4 +1,4 @@
-"""Data directory: file names, ownership, syncing, and the lock that admits one process."""
+"""Data directory: file names, syncing, and the lock that admits one process."""
 
 from __future__ import annotations
 
@@ -38,11 +38,8 @@ def locked(
     """
     lock = folder / LOCK
     try:
-        make_folder(folder)
-        is_new = not lock.exists()
+        folder.mkdir(parents=True, exist_ok=True)
         handle = os.open(lock, os.O_CREAT | os.O_RDWR, 0o600)
-        if is_new:
-            copy_owner(lock, folder)
     except OSError as error:
         raise StoreError(f"{folder}: cannot be used: {error.strerror}") from error
     try:
@@ -95,25 +92,6 @@ def _is_flushing(folder: Path) -> bool:
             return False
     except OSError as error:  # where directories cannot be locked, no flush process starts
         return isinstance(error, BlockingIOError)
-
-
-def copy_owner(new: Path, like: Path) -> None:
-    """When running as root, give a new file or folder the same owner as `like`.
-
-    Raises:
-        OSError: the owner can't be changed, so the agent could not read the file.
-    """
-    if os.geteuid() == 0:
-        status = like.stat()
-        os.chown(new, status.st_uid, status.st_gid)
-
-
-def make_folder(folder: Path) -> None:
-    """Create a folder and any missing parents, each with the owner of its parent."""
-    if not folder.is_dir():
-        make_folder(folder.parent)
-        folder.mkdir(exist_ok=True)
-        copy_owner(folder, folder.parent)
 
 
 def write_all(handle: int, data: bytes) -> None:

@@ -32,7 +32,7 @@ from agent.store.lists.folder import ListFolder, lists_folder
 from agent.store.lists.list_file import chunk_count, rows_in, unpaced
 from agent.store.lists.marks import certified_spaces, final_in
 from agent.store.lists.old_rows import old_chunk, old_copies, old_spaces
-from agent.store.lock import DATABASE, copy_owner, make_folder, sync_folder
+from agent.store.lock import DATABASE, sync_folder
 from agent.store.log_blocks import rebuild_log
 from agent.store.runs import forget_empty, sweep
 from agent.store.schema import checkpoint, describe_error, open_reader, open_writer, summarize_runs
@@ -153,7 +153,7 @@ def make_shard(
     new = folder.with_name(folder.name + NEW)
     shutil.rmtree(new, ignore_errors=True)
     try:
-        make_folder(new)
+        new.mkdir(parents=True, exist_ok=True)
         parent = adopt(backup, new / database.name, identity_above, former_ring=former_ring).backup
         with closing(open_writer(new / database.name)) as connection:
             cells = keep_shard(connection, Cursor(parent.log, parent.lsn), *part)
@@ -162,7 +162,6 @@ def make_shard(
         for name in (manual_clock.FILE, RESTORE_NOTE):
             with suppress(FileNotFoundError):
                 shutil.copy(former_folder / name, new)
-                copy_owner(new / name, new)
         new.replace(folder)
         sync_folder(folder.parent)
     except sqlite3.Error as error:

@@ -33,9 +33,15 @@ def backup(file: Path, config_file: Path, force: bool, as_json: bool) -> None:
     from agent.config import load
     from agent.shards import files_of
     from cluster.commands.backup_lag import wait_for_shards
+    from cluster.commands.file_owner import acting_as, data_owner, owner_of
 
     with file_errors():
-        files = files_of(load(config_file), file)
+        machine = load(config_file)
+    # Outside the agent's folders the file stays root's. SQLite gives its own files to the agent.
+    owner, folder_owner = data_owner(machine), owner_of(file.parent)
+    is_agents_folder = owner and folder_owner and owner.uid == folder_owner.uid
+    with file_errors(), acting_as(owner if is_agents_folder else None):
+        files = files_of(machine, file)
         taken_ms = time.time_ns() // 1_000_000
         as_ofs = wait_for_shards([config for config, _ in files], taken_ms)
         for (config, own), as_of in zip(files, as_ofs, strict=True):

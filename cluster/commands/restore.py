@@ -7,9 +7,9 @@ import shlex
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 import click
 
@@ -80,17 +80,22 @@ def restore(
     from agent.ranks.saved_files import delete_copies
     from agent.shards import config_of, url_of
     from agent.store.lock import locked
+    from cluster.commands.file_owner import acting_as, data_owner
 
     with file_errors(), ExitStack() as stack:
         machine = load(config_file)
         configs = [config_of(machine, shard) for shard in machine.served]
         files = _local_files(machine, source, region) if when is None else []
+        contents = [_open(stack, file) for file in files]
+        stack.enter_context(acting_as(data_owner(machine)))
         for config in configs:
             held = f"agent {config.name} is running on this folder: stop it first"
             stack.enter_context(locked(config.agent.data_dir, held))
         backup, at_ms = None, None
         merges = when is not None and region is None and bool(machine.backup.to)
-        if when is not None:
+        if when is None:
+            files = [_readable(stack, *each) for each in zip(configs, files, contents, strict=True)]
+        else:
             at_ms, region = parse_when(when), region or machine.agent.region
             backup, files = _download(stack, machine, source, at_ms, region)
             merges = _plan_merge(machine, source, backup, at_ms, may_merge=merges)
@@ -167,10 +172,16 @@ def _record(
 ) -> None:
     from agent.backups.restoring import record_restore
     from agent.errors import StoreError
+    from cluster.commands.file_owner import acting_as, data_owner, owner_of
 
     if machine.backup.to:
+        owner, store = data_owner(machine), Path(machine.backup.to)
+        if owner is None and store.is_absolute():  # the service has never started on this machine
+            owner = owner_of(store / machine.ring.name)
+        vectors = [each.vv for each in shards]
         try:
-            record_restore(machine, restored_ms, base_ms, until_ms, [each.vv for each in shards])
+            with acting_as(owner):
+                record_restore(machine, restored_ms, base_ms, until_ms, vectors)
         except StoreError as error:
             _warn(f"later backups are not marked as abandoned: {error}")
 
@@ -190,6 +201,35 @@ def _local_files(machine: Config, source: str, region: str | None) -> list[Path]
     return files
 
 
+def _open(stack: ExitStack, file: Path) -> IO[bytes]:
+    try:
+        return stack.enter_context(file.open("rb"))
+    except OSError as error:
+        raise CommandError(f"{file}: cannot be read: {error.strerror}") from None
+
+
+def _readable(stack: ExitStack, config: Config, file: Path, content: IO[bytes]) -> Path:
+    """The file, or else a copy of what root has opened: NFS ignores root's capabilities."""
+    with suppress(PermissionError), file.open("rb"):
+        return file
+    copy = _download_path(stack, config)
+    try:
+        copy.parent.mkdir(exist_ok=True)
+        with copy.open("wb") as output:
+            shutil.copyfileobj(content, output)
+    except OSError as error:
+        raise CommandError(f"cannot copy {file} to {copy}: {error.strerror}") from None
+    return copy
+
+
+def _download_path(stack: ExitStack, config: Config) -> Path:
+    from agent.store.backup import SCHEDULED_FOLDER
+
+    folder = config.agent.data_dir / SCHEDULED_FOLDER
+    stack.callback(shutil.rmtree, folder, ignore_errors=True)
+    return folder / "download"
+
+
 def _download(
     stack: ExitStack, machine: Config, url: str, at_ms: int | None, region: str
 ) -> tuple[Scheduled, list[Path]]:
@@ -199,7 +239,6 @@ def _download(
     from agent.backups.download import download_part
     from agent.backups.restoring import choose_backup
     from agent.shards import config_of
-    from agent.store.backup import SCHEDULED_FOLDER
 
     bucket, ring = Bucket(url), machine.ring.name
     backup = choose_backup(bucket, ring_objects(bucket, ring), ring, region, at_ms, _warn)
@@ -212,9 +251,7 @@ def _download(
         )
     files = []
     for shard in machine.served:
-        folder = config_of(machine, shard).agent.data_dir / SCHEDULED_FOLDER
-        stack.callback(shutil.rmtree, folder, ignore_errors=True)
-        files.append(folder / "download")
+        files.append(_download_path(stack, config_of(machine, shard)))
         with progress_bar() as report:
             download_part(bucket, parts[shard], files[-1], progress=report)
     return backup, files

@@ -21,11 +21,12 @@ from urllib.parse import urlsplit
 
 from agent.config import EMBEDDED, S3, Config, backup_location, check_url, load, parse
 from agent.text_files import read_text
+from cluster.commands.credential_files import replace_file
 from cluster.commands.ring_add_checks import check_files_exist
 from cluster.commands.ring_joining import check_joining, toml_text
 from cluster.commands.ring_template import NOT_INHERITED, Document
 from cluster.commands.terminal import CommandError
-from cluster.commands.tls import LOOPBACK, issue_certificates, replace_file
+from cluster.commands.tls import LOOPBACK, issue_certificates
 from cluster.commands.token import new_token
 
 Files: TypeAlias = dict[str, bytes | Path]  # by relative path: the content, or a link's target

@@ -73,11 +73,13 @@ def _declare_first(config_file: Path) -> None:
     from agent.shards import config_of
     from agent.startup.new_ring import declare_new_ring
     from agent.startup.other_count import other_count
+    from cluster.commands.file_owner import acting_as, data_owner
 
     with file_errors():
         machine = load(config_file)
         if cause := other_count(machine):
             raise CommandError(f"ring {machine.ring.name} already exists", cause)
-        for shard in machine.served:
-            declare_new_ring(config_of(machine, shard).agent.data_dir)
+        with acting_as(data_owner(machine)):
+            for shard in machine.served:
+                declare_new_ring(config_of(machine, shard).agent.data_dir)
     say(f"agent {machine.name} starts ring {machine.ring.name} unless a seed responds")

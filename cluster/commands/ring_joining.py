@@ -18,9 +18,9 @@ from agent.replica.exchange import Boot, Sender
 from agent.replica.membership import UPLOAD_SETTINGS, uploads_of
 from agent.shards import config_of
 from agent.store.identity import new_identity, random_id
-from agent.store.lock import copy_owner
 from agent.tls import tls_of
 from cluster.commands.api import Api
+from cluster.commands.file_owner import acting_as, owner_of
 from cluster.commands.peer_client import call_peer
 from cluster.commands.ring_add_checks import (
     certificate_hint,
@@ -279,10 +279,10 @@ def _write(file: Path, document: Document) -> None:
     """Write a configuration file; an existing file is never replaced."""
     text = toml_text(document)
     try:
-        handle = os.open(file, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
+        with acting_as(owner_of(file.parent)):
+            handle = os.open(file, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
         with os.fdopen(handle, "w", encoding="utf-8") as out:
             out.write(text)
-        copy_owner(file, file.parent)
     except FileExistsError:
         raise CommandError(
             f"{file} already exists", "choose a different file with --config"

@@ -68,11 +68,13 @@ def split(
     existing shards are kept, so the command is safe to repeat.
     """
     from agent.config import load
+    from cluster.commands.file_owner import acting_as, data_owner
 
     if clean and (target or jobs or force):
         raise click.UsageError("--clean cannot be combined with --to, --jobs or --force")
     with file_errors():
         configured = load(config_file)
+    with file_errors(), acting_as(data_owner(configured)):
         if clean:
             _clean(configured, dry_run=dry_run, as_json=as_json)
             return

@@ -7,17 +7,15 @@ agents pass over, says which one is the new: so a step that is given again chang
 
 from __future__ import annotations
 
-import os
 import secrets as random_secrets
-import tempfile
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from agent.errors import ConfigError
 from agent.gossip.ring_secret import name_of_secret, read_secrets
-from agent.store.lock import copy_owner, sync_folder
 from agent.text_files import encoding_of
 from cluster.commands.api import Api
+from cluster.commands.credential_files import replace_file
 from cluster.commands.terminal import CommandError, safe
 
 MARK = b"# new: "
@@ -198,19 +196,6 @@ def _read(path: Path) -> SecretFile:
 
 
 def _write(path: Path, held: SecretFile) -> None:
-    """Replace a file atomically and durably; who could read it still can, as the agents must."""
-    handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with os.fdopen(handle, "wb") as file:
-            if held.new is not None:
-                file.write(MARK + name_of_secret(held.new).encode() + b"\n")
-            file.write(b"".join(secret + b"\n" for secret in held.secrets))
-            file.flush()
-            os.fsync(file.fileno())
-        copy_owner(Path(name), path)
-        Path(name).chmod(path.stat().st_mode & 0o777)
-        Path(name).replace(path)
-    except OSError:
-        Path(name).unlink(missing_ok=True)
-        raise
-    sync_folder(path.parent)
+    lines = [] if held.new is None else [MARK + name_of_secret(held.new).encode()]
+    content = b"".join(line + b"\n" for line in (*lines, *held.secrets))
+    replace_file(path, content, path.stat().st_mode & 0o777)

@@ -24,6 +24,7 @@ from agent.store.backup import write_backup
 from agent.store.identity import identity_of
 from agent.store.lock import DATABASE, locked
 from agent.store.split import convert_before_split, database_of, make_shard
+from cluster.commands.file_owner import Owner, become, owner_of
 from cluster.commands.terminal import progress_bar
 from cluster.processes import end_with_parent, log_warnings_only, safe_imports
 
@@ -68,7 +69,8 @@ def make_children(
             delete_copies(before.agent.data_dir)
         workers = min(jobs or _affordable_workers([*databases.values()]), len(tasks))
         stack.enter_context(safe_imports())
-        pool = ProcessPoolExecutor(workers, multiprocessing.get_context("spawn"), _begin_worker)
+        begin = partial(_begin_worker, owner_of(*databases.values(), before.agent.data_dir))
+        pool = ProcessPoolExecutor(workers, multiprocessing.get_context("spawn"), begin)
         stack.callback(pool.shutdown, cancel_futures=True)
         _run(pool, "copying the old shards", copies)
         return _run(pool, "creating the new shards", tasks)
@@ -81,7 +83,8 @@ def _affordable_workers(databases: Sequence[Path]) -> int:
     return max(1, min(os.cpu_count() or 1, spare // (SCRATCH_TIMES * max(*sizes, 1))))
 
 
-def _begin_worker() -> None:
+def _begin_worker(owner: Owner | None) -> None:
+    become(owner)
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     end_with_parent()
     log_warnings_only()

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from cluster.commands.credential_files import replace_file
 from cluster.commands.terminal import CommandError, file_errors, safe, say
 
 if TYPE_CHECKING:
@@ -153,18 +154,3 @@ def _read_authority(folder: Path, now: datetime) -> KeyPair | None:
         if certificate.public_key() == key.public_key() and certificate.not_valid_after_utc > now:
             return KeyPair(certificate, key)
     raise CommandError(f"{bundle} has expired or does not match {key_file}", hint)
-
-
-def replace_file(path: Path, content: bytes, mode: int) -> None:
-    """Replace a file atomically, because a running agent may be reading it."""
-    from agent.store.lock import copy_owner
-
-    temporary = path.with_name(f".{path.name}.new")
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        temporary.write_bytes(content)
-        temporary.chmod(mode)
-        copy_owner(temporary, path if path.exists() else path.parent)
-        temporary.replace(path)
-    except OSError as error:
-        raise CommandError(f"cannot write {path}: {error.strerror}") from None

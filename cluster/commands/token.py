@@ -11,8 +11,8 @@ from pathlib import Path
 
 import click
 
+from cluster.commands.credential_files import replace_file
 from cluster.commands.terminal import CommandError, file_errors, plural, safe, say
-from cluster.commands.tls import replace_file
 
 SCOPES = ("read", "submit", "write", "admin")
 NAME_CHARACTERS_MAX = 64

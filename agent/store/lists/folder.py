@@ -38,7 +38,7 @@ from agent.store.lists.list_file import (
     write_list,
 )
 from agent.store.lists.members import ListedMembers
-from agent.store.lock import copy_owner, make_folder, sync_file, sync_folder
+from agent.store.lock import sync_file, sync_folder
 from agent.store.writeback import SLICE_BYTES, write_out
 
 FOLDER = "finals"
@@ -75,7 +75,6 @@ def _publish(part: Path, path: Path) -> None:
         if part.stat().st_size > SLICE_BYTES:
             write_out(file.fileno())  # one large sync would delay the journal's
         sync_file(file.fileno())
-    copy_owner(part, path.parent)
     roll_back(path)
     part.replace(path)
     sync_folder(path.parent)
@@ -130,7 +129,7 @@ class RestoredLists:
         """Where to write the next list."""
         if not FILE_NAME.fullmatch(name):
             raise StoreError(f"the backup holds a file with the invalid name {name[:80]!r}")
-        make_folder(self._folder)
+        self._folder.mkdir(parents=True, exist_ok=True)
         self._parts.append(self._folder / f"{name}.part")
         return self._parts[-1]
 
@@ -245,7 +244,7 @@ class ListFolder:
     def _unfinished(self, size_bytes: int) -> Iterator[Path]:
         path = self.folder / f"{secrets.token_hex(8)}.part"
         try:
-            make_folder(self.folder)
+            self.folder.mkdir(parents=True, exist_ok=True)
             if missing := self._missing_bytes(size_bytes):
                 raise StoreError(f"{self.folder}: needs {missing:,} more bytes of disk space")
             yield path
