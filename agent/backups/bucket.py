@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -72,6 +73,15 @@ class Bucket:
             with suppress(PermissionError):  # then this agent has written nothing there
                 self._store.delete_unfinished(prefix, before_ms)
 
+    def check_readable(self, ring: str) -> None:
+        """Raise AccessDenied if a folder has an object that a restore of a ring could not read.
+
+        Any region's objects count. In S3, one policy covers them all.
+        """
+        if isinstance(self._store, FolderStore):
+            with self._errors("read an object that a restore needs"):
+                self._store.check_readable(ring)
+
     def shares_disk(self, path: Path) -> bool:
         """Whether the store is a folder on the same file system as a path."""
         with self._errors("open"):
@@ -91,8 +101,20 @@ class Bucket:
             yield
             self._require_mount()  # a listing is incomplete if the mount disappeared meanwhile
         except OSError as error:
-            kind = AccessDenied if isinstance(error, PermissionError) else StoreError
-            raise kind(f"{self.url}: cannot {action}: {error.strerror or error}") from None
+            problem = f"{self.url}: cannot {action}: {error.strerror or error}"
+            if isinstance(error, PermissionError):
+                raise AccessDenied(problem + self._remedy(error.filename)) from None
+            raise StoreError(problem) from None
+
+    def _remedy(self, denied: str | None) -> str:
+        """Names only the affected top-level folder, because the store may hold other files."""
+        if self.folder is None or denied is None or not Path(denied).is_relative_to(self.folder):
+            return ""
+        top = self.folder.joinpath(*Path(denied).relative_to(self.folder).parts[:1])
+        return (
+            f"; the agent's user needs access to {denied}: for the user tallyring, run 'sudo chown"
+            f" -R tallyring: {top if os.path.lexists(top) else self.folder}'"
+        )
 
 
 def bucket_at(url: str) -> Bucket:

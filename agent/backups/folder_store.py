@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import secrets
 from collections.abc import Iterator
 from contextlib import suppress
@@ -40,6 +42,13 @@ class FolderStore:
             elif path.is_dir() and key.count("/") + 1 < KEY_SEGMENTS:
                 objects |= self.objects(key)
         return objects
+
+    def check_readable(self, prefix: str) -> None:
+        """Raise PermissionError for the first object in a folder that this user cannot read."""
+        for key in sorted(self.objects(prefix)):
+            path, is_ours = self._root / key, key.count("/") + 1 == KEY_SEGMENTS
+            if is_ours and not os.access(path, os.R_OK) and path.exists():
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
 
     def read(self, key: str) -> Iterator[bytes]:
         """An object's content, in blocks."""

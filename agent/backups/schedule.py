@@ -246,8 +246,9 @@ class BackupSchedule:
         if (position := self._position()) is None:
             return pause_s
         lists, url = self._async_store.store.lists.count(), self._config.backup.to
-        with_lists = lists > 0 and next(self._checks) % math.ceil(lists / POSITION_OBJECTS) == 0
-        task = partial(check_position, url, position, with_lists=with_lists)
+        is_thorough = next(self._checks) % max(1, math.ceil(lists / POSITION_OBJECTS)) == 0
+        with_lists, with_ring = is_thorough and lists > 0, is_thorough and position.copy.shard == 0
+        task = partial(check_position, url, position, with_lists=with_lists, with_ring=with_ring)
         missing = await run_task(UPLOADER, task)
         if missing and (current := self._position()) and current.copy == position.copy:
             log.warning("backup_objects_lost", url=url, examples=missing)

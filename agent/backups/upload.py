@@ -113,6 +113,8 @@ class Upload:
                 self._thin()
             raise
         self._thin()
+        if self._part.shard == 0:  # last, so that backups continue
+            self._bucket.check_readable(self._part.ring)
 
     def _own_copies(self, keys: Collection[str]) -> list[ShardBackup]:
         """Those of this shard that may be its newest. Each costs a request to compare."""
@@ -222,9 +224,17 @@ def upload_copy(task: Task, report: Callable[[Report], None]) -> None:
     Upload(task, report).run()
 
 
-def check_position(url: str, position: Position, *, with_lists: bool) -> list[str]:
-    """The first few of `missing_objects`."""
-    return missing_objects(bucket_at(url), position, with_lists=with_lists)[:MISSING_NAMES_MAX]
+def check_position(url: str, position: Position, *, with_lists: bool, with_ring: bool) -> list[str]:
+    """The first few of `missing_objects`.
+
+    Args:
+        with_ring: if none is missing, raise StoreError for an unreadable object of the whole ring.
+    """
+    bucket = bucket_at(url)
+    missing = missing_objects(bucket, position, with_lists=with_lists)
+    if with_ring and not missing:
+        bucket.check_readable(position.copy.ring)
+    return missing[:MISSING_NAMES_MAX]
 
 
 if __name__ == "__main__":

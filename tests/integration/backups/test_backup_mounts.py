@@ -5,7 +5,6 @@ import os
 import shutil
 import subprocess
 import sys
-from contextlib import contextmanager
 
 import aiohttp
 import pytest
@@ -13,7 +12,15 @@ import pytest
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups
 from cluster.local_ring.ring import LocalRing
-from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, define, metric, scores
+from tests.integration.fixtures.local_ring_rig import (
+    SETTINGS,
+    SUM,
+    add,
+    define,
+    metric,
+    running_through,
+    scores,
+)
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(
@@ -25,17 +32,9 @@ ALARMS = [f'tallyring_alarm_raised{{alarm="{name}"}}' for name in ("backup", "ar
 BOOT = 'mount --bind "$1" /etc/fstab && mount --bind "$2" "$2" && shift 2 && exec "$@"'
 
 
-@contextmanager
 def booted(agent, fstab, point):
     """Run an agent on a machine whose backup mount has failed."""
-    command = [sys.executable, "-m", "agent", "--config", agent.config]
-    with agent.log.open("ab") as log:
-        line = ["unshare", "--mount", "sh", "-c", BOOT, "sh", fstab, point, *command]
-        with subprocess.Popen(line, stdout=log, stderr=log) as process:
-            try:
-                yield process
-            finally:
-                process.terminate()
+    return running_through(["unshare", "--mount", "sh", "-c", BOOT, "sh", fstab, point], agent)
 
 
 def run_beside(process, *command):

@@ -5,17 +5,25 @@ import shutil
 import subprocess
 import sys
 
+import aiohttp
 import pytest
 
+from agent.backups.bucket import Bucket
+from agent.backups.catalog import complete_backups
 from agent.entry import rfc3339
+from cluster.local_ring.ring import LocalRing
 from tests.integration.backups.test_backup_folder import MINUTE, machine  # noqa: F401
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.local_ring_rig import SETTINGS, metric, ring_of, running_through
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="only root on Linux can change its user"
 )
 
 SERVICE = 54321, 54322
+ALARM = 'tallyring_alarm_raised{alarm="backup"}'
+OBEY_PERMISSIONS = "setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"
 CONFIG = """
 agent = {{name = "eu-1", region = "eu", data_dir = "{folder}/home/data"}}
 ring = {{name = "ring", secret_file = "secret"}}
@@ -84,3 +92,30 @@ async def test_a_file_that_only_the_user_root_can_read_is_restored(machine, conf
     monkeypatch.setattr(type(config), "open", open_on_nfs)
     assert "restored" in await Cli().says("restore", file, "--config", config)
     assert owners(machine.folder / "home") == {SERVICE}
+
+
+async def test_a_record_that_the_service_cannot_read_raises_the_alarm(tmp_path):
+    """The agent is root without the capabilities that override permissions."""
+    store, settings = tmp_path / "store", SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 1}}
+    record = store / "local/us/restores/1000.0.us"
+    record.parent.mkdir(parents=True)
+    record.touch(mode=0o600)
+    os.chown(record, *SERVICE)
+    async with LocalRing(["eu"], settings=settings) as ring, aiohttp.ClientSession() as session:
+        agent = ring["eu"]
+        await ring.stop("eu")
+        ring.change("eu", "backup", "to", str(store))
+        ring.change("eu", "backup", "every", "14d")
+
+        async def alarm():
+            if not await agent.why_not_ready(session):
+                return "chown" in str(await ring_of(session, agent))
+            return False
+
+        with running_through(OBEY_PERMISSIONS, agent):
+            await eventually(alarm, poll_s=0.1)
+            assert await metric(session, agent, ALARM) == 1
+            status = (await Cli(agent).call("status", "--json")).stdout
+            assert str(record.relative_to(store)) in status
+            assert f"chown -R tallyring: {store}/local" in status
+    assert complete_backups(Bucket(str(store)).objects())
