@@ -6,11 +6,13 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from agent.region.diagnosis import duration_of
+from cluster.commands.backup_env import backup_environment
 from cluster.commands.terminal import (
     CommandError,
     Table,
@@ -32,6 +34,12 @@ MANIFEST_READERS = 8
 
 region_option = click.option("--region", help="Only the backups of this region.")
 ring_option = click.option("--ring", help="Ring name, if several rings share the location.")
+credentials_option = click.option(
+    "--config",
+    "config_file",
+    type=click.Path(path_type=Path, dir_okay=False, exists=True),
+    help="Read AWS variables that are not set from backup.env beside this configuration file.",
+)
 
 
 @click.group()
@@ -46,8 +54,11 @@ def backups() -> None:
 @click.argument("url")
 @region_option
 @ring_option
+@credentials_option
 @json_option
-def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
+def list_backups(
+    url: str, region: str | None, ring: str | None, config_file: Path | None, as_json: bool
+) -> None:
     """List the complete full backups at URL, oldest first, and the periods of continuous ones.
 
     A backup is abandoned if it has writes that a restore to an earlier time discarded. Its version
@@ -57,6 +68,7 @@ def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) 
     from agent.backups.catalog import complete_backups, ring_objects, select
     from agent.backups.lineage import History
 
+    click.get_current_context().with_resource(backup_environment(config_file))
     with file_errors(), ThreadPoolExecutor(MANIFEST_READERS) as readers:
         bucket = Bucket(url)
         objects = ring_objects(bucket, ring)
@@ -106,8 +118,16 @@ def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) 
 @click.argument("when", required=False)
 @region_option
 @ring_option
+@credentials_option
 @json_option
-def verify(url: str, when: str | None, region: str | None, ring: str | None, as_json: bool) -> None:
+def verify(
+    url: str,
+    when: str | None,
+    region: str | None,
+    ring: str | None,
+    config_file: Path | None,
+    as_json: bool,
+) -> None:
     """Download backups and check their checksums.
 
     WHEN is 'latest' or a time, and selects one backup per region. Without it, all are checked, with
@@ -121,6 +141,7 @@ def verify(url: str, when: str | None, region: str | None, ring: str | None, as_
     from agent.entry import rfc3339
     from agent.errors import StoreError
 
+    click.get_current_context().with_resource(backup_environment(config_file))
     with file_errors():
         at_ms, bucket = None if when is None else parse_when(when), Bucket(url)
         objects = ring_objects(bucket, ring)

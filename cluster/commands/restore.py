@@ -67,7 +67,7 @@ def restore(
     SOURCE is a backup file, or the S3 URL or folder of scheduled backups. For those, WHEN is
     'latest' or a time, which selects the newest backup without later writes. 'latest' skips
     backups that an earlier restore has abandoned. With shards, a backup file stands for SOURCE.0,
-    SOURCE.1 and so on.
+    SOURCE.1 and so on. AWS variables that are not set are read from backup.env beside --config.
 
     The agent gets a new identity and fetches newer data from its peers. It repeats the erasures
     that are recorded with the scheduled backups. After 'latest' without --region, it also merges
@@ -80,10 +80,12 @@ def restore(
     from agent.ranks.saved_files import delete_copies
     from agent.shards import config_of, url_of
     from agent.store.lock import locked
+    from cluster.commands.backup_env import backup_environment
     from cluster.commands.file_owner import acting_as, data_owner
 
     with file_errors(), ExitStack() as stack:
         machine = load(config_file)
+        stack.enter_context(backup_environment(config_file))
         configs = [config_of(machine, shard) for shard in machine.served]
         files = _local_files(machine, source, region) if when is None else []
         contents = [_open(stack, file) for file in files]

@@ -124,11 +124,18 @@ async def test_a_region_on_two_machines_is_restored_from_s3(s3, tmp_path, monkey
             ring.change(name, "backup", "to", "")
         async with Redis.from_url(agent.redis_url) as client:
             await client.flushall()
-        for agent in ring.agents.values():
-            real = {"s3://bucket/prefix": url, "eu.toml": agent.config}
-            for heading in ("List and verify", "Restore"):
-                (script,) = scripts("backups", heading, real)
-                await run(script, ring.folder)
+        with monkeypatch.context() as patch:  # sudo passes on no keys
+            keys = f"AWS_ACCESS_KEY_ID={KEY_ID}\nAWS_SECRET_ACCESS_KEY='{SECRET}'\n"
+            patch.delenv("AWS_ACCESS_KEY_ID")
+            patch.delenv("AWS_SECRET_ACCESS_KEY")
+            # Without keys, the library must not turn to a cloud's metadata service.
+            patch.setenv("AWS_METADATA_ENDPOINT", os.environ["AWS_ENDPOINT_URL"])
+            for agent in ring.agents.values():
+                agent.config.with_name("backup.env").write_text(keys)
+                real = {"s3://bucket/prefix": url, "/etc/tallyring/agent.toml": agent.config}
+                for heading in ("List and verify", "Restore"):
+                    (script,) = scripts("backups", heading, real | {"sudo ": ""})
+                    await run(script, ring.folder)
         await machines.start(*ring.agents)
         await machines.set_clocks()
         kept = {field: standings[field] for field in ("certificate", "entries")}

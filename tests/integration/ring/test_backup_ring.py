@@ -264,6 +264,7 @@ async def runbook(ring: LocalRing, heading: str, name: str = "runbook") -> str:
     assert fence.info == "sh"
     script = f'tallyring() {{ {sys.executable} -m cluster.cli "$@"; }}\n{fence.body}'
     script = script.replace("s3://bucket/prefix latest", "eu.backup")
+    script = script.replace("sudo ", "").replace("/etc/tallyring/agent.toml", "eu.toml")
     for theirs, ours in names.items():
         script = script.replace(f"{theirs}.toml", str(ring[ours].config))
         script = script.replace(f"data/{theirs}/", f"{ring[ours].data_dir}/")
