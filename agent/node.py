@@ -104,11 +104,13 @@ class Machine(NamedTuple):
 
     shards: all shards of this machine.
     is_embedded: Redis is the embedded server, which another process may run.
+    report_started: called when the agent serves, which may be before it has reached a seed.
     inherits_lock: the agent already holds its data folder's lock, together with the supervisor.
     """
 
     shards: Sequence[int]
     is_embedded: bool
+    report_started: Callable[[], None]
     inherits_lock: bool = False
     readers: ReaderReports | None = None
 
@@ -264,6 +266,7 @@ async def _run(config: Config, machine: Machine, left: asyncio.Event) -> None:
         opened.server.serve(frontend)
         stack.push_async_callback(opened.runner.cleanup)  # ends before what it needs
         log.info("agent_started", agent=config.name, ring=config.ring.name, url=config.advertise)
+        machine.report_started()
         async with asyncio.TaskGroup() as tasks:
             for loop in agent.loops.values():
                 tasks.create_task(loop())

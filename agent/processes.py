@@ -15,6 +15,7 @@ from types import FrameType
 
 import structlog
 
+from agent import systemd
 from agent.errors import ConfigError, StoreError
 
 logger = structlog.get_logger("tallyring.supervisor")
@@ -25,6 +26,7 @@ PAUSE_MIN_S, PAUSE_MAX_S = 0.1, 5.0  # before a process that died begins again
 SETTLED_S = 30.0  # a process that lived so long begins again at once
 FRONT_STOP_S = 7.0  # a little longer than a server waits for its open requests
 CANNOT_START = 2
+PID_BYTES = 4
 STOPPED = 3  # by a signal to it alone: another one begins
 
 
@@ -46,12 +48,14 @@ class Child:
     run: returns True if the process is no longer needed.
     is_sole: it is the only main process. It keeps the parent's lock, and if it exits with
         CANNOT_START, so does the parent.
+    has_started: it has called `report_started`. Role.BACK never does.
     """
 
     name: str
     run: Callable[[], object]
     role: Role = Role.MAIN
     is_sole: bool = False
+    has_started: bool = False
     began_s: float = 0.0
     pause_s: float = 0.0
     sent: signal.Signals | None = None
@@ -59,6 +63,8 @@ class Child:
 
 class Processes:
     """The processes that run, by id. Each holds the end of a pipe that closes with this one.
+
+    Under systemd, the service has started when all of them have, and fails if one dies before that.
 
     Args:
         lock: the descriptor that holds the data folder, for this process alone: the next start must
@@ -70,6 +76,7 @@ class Processes:
         self._running: dict[int, Child] = {}
         self._stop_began_s: float | None = None
         self._alive, self._held = os.pipe()
+        self._started_pids, self._report = os.pipe()
         # Python runs a handler only once the current system call returns, so a signal just before
         # os.wait would be ignored. Every signal writes to this pipe instead, and `watch` reads it.
         self._signals, self._wakeup = os.pipe()
@@ -105,13 +112,17 @@ class Processes:
         self._running[pid] = child
         signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDS)
 
+    def report_started(self) -> None:
+        """Call it in a child, once that responds to requests."""
+        os.write(self._report, os.getpid().to_bytes(PID_BYTES))
+
     def _begin(self, child: Child) -> int:
         """Do the work of a process; returns its exit code."""
         signal.set_wakeup_fd(-1)
         for number in (*ENDS, signal.SIGCHLD):
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, ENDS)
-        for descriptor in (self._held, self._signals, self._wakeup):
+        for descriptor in (self._held, self._signals, self._wakeup, self._started_pids):
             os.close(descriptor)
         if self._lock is not None and not child.is_sole:
             os.close(self._lock)
@@ -133,7 +144,8 @@ class Processes:
         while self._running:
             pid, status = os.waitpid(-1, os.WNOHANG)
             if not pid:
-                self._wait_for_signal()
+                self._report_if_all_started()
+                self._wait_for_event()
                 continue
             child, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
             if child is None or self._stop_began_s:  # PID 1 of a container also inherits orphans
@@ -148,16 +160,31 @@ class Processes:
             longer_s = min(max(2 * child.pause_s, PAUSE_MIN_S), PAUSE_MAX_S)
             child.pause_s = 0.0 if lived_s > SETTLED_S else longer_s
             logger.error("process_died", process=child.name, exit_code=code)
-            self.start(child)
+            if systemd.awaits_start():
+                result = CANNOT_START
+                self._stop()
+            else:
+                self.start(child)
         return result
 
-    def _wait_for_signal(self) -> None:
+    def _report_if_all_started(self) -> None:
+        serving = (child for child in self._running.values() if child.role is not Role.BACK)
+        if not self._stop_began_s and all(child.has_started for child in serving):
+            systemd.report_started()
+
+    def _wait_for_event(self) -> None:
         left_s = 0.0
         if self._stop_began_s:
             left_s = self._stop_began_s + FRONT_STOP_S - time.monotonic()
             self._signal_next_role(left_s)
-        if select.select([self._signals], [], [], left_s if left_s > 0 else None)[0]:
+        pipes = [self._signals, self._started_pids]
+        readable, _, _ = select.select(pipes, [], [], left_s if left_s > 0 else None)
+        if self._signals in readable:
             os.read(self._signals, 1)
+        if self._started_pids in readable:
+            pid = int.from_bytes(os.read(self._started_pids, PID_BYTES))
+            if child := self._running.get(pid):
+                child.has_started = True
 
 
 def _end_with_parent(alive: int) -> None:

@@ -13,8 +13,9 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from agent import systemd
 from agent.config import EMBEDDED, Config, load
-from agent.gossip.ring_secret import read_secrets
+from agent.config_check import check_references
 from agent.node import Machine, log_flush_wait, prepare, run_agent, warn_of_agent_settings
 from agent.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes, Role
 from agent.ranks.embedded import EmbeddedValkey, as_agent
@@ -26,7 +27,6 @@ from agent.store.lock import locked
 from agent.store.migration_room import check_room
 from agent.store.schema import pending_migrations
 from agent.store.split import check_shards, database_of
-from agent.tls import tls_of
 
 RANKS = "valkey"  # the process of the embedded server, which serves the others
 
@@ -41,14 +41,13 @@ def run(path: Path) -> int:
     prepare(config, path)
     warn_of_agent_settings(config)
     check_shards(config)
-    tls_of(config.tls)  # exit now if the files are unusable
+    check_references(config)  # exit now instead of restarting every shard forever
     is_embedded = config.redis.url == EMBEDDED
     owner = config_of(config, config.served[0]) if len(config.served) == 1 else config
     delete_copies(config.agent.data_dir, except_in=owner.agent.data_dir if is_embedded else None)
     if len(config.served) == 1 and not config.agent.readers:
-        run_agent(owner, Machine(config.served, is_embedded))
+        run_agent(owner, Machine(config.served, is_embedded, systemd.report_started))
         return 0
-    read_secrets(config.ring.secret_file)  # exit now instead of restarting every shard forever
     with locked(owner.agent.data_dir, on_wait=log_flush_wait) as lock:
         # The shards migrate concurrently, and each one checks only its own share.
         databases = (database_of(config, shard) for shard in config.served)
@@ -75,7 +74,8 @@ def _run_shards(config: Config, owner: Config, lock: int) -> int:
     if readers is not None:
         readers.start(config, processes)
     is_sole = len(config.served) == 1
-    machine = Machine(config.served, is_embedded, is_sole, readers.reports if readers else None)
+    reports = readers.reports if readers else None
+    machine = Machine(config.served, is_embedded, processes.report_started, is_sole, reports)
     for shard in config.served:
         agent = partial(run_agent, config_of(config, shard), machine)
         name = f"shard {shard}" if config.ring.shards > 1 else "agent"

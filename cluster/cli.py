@@ -57,6 +57,7 @@ COMMANDS = {
     },
     "Operations": {
         "agent": ("agent.agent", "Run one agent until SIGTERM or Ctrl-C."),
+        "check": ("check.check", "Check a configuration without starting an agent."),
         "reader": ("reader.reader", "Run a stateless server for rank reads."),
         "ring": ("ring.ring", "Inspect and manage the ring's agents."),
         "token": ("token.token", "Create an API token and its tokens file entry."),

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 
 import structlog
 
-from agent import event_loop
+from agent import event_loop, systemd
 from agent.api.frontend import Frontend
 from agent.config import EMBEDDED, Config, load, parse_listen
+from agent.config_check import check_references
 from agent.errors import ConfigError
-from agent.gossip.ring_secret import read_secrets
 from agent.node import (
     LISTEN_BACKLOG,
     cancel_on_signals,
@@ -24,12 +25,9 @@ from agent.node import (
     tune_interpreter,
 )
 from agent.processes import Child, Processes, Role
-from agent.ranks.url_options import check_url
 from agent.reader.services import reader_services
 from agent.reader.site import ReaderSite
 from agent.region.reader_reports import ReaderReports
-from agent.service.tokens import TokenStore
-from agent.tls import tls_of
 
 log = structlog.get_logger("tallyring.reader")
 
@@ -47,10 +45,11 @@ def run(path: Path, listen: str, processes: int) -> int:
             "a reader needs an external Redis, unless the agent runs it",
             hint="set agent.readers and restart the agent, or set redis.url to a running server",
         )
-    group = ReaderGroup(config, "--listen", listen, processes, Role.MAIN)
+    check_references(config)
+    group = ReaderGroup("--listen", listen, processes, Role.MAIN)
     prepare(config, path)
     if processes == 1:
-        group.work(config, 0)
+        group.work(config, 0, systemd.report_started)
         return 0
     children = Processes()
     group.start(config, children)
@@ -66,15 +65,10 @@ class ReaderGroup:
         setting: the name of `listen` in errors.
 
     Raises:
-        ConfigError: they could not run, and would be restarted forever.
+        ConfigError: they could not listen, and would be restarted forever.
     """
 
-    def __init__(self, config: Config, setting: str, listen: str, count: int, role: Role) -> None:
-        if config.redis.url != EMBEDDED:
-            check_url(config.redis.url)
-        tls_of(config.tls)
-        read_secrets(config.ring.secret_file)
-        TokenStore(config.auth.tokens_file)
+    def __init__(self, setting: str, listen: str, count: int, role: Role) -> None:
         self._setting, self._listen, self._role = setting, listen, role
         self._host, port = parse_listen(setting, listen)
         with self._listener(port, is_shared=False) as listener:
@@ -84,22 +78,22 @@ class ReaderGroup:
     def of_agent(cls, config: Config) -> ReaderGroup:
         """The processes of `agent.readers`."""
         listen, count = config.readers_listen, config.agent.readers
-        return cls(config, "agent.readers_listen", listen, count, Role.FRONT)
+        return cls("agent.readers_listen", listen, count, Role.FRONT)
 
     def start(self, config: Config, processes: Processes) -> None:
         """Fork the processes; ConfigError if other readers have taken the port meanwhile."""
         self._listener(self.reports.port, is_shared=False).close()
         for number in range(self.reports.processes):
-            work = partial(self.work, config, number)
+            work = partial(self.work, config, number, processes.report_started)
             processes.start(Child(f"reader {number}", work, self._role))
 
-    def work(self, config: Config, process: int) -> None:
+    def work(self, config: Config, process: int, report_started: Callable[[], None]) -> None:
         """Run one of the processes until SIGTERM or SIGINT."""
         listener = self._listener(self.reports.port, is_shared=self.reports.processes > 1)
         structlog.contextvars.bind_contextvars(reader=process)
         tune_interpreter()
         with suppress(asyncio.CancelledError):  # a signal is how a reader is meant to end
-            event_loop.run(self._serve(config, listener, process))
+            event_loop.run(self._serve(config, listener, process, report_started))
         log.info("reader_stopped", process=process)
 
     def _listener(self, port: int, *, is_shared: bool) -> socket.socket:
@@ -111,7 +105,13 @@ class ReaderGroup:
         except OSError as error:
             raise ConfigError(self._setting, f"{self._listen}: {error.strerror}") from error
 
-    async def _serve(self, config: Config, listener: socket.socket, process: int) -> None:
+    async def _serve(
+        self,
+        config: Config,
+        listener: socket.socket,
+        process: int,
+        report_started: Callable[[], None],
+    ) -> None:
         cancel_on_signals()
         async with AsyncExitStack() as stack:
             tracing = start_tracing(f"{config.agent.region}-reader")
@@ -125,6 +125,7 @@ class ReaderGroup:
             server, _ = await start_server(stack, config, [listener], tracing)
             server.serve(frontend, site.site)
             log.info("reader_started", region=config.agent.region, port=port, process=process)
+            report_started()
             async with asyncio.TaskGroup() as tasks:
                 for loop in (
                     services.follower.loop.run,

@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from agent.standard_error import mark_plain_text_as_errors
+from cluster.commands.check import check_before_start
 from cluster.commands.terminal import config_option, file_errors
 
 
@@ -15,10 +16,8 @@ from cluster.commands.terminal import config_option, file_errors
 def agent(config_file: Path) -> None:
     """Run the agent, with one process per shard, until SIGTERM or Ctrl-C."""
     mark_plain_text_as_errors()
-    from agent.config import load
-
+    check_before_start(config_file)
     with file_errors():
-        load(config_file)  # a mistake in the file is named before the agent itself is imported
         from agent.supervisor import run
 
         raise SystemExit(run(config_file))

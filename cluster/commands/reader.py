@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from agent.standard_error import mark_plain_text_as_errors
+from cluster.commands.check import check_before_start
 from cluster.commands.terminal import config_option, file_errors
 
 
@@ -28,10 +29,8 @@ def reader(config_file: Path, listen: str, processes: int) -> None:
     set agent.readers instead.
     """
     mark_plain_text_as_errors()
-    from agent.config import load
-
+    check_before_start(config_file)
     with file_errors():
-        load(config_file)  # report a mistake in the file before the slow imports
         from agent.reader.main import run
 
         raise SystemExit(run(config_file, listen, processes))

@@ -1,7 +1,12 @@
 """The supervisor's loop: it reaps processes that it did not start, and misses no signal."""
 
+import os
+import secrets
+import socket
 import subprocess
 import sys
+
+import pytest
 
 SCRIPT = """
 import os, time
@@ -47,3 +52,40 @@ raise SystemExit(processes.watch())
 
 def test_sigterm_stops_the_children_even_if_it_interrupts_no_system_call():
     subprocess.run([sys.executable, "-c", SIGNALED], check=True, timeout=60)
+
+
+STARTING = """
+import os, signal, sys
+from agent.processes import Child, Processes
+
+def start():
+    processes.report_started()
+    signal.pause()
+
+def start_on_request():
+    if os.read(0, 1) != b"y":
+        raise RuntimeError("cannot start")
+    start()
+
+processes = Processes()
+processes.start(Child("shard 0", start))
+processes.start(Child("shard 1", start_on_request))
+raise SystemExit(processes.watch())
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="abstract sockets")
+@pytest.mark.parametrize("can_start", [True, False])
+def test_systemd_learns_of_a_start_only_if_every_child_has_started(can_start):
+    name = secrets.token_hex(8)
+    options = {"stdin": subprocess.PIPE, "env": os.environ | {"NOTIFY_SOCKET": f"@{name}"}}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{name}")
+        with subprocess.Popen([sys.executable, "-c", STARTING], **options) as supervisor:
+            os.write(supervisor.stdin.fileno(), b"y" if can_start else b"n")
+            if can_start:
+                assert systemd.recv(100) == b"READY=1"
+                supervisor.terminate()
+        assert supervisor.returncode == (0 if can_start else 2)
+        with pytest.raises(BlockingIOError):
+            systemd.recv(100, socket.MSG_DONTWAIT)

@@ -1,0 +1,84 @@
+"""`tallyring check`, and the same check at an agent's start."""
+
+import sys
+
+import pytest
+from click.testing import CliRunner
+
+from cluster.cli import main
+
+VALID = """# reader = 1
+[agent]
+region = "eu"
+
+[ring]
+name = "game"
+secret_file = "ring.secret"
+seeds = [
+  "http://eu:7401",
+]
+"""
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "ring.secret").write_text("a secret of enough length")
+
+
+def check(folder, text, command="check", encoding="utf-8", **variables):
+    (folder / "eu.toml").write_bytes(text.encode(encoding))
+    result = CliRunner().invoke(main, [command, "--config", "eu.toml"], env=variables)
+    assert {path.name for path in folder.iterdir()} == {"eu.toml", "ring.secret"}
+    return result.exit_code, " ".join(result.output.split())
+
+
+def test_a_valid_file_passes_and_nothing_is_written(tmp_path):
+    assert check(tmp_path, VALID) == (0, "eu.toml is valid: agent eu of ring game")
+
+
+@pytest.mark.parametrize(
+    ("text", "field", "line"),
+    [
+        (VALID.replace("\n\n", "\nreader = 2\n"), "agent.reader", 4),
+        (VALID.replace("\n\n", '\n\n"readers" = -1\n'), "agent.readers", 5),
+        (VALID.replace("http://eu", "eu"), "ring.seeds[0]", 8),
+        (VALID.replace('"ring.secret"', '"missing"'), "ring.secret_file", 7),
+        (VALID + "\n[backups]\nto = 1", "backups", 12),
+        (VALID + '[auth]\ntokens_file = "ring.secret"', "auth.tokens_file", 12),
+        (VALID + '[redis]\nurl = "redis://host:port"', "redis.url", 12),
+        ('api = {ranks = "fast"}\n' + VALID, "api.ranks", 1),
+        ("api = 1\n" + VALID, "api", 1),
+        (VALID + "shards = two", "--config", 11),
+    ],
+)
+def test_a_mistake_is_named_with_its_line(tmp_path, text, field, line):
+    code, output = check(tmp_path, text)
+    assert (code, output.startswith(f"error: {field}: ")) == (1, True)
+    assert f"line {line})" in output or f"at line {line}," in output
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_lines_are_counted_in_a_file_from_windows(tmp_path, encoding):
+    text = (VALID + "shard = 2\n").replace("\n", "\r\n")
+    assert "line 11)" in check(tmp_path, text, encoding=encoding)[1]
+
+
+def test_no_line_is_named_for_a_missing_setting_or_a_variable(tmp_path):
+    assert "line" not in check(tmp_path, VALID.replace('region = "eu"', ""))[1]
+    _, output = check(tmp_path, VALID, TALLYRING_RING_NAME="a b")
+    assert ("line" in output, "set by TALLYRING_RING_NAME" in output) == (False, True)
+
+
+def test_backups_in_s3_need_their_package(tmp_path, monkeypatch):
+    text = VALID + '[backup]\nto = "s3://bucket/prefix"'
+    assert check(tmp_path, text)[0] == 0
+    monkeypatch.setitem(sys.modules, "obstore", None)
+    assert "'backup' extra" in check(tmp_path, text)[1]
+
+
+@pytest.mark.parametrize("command", ["agent", "reader"])
+def test_only_systemd_gets_the_exit_code_that_prevents_a_restart(tmp_path, command):
+    text = VALID + "shard = 2"
+    assert check(tmp_path, text, command, NOTIFY_SOCKET=None)[0] == 1
+    assert check(tmp_path, text, command, NOTIFY_SOCKET="@unused")[0] == 78
