@@ -32,7 +32,8 @@ WRONG = 1  # exit code where something is wrong with the ring
 LAZY = {  # these load parts of the agent
     "Commands": {
         "add": ("ring_add.add", "Write the configuration for a new agent."),
-        "init": ("ring_init.init", "Declare that this agent is the first of a new ring."),
+        "init": ("ring_init.init", "Prepare a new ring, with a folder for each machine."),
+        "refresh": ("ring_refresh.refresh", "Update the installers and units in a ring's folder."),
         "rotate-secret": (
             "ring_rotate_secret.rotate_secret",
             "Rotate the ring secret without downtime.",

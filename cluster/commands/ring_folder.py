@@ -15,6 +15,7 @@ import shutil
 import tomllib
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
@@ -32,6 +33,7 @@ from cluster.commands.token import new_token
 Files: TypeAlias = dict[str, bytes | Path]  # by relative path: the content, or a link's target
 
 TEMPLATES = Path(__file__).parent.parent / "machine"
+UNIT = "tallyring.service"
 PORT = 7401
 ADDRESS = re.compile(r"(?:https://)?(\[[0-9a-fA-F:]+\]|\w[\w.-]*)(?::([1-9][0-9]{0,4}))?/?")
 SEEDS = re.compile(r"""^[ \t]*seeds\s*=\s*\[(?:"[^"]*"|'[^']*'|[^]"'])*\]""", re.MULTILINE)
@@ -39,6 +41,7 @@ HIDDEN_BY_UNIT = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S1
 TOKENS = {
     "operator": ("read", "write", "admin"),
     "game": ("read", "write"),
+    "match": ("read", "submit"),
     "deploy": ("admin",),
     "prometheus": ("read",),
 }
@@ -110,7 +113,7 @@ def add_region(
 ) -> dict[str, Any]:
     """Add a machine's folder, and its URL to the others' seeds. Returns the `--json` document."""
     machine = _machine(region)
-    others = {file: load(file, {}) for file in sorted(folder.glob("*/agent.toml"))}
+    others = _configs_in(folder)
     if not others:
         raise CommandError(
             f"--dir: {folder} has no machine's folder",
@@ -159,6 +162,38 @@ def add_region(
         "warnings": [],
         "start": _next_steps(folder, [config]) + seeds,
     }
+
+
+def refresh_folders(folder: Path) -> list[Path]:
+    """Give each machine this version's installer and unit. Returns the files that changed.
+
+    A unit may have been edited, so each that is replaced is kept as a numbered copy.
+    """
+    configs = _configs_in(folder)
+    if not configs:
+        raise CommandError(
+            f"--dir: {folder} has no machine's folder", "pass the folder that 'ring init' wrote"
+        )
+    new: Files = {}
+    edits: dict[Path, bytes] = {}
+    for config_file, config in configs.items():
+        for name, content in _generated_files(config.backup.to or None).items():
+            path = config_file.with_name(name)
+            if not path.exists():
+                new[str(path.relative_to(folder))] = content
+            elif path.read_bytes() != content:
+                edits[path] = content
+    changed = [*edits, *(folder / name for name in new)]
+    for unit in (path for path in edits if path.name == UNIT):
+        copies = (unit.with_name(f"{UNIT}.old-{number}") for number in count(1))
+        copy = next(path for path in copies if not path.exists())
+        new[str(copy.relative_to(folder))] = unit.read_bytes()
+    _write(folder, new, edits)
+    return changed
+
+
+def _configs_in(folder: Path) -> dict[Path, Config]:
+    return {file: load(file, {}) for file in sorted(folder.glob("*/agent.toml"))}
 
 
 def _machine(region: str) -> Machine:
@@ -223,15 +258,21 @@ def _plan_machine(
         document["agent"].pop("readers", None)
     config = parse(document, folder, {})
     files[f"{name}/agent.toml"] = toml_text(document).encode()
-    files[f"{name}/tallyring.service"] = _unit(document.get("backup", {}).get("to")).encode()
-    files[f"{name}/install.sh"] = (TEMPLATES / "install.sh").read_bytes()
+    for file, content in _generated_files(document.get("backup", {}).get("to")).items():
+        files[f"{name}/{file}"] = content
     for link in ("ring.secret", "tokens.toml", "backup.env", "ca.pem", *own["tls"].values()):
         files[f"{name}/{link}"] = Path("..", link)
     return config
 
 
+def _generated_files(backup: str | None) -> dict[str, bytes]:
+    """The files of a machine's subfolder that depend on this version, by name."""
+    installer = (TEMPLATES / "install.sh").read_bytes()
+    return {"install.sh": installer, UNIT: _unit(backup).encode()}
+
+
 def _unit(backup: str | None) -> str:
-    unit = (TEMPLATES / "tallyring.service").read_text()
+    unit = (TEMPLATES / UNIT).read_text()
     if backup is None or backup.startswith(S3):
         return unit
     is_plain = re.fullmatch(r"(/[\w-][\w.-]*)+/?", backup, re.ASCII)
@@ -241,8 +282,8 @@ def _unit(backup: str | None) -> str:
             "use s3://BUCKET/PREFIX, or an absolute path of A-Z a-z 0-9 . _ - outside"
             f" {', '.join(HIDDEN_BY_UNIT)}",
         )
-    access = f"RequiresMountsFor={backup}\n\n[Service]\nReadWritePaths={backup}"
-    return unit.replace("\n[Service]", access)
+    # Without RequiresMountsFor, the agent serves while the folder's mount is missing.
+    return unit.replace("[Service]\n", f"[Service]\nReadWritePaths=-{backup}\n")
 
 
 def _with_seed(file: Path, config: Config, url: str) -> bytes:
@@ -294,7 +335,7 @@ def _next_steps(folder: Path, configs: list[Config]) -> str:
     lines += [
         f'  export TALLYRING_TOKEN="$(cat {ring}/operator.token)" TALLYRING_CA_FILE={ring}/ca.pem',
         f"  tallyring status {' '.join(f'--url {config.advertise}' for config in configs)}",
-        f"\nGame servers need game.token, ca.pem and {', '.join(map(_client_url, configs))}",
+        f"\nGame servers need a token, ca.pem and {', '.join(map(_client_url, configs))}",
     ]
     return "\n".join(lines)
 

@@ -66,6 +66,7 @@ def init(regions: tuple[str, ...], folder: Path, config_file: Path | None, **opt
             f" {folder}/backup.env."
         )
     click.echo(next_steps)
+    say("Give match servers match.token. game.token can also merge accounts and remove scores.")
 
 
 def _declare_first(config_file: Path) -> None:

@@ -1,12 +1,17 @@
 #!/bin/sh
-# Installs this folder's files and starts the agent. Run it as root, and again after any change.
+# Checks and installs this folder's files. Run it as root, and again after any change.
+# Only the first installation starts the agent.
 set -eu
 cd "$(dirname "$0")"
 etc=/etc/tallyring
+unit=/etc/systemd/system/tallyring.service
+program=/opt/tallyring/bin/tallyring
 fail() { echo "error: $*" >&2; exit 1; }
+backup_folder_of() { [ ! -e "$1" ] || sed -n 's/^ReadWritePaths=-\{0,1\}//p' "$1"; }
 
 [ "$(id -u)" = 0 ] || fail "run this script as root"
-[ -x /opt/tallyring/bin/tallyring ] || fail "install Tallyring in /opt/tallyring first"
+[ -d /run/systemd/system ] || fail "this machine does not run systemd"
+[ -x $program ] || fail "install Tallyring in /opt/tallyring first"
 if [ -e $etc/agent.toml ] && ! grep -qxF "$(grep '^region' agent.toml)" $etc/agent.toml; then
   fail "$etc/agent.toml belongs to another region"
 fi
@@ -20,29 +25,71 @@ for file; do
   fi
 done
 
+umask 077
 id tallyring >/dev/null 2>&1 ||
   useradd --system --user-group --home-dir /var/lib/tallyring --shell /usr/sbin/nologin tallyring
-backups=$(sed -n 's/^ReadWritePaths=//p' tallyring.service)
-if [ -n "$backups" ]; then
+
+# The check runs as the service's user, and sees a draft of the new folder in place of the old one.
+draft=$(mktemp -d /run/tallyring-install.XXXXXX)
+trap 'rm -rf "$draft"' EXIT
+[ ! -d $etc ] || cp -a $etc/. "$draft"
+chmod 755 "$draft"
+install -m 600 -o tallyring -g tallyring -t "$draft" "$@"
+as_service() {
+  systemd-run --quiet --wait --pipe --collect --uid=tallyring -p ProtectHome=yes -p PrivateTmp=yes \
+    -p BindReadOnlyPaths="$draft:$etc" -p WorkingDirectory=$etc -p EnvironmentFile="$draft/backup.env" \
+    "$@" </dev/null
+}
+as_service $program --version >/dev/null ||
+  fail "the user tallyring cannot run $program; try: chmod -R go+rX /opt/tallyring"
+if as_service $program check --help >/dev/null 2>&1; then
+  as_service $program check --config agent.toml >/dev/null ||
+    fail "nothing was installed; correct the file in the ring's folder, and copy the folder again"
+elif grep -q '^Type=notify' tallyring.service; then
+  fail "this unit needs Tallyring 0.9 or later; upgrade /opt/tallyring first"
+fi
+
+# A folder that is already in use is skipped, so that an outage of its mount blocks no change.
+backups=$(backup_folder_of tallyring.service)
+if [ -n "$backups" ] && [ "$backups" != "$(backup_folder_of $unit)" ]; then
+  systemd-run --quiet --wait --collect -p RequiresMountsFor="$backups" true ||
+    fail "the file system of $backups cannot be mounted"
   (umask 022 && mkdir -p "$backups")
-  [ -n "$(ls -A "$backups")" ] || chown tallyring: "$backups"
+  [ -n "$(ls -A "$backups" | grep -vx 'lost+found')" ] || chown tallyring: "$backups"
   runuser -u tallyring -- test -w "$backups" || fail "the user tallyring cannot write to $backups"
 fi
 
-umask 077
 install -d -m 755 $etc
+needs_restart=
 for file; do
   case $file in agent.toml | backup.env | tallyring.service)
-    [ ! -e $etc/.installed ] || cmp -s "$file" "$etc/$file" ||
-      echo "$file has changed, which takes effect after: systemctl restart tallyring"
+    cmp -s "$file" "$etc/$file" || needs_restart="$needs_restart $file"
   esac
   # A running agent must never read a partial file.
-  install -m 600 "$file" $etc/.new
-  chown tallyring: $etc/.new
+  install -m 600 -o tallyring -g tallyring "$file" $etc/.new
   mv $etc/.new "$etc/$file"
 done
 sha256sum "$@" > $etc/.installed
-install -m 644 tallyring.service /etc/systemd/system/
+[ -e /usr/local/bin/tallyring ] || ln -sf $program /usr/local/bin/
+
+is_first=
+[ -e $unit ] || is_first=yes
+install -m 644 tallyring.service $unit
 systemctl daemon-reload
-systemctl enable --now tallyring
+if [ -n "$is_first" ]; then
+  echo "Starting the agent. To follow a restore or download: journalctl -f -u tallyring"
+  started_at=@$(date +%s)
+  if ! systemctl enable --quiet --now tallyring; then
+    # Without the unit, the next installation is a first one again.
+    systemctl disable --quiet --now tallyring
+    rm $unit
+    systemctl daemon-reload
+    journalctl --quiet -u tallyring --since "$started_at" -o cat | tail -n 20 >&2
+    fail "the agent did not start; correct the cause above, and run this script again"
+  fi
+elif ! systemctl is-active --quiet tallyring; then
+  echo "The agent is not running. To start it: sudo systemctl start tallyring"
+elif [ -n "$needs_restart" ]; then
+  echo "Changes to$needs_restart take effect after: sudo systemctl restart tallyring"
+fi
 echo "Installed in $etc. You can delete $PWD, unless it is the original. Logs: journalctl -u tallyring"

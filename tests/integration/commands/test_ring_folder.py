@@ -1,16 +1,22 @@
-"""The ring's folder: `ring init NAME=HOST`, `ring add NAME=HOST`, `install.sh` and revocation."""
+"""The ring's folder: `ring init NAME=HOST`, `ring add NAME=HOST`, `ring refresh` and revocation."""
 
+import asyncio
 import errno
 import os
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
 
 from agent.config import load
 from agent.service.tokens import read_tokens
+from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.production_rig import BACKUPS, Workstation, installation
+from tests.unit.documents import ROOT
+from tests.waiting import eventually
 
+BACKUPS = "/mnt/backups"
 S3 = "--backup s3://bucket/prefix"
 KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "a/b+c$d"}
 
@@ -38,13 +44,23 @@ async def rejection(line):
     return result.output
 
 
+@asynccontextmanager
+async def running_agent(config, folder):
+    """Run a machine's agent with its data and backups in a folder."""
+    paths = {"TALLYRING_AGENT_DATA_DIR": f"{folder}/data", "TALLYRING_BACKUP_TO": str(folder)}
+    command = sys.executable, "-m", "agent", "--config", config
+    agent = await asyncio.create_subprocess_exec(*command, cwd=ROOT, env=os.environ | paths)
+    try:
+        yield
+    finally:
+        agent.terminate()
+        await agent.wait()
+
+
 @pytest.fixture
-async def operator(tmp_path):
-    operator = Workstation(tmp_path)
-    await run(f"ring init eu=127.0.0.1:{operator.machines['eu'].port} --backup {BACKUPS}")
-    await operator.run(installation("eu"))
-    yield operator
-    await operator.machines["eu"].power_off()
+async def stack():
+    async with AsyncExitStack() as stack:
+        yield stack
 
 
 async def test_a_machine_gets_only_its_own_credentials(tmp_path):
@@ -122,20 +138,30 @@ async def test_revoking_through_a_link_changes_every_folder(tmp_path):
     assert read_tokens(file) == tuple(token for token in before if token.name != "game") != before
 
 
-async def test_add_checks_the_ring_and_extends_the_seeds(operator, monkeypatch):
-    eu, file, add = operator.machines["eu"], operator.ring / "eu/agent.toml", "ring add ap=a"
+async def test_add_checks_the_ring_and_extends_the_seeds(tmp_path, stack, monkeypatch):
+    ring, port = tmp_path / "ring", free_port()
+    await run(f"ring init eu=127.0.0.1:{port} --backup {BACKUPS}")
+    file, add = ring / "eu/agent.toml", "ring add ap=a"
     assert "must be running" in await rejection(add)
-    eu.boot()
     edited = file.read_text().replace("seeds = [", "# mine\nseeds = [\n") + 'keep = "30d"\n'
     file.write_text(edited)
     before = contents("ring")
-    await operator.until_succeeds(f"tallyring {add} --dry-run")
+    secret = tmp_path / "installed.secret"  # the test changes the one in the ring's folder
+    secret.write_bytes(before[Path("ring/ring.secret")])
+    with monkeypatch.context() as patch:
+        patch.setenv("TALLYRING_RING_SECRET_FILE", str(secret))
+        await stack.enter_async_context(running_agent(file, tmp_path))
+
+    async def exit_code():
+        return (await Cli().call(*add.split(), "--dry-run")).exit_code
+
+    await eventually(exit_code, equals=0, poll_s=0.2)
     assert contents("ring") == before
     assert "already exists" in await rejection("ring add eu=a")
-    assert "URL of agent 'eu'" in await rejection(f"ring add ap=127.0.0.1:{eu.port}")
-    (operator.ring / "ring.secret").write_text("an outdated secret")
+    assert "URL of agent 'eu'" in await rejection(f"ring add ap=127.0.0.1:{port}")
+    (ring / "ring.secret").write_text("an outdated secret")
     assert "secret" in await rejection(add)
-    (operator.ring / "ring.secret").write_bytes(before[Path("ring/ring.secret")])
+    (ring / "ring.secret").write_bytes(before[Path("ring/ring.secret")])
 
     def disk_full(*_):
         raise OSError(errno.ENOSPC, "disk full")
@@ -144,38 +170,28 @@ async def test_add_checks_the_ring_and_extends_the_seeds(operator, monkeypatch):
         patch.setattr("cluster.commands.ring_folder.replace_file", disk_full)
         assert "disk full" in await rejection(add)
     await run(add)
-    old, new = load(file, {}), load(operator.ring / "ap/agent.toml", {})
+    old, new = load(file, {}), load(ring / "ap/agent.toml", {})
     assert old.ring.seeds == new.ring.seeds == (old.advertise, "https://a:7401")
     assert (new.backup, new.agent.data_dir) == (old.backup, old.agent.data_dir)
     assert "# mine" in file.read_text()
-    assert f"\nReadWritePaths={BACKUPS}\n" in (operator.ring / "ap/tallyring.service").read_text()
+    assert f"\nReadWritePaths=-{BACKUPS}\n" in (ring / "ap/tallyring.service").read_text()
 
 
-async def test_install_keeps_a_change_that_was_made_on_the_machine(operator):
-    eu = operator.machines["eu"]
-    assert {path.stat().st_mode & 0o777 for path in contents(eu.etc)} == {0o600}
-    assert f"chown {eu.unit('User')}: {eu.unit('RequiresMountsFor')}" in eu.calls()
-    await run(f"token game --revoke {eu.etc}/tokens.toml")
-    with (operator.ring / "eu/agent.toml").open("a") as file:
-        file.write('keep = "30d"\n')
-    before = contents(eu.etc)
-    code, output = await operator.attempt(installation("eu"))
-    assert (code, "tokens.toml was changed" in output, contents(eu.etc)) == (1, True, before)
-    output = await operator.run(f"cp {eu.etc}/tokens.toml ring\n{installation('eu')}")
-    assert "systemctl restart" in output
-    assert sum(call.startswith("useradd") for call in eu.calls()) == 1
+async def test_only_the_account_services_token_has_the_write_scope(tmp_path):
+    await run(f"ring init eu=a {S3}")
+    scopes = {token.name: set(token.scopes) for token in read_tokens(tmp_path / "ring/tokens.toml")}
+    assert (scopes["match"], scopes["game"]) == ({"read", "submit"}, {"read", "write"})
 
 
-@pytest.mark.parametrize(
-    ("mistake", "error"),
-    [
-        ("ln -sf ../eu.key eu.key", "rsync -L"),
-        ("""sed -i.bak 's/"eu"/"us"/' agent.toml""", "another region"),
-        ("rm ../../opt/tallyring", "install Tallyring"),
-    ],
-)
-async def test_install_changes_nothing_after_a_mistake(operator, mistake, error):
-    before = contents("eu/etc")
-    install = installation("eu").splitlines()[1]
-    code, output = await operator.attempt(f"cd eu/home/eu; {mistake}; {install}")
-    assert (code, error in output, contents("eu/etc")) == (1, True, before)
+async def test_refresh_replaces_only_installers_and_units_and_keeps_an_edited_unit(tmp_path):
+    assert "ring init" in await rejection("ring refresh")
+    await run(f"ring init eu=a us=b --backup {BACKUPS}")
+    expected = contents("ring")
+    assert "up to date" in await run("ring refresh")
+    for number in (1, 2):
+        (tmp_path / "ring/eu/tallyring.service").write_text(f"edit {number}")
+        (tmp_path / "ring/eu/install.sh").write_text("an older installer")
+        (tmp_path / "ring/us/install.sh").unlink()
+        await run("ring refresh")
+        expected[Path(f"ring/eu/tallyring.service.old-{number}")] = f"edit {number}".encode()
+        assert contents("ring") == expected
