@@ -15,7 +15,7 @@ from tests.compatibility.finals_history import MONDAY, noon
 from tests.compatibility.test_rolling_upgrade import released_ring, upgrade
 from tests.unit.documents import page, sections
 
-URL = "http://127.0.0.1:7401"
+URL = "https://us.example.com:7401"
 TIME = "2026-11-30T14:05:00Z"
 VERSIONS = {"0fbbfb56": "0.8.0", "c8f97a8e": "0.7.0", "1380ced5": "0.6.0", "b6e4c489": "0.5.0"}
 NEW_SETTINGS = "[api]\nplayer_reads_per_s = 100\n[archive]\nenabled = false\n"
@@ -24,8 +24,8 @@ NEW_SETTINGS = "[api]\nplayer_reads_per_s = 100\n[archive]\nenabled = false\n"
 def documented(command, agent, replacements):
     """The arguments of one of the section's commands, with real values for the examples."""
     section = sections(page("docs/operations/upgrade.md"), 2)["Roll back"]
-    (line,) = (it for it in section.splitlines() if it.startswith(f"   tallyring {command} "))
-    real = {"eu.toml": agent.config, "eu": agent.config.stem}
+    (line,) = (it for it in section.splitlines() if it.lstrip().startswith(f"tallyring {command} "))
+    real = {"/etc/tallyring/agent.toml": agent.config, "eu": agent.config.stem}
     words = ((real | replacements).get(word, word) for word in shlex.split(line)[1:])
     return [word for word in words if word is not None]
 

@@ -24,7 +24,7 @@ import pytest_asyncio
 
 from cluster.local_ring.agent import free_port
 from tests.integration.docs.test_docs_recipes import scripts
-from tests.integration.fixtures.packages_rig import commit_all, files_of, shell
+from tests.integration.fixtures.packages_rig import files_of, shell
 from tests.unit.documents import ROOT, page
 from tests.waiting import eventually
 
@@ -70,7 +70,8 @@ def wheel_environment(tmp_path_factory, *other_packages):
 async def install(script, folder):
     """Run a recipe, and check that it installs the whole server. Returns the program's path."""
     venv = folder / "venv"
-    await shell(script.replace("/opt/tallyring", str(venv)), folder, **PIP)
+    script = script.removeprefix("sudo ").replace("/opt/tallyring", str(venv))
+    await shell(script.replace("/usr/local/bin", str(folder)), folder, **PIP)
     (packages,) = venv.glob("lib/*/site-packages")
     for name in ("agent", "cluster"):
         missing = files_of(ROOT / name) - files_of(packages / name)
@@ -111,21 +112,6 @@ async def get(session, url):
     with suppress(aiohttp.ClientConnectionError):
         async with session.get(url) as response:
             return await response.text() if response.ok else None
-
-
-async def test_git_url_installs_and_upgrades_the_server(tmp_path):
-    (script,) = scripts(PAGE, "From a Git URL")
-    await install(await commit_all(copy_sources(tmp_path / "src"), script), tmp_path)
-
-    shutil.rmtree(tmp_path / "src/.git")
-    (tmp_path / "src/agent/added.py").touch()  # a commit with the same version number
-    (script,) = scripts("docs/operations/upgrade.md", "Upgrade a machine")
-    stand_ins = """
-export TMPDIR="$PWD" PIP_NO_DEPS=1  # the dependencies are unchanged, and slow to install
-systemctl() { echo "$@" $(ls venv/lib/*/site-packages/agent | grep -c added.py) >> calls; }
-"""
-    await install(stand_ins + await commit_all(tmp_path / "src", script), tmp_path)
-    assert (tmp_path / "calls").read_text() == "stop tallyring 0\nstart tallyring 1\n"
 
 
 async def test_wheel_serves_the_sample_game_console_and_openapi(tallyring, tmp_path):

@@ -12,7 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.machines.fleet import fleet, systems
 from tests.unit.documents import ROOT, page
+
+__all__ = ["fleet", "systems"]
 
 PACKAGES = (
     "systemd,systemd-sysv,systemd-container,dbus,python3-venv,openssh-server,openssh-client,sudo,"

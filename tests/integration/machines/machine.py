@@ -30,15 +30,19 @@ def create_bridge():
 
 
 class Machine:
-    """Its disk is the folder `disk`, over read-only `layers` that end with the Debian base."""
+    """Its disk is the folder `disk`, over read-only `layers` that end with the Debian base.
+
+    `replacements` are the real values of the manual's placeholders.
+    """
 
     def __init__(self, name, folder, layers):
         self.name, self.address, self.disk = name, ADDRESSES[name], folder / "disk"
         self._folder, self._layers = folder, layers
         self._power, self._container, self._init = AsyncExitStack(), None, None
-        self._boots = 0
-        for part in ("disk", "work", "root"):
+        self._boots, self.replacements = 0, {}
+        for part in ("disk/etc", "work", "root"):
             (folder / part).mkdir(parents=True)
+        (self.disk / "etc/hostname").write_text(name)
 
     async def boot(self):
         self._boots += 1
@@ -67,7 +71,7 @@ class Machine:
         async def has_booted():
             assert self._container.returncode is None, console.read_text()
             self._init = self._find_init()
-            return self._init and await self.succeeds("systemctl is-active -q ssh")
+            return self._init and await self.succeeds("systemctl is-active -q ssh", "root")
 
         await eventually(has_booted, poll_s=0.3)
 
@@ -77,6 +81,14 @@ class Machine:
                 if process.name() == "systemd":
                     return process
         return None
+
+    def processes(self):
+        """Those of the agent's service, beginning with the main one."""
+        for child in self._init.children():
+            with suppress(psutil.Error):
+                if child.cmdline()[1:3] == ["/opt/tallyring/bin/tallyring", "agent"]:
+                    return [child, *child.children(recursive=True)]
+        return []
 
     async def shut_down(self):
         await self.attempt("sudo systemctl poweroff")
@@ -94,6 +106,8 @@ class Machine:
 
     async def attempt(self, script, user=USER):
         """The exit code and output of commands that a user types in a login shell."""
+        for shown, real in self.replacements.items():
+            script = script.replace(shown, real)
         shell = f"exec bash -lec {shlex.quote(script)}"
         process = await asyncio.create_subprocess_exec(
             *("nsenter", "--all", "--target", str(self._init.pid)),
@@ -110,8 +124,8 @@ class Machine:
                 process.kill()
         return process.returncode, output.decode()
 
-    async def succeeds(self, script):
-        return (await self.attempt(script))[0] == 0
+    async def succeeds(self, script, user=USER):
+        return (await self.attempt(script, user))[0] == 0
 
     async def run(self, script, user=USER):
         code, output = await self.attempt(script, user)
@@ -131,7 +145,7 @@ class Machine:
             code, output = await self.attempt(script)
             return (code == 0 and all(part in output for part in parts)) or output
 
-        await eventually(outcome, equals=True, poll_s=1, within_s=180)
+        await eventually(outcome, equals=True, poll_s=1)
 
     async def service(self):
         """The properties of the agent's unit."""

@@ -52,7 +52,8 @@ async def isolated(script, **options):
     cgroup = _own_cgroup() / f"tallyring-test-{secrets.token_hex(4)}"
     cgroup.mkdir()
     enter = f"""echo $$ > {cgroup}/cgroup.procs
-        exec unshare --pid --fork --kill-child --mount-proc --mount --cgroup sh -euc "$0" """
+        exec setpriv --pdeathsig KILL \\
+          unshare --pid --fork --kill-child --mount-proc --mount --cgroup sh -euc "$0" """
     prepare = "mount -t tmpfs tmpfs /run; mount -t cgroup2 cgroup2 /sys/fs/cgroup"
     process = await asyncio.create_subprocess_exec(
         "sh", "-euc", enter, f"{prepare}\n{script}", **options

@@ -70,8 +70,10 @@ class Game:
 async def run(ring, fence):
     """Run a block of the runbook; returns the result of its last command."""
     for line in fence.body.strip().splitlines():
-        _, *arguments, _, url = shlex.split(line)
-        result = await Cli(ring[{"7401": "eu", "7402": "us"}[url[-4:]]]).call(*arguments)
+        command, _, url = line.partition(" --url ")
+        _, *arguments = shlex.split(command)
+        region = {"": "eu", "https://us.example.com:7401": "us"}[url]
+        result = await Cli(ring[region]).call(*arguments)
         assert result.exit_code == 0 or arguments == ["status"], result.output
     return result
 

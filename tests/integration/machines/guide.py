@@ -1,0 +1,35 @@
+"""The commands of the production guide, and a ring that they have set up."""
+
+from typing import NamedTuple
+
+from tests.integration.machines.fleet import CURRENT, blocks
+from tests.integration.machines.game import Game, url_of
+from tests.integration.machines.machine import Machine
+
+PREPARE, INSTALL, CHECK, CHECK_FILES, NEW_TOKEN, REVOKE = blocks("production")
+ADD, CHECK_ADDED, _ = blocks("add-a-region")
+AWS_VARIABLES = PREPARE.splitlines(keepends=True)[0]
+
+
+class Ring(NamedTuple):
+    workstation: Machine
+    eu: Machine
+    us: Machine
+    game: Game
+
+    async def until_healthy(self, agents=2):
+        await self.workstation.until_succeeds(AWS_VARIABLES + CHECK, f"Healthy: {agents}")
+
+
+async def follow_guide(fleet, version=CURRENT, options="", settings=""):
+    """Two regions with backups in S3, and the board `gems`. `settings` are more lines of TOML."""
+    replacements = await fleet.start_s3()
+    workstation, eu, us = machines = await fleet.boot("workstation", "eu", "us", version=version)
+    for machine in machines:
+        machine.replacements |= replacements
+    await workstation.run(PREPARE.replace("ring init", f"ring init {options}"))
+    await workstation.run(f"echo '{settings}' | tee -a ring/*/agent.toml\n{INSTALL}")
+    ring = Ring(workstation, eu, us, Game(workstation, url_of("eu"), url_of("us")))
+    await ring.until_healthy()
+    await ring.game.define()
+    return ring

@@ -1,0 +1,52 @@
+"""A ring of the last release is upgraded and rolled back with the commands of upgrade.md."""
+
+import time
+
+import pytest
+
+from agent.entry import rfc3339
+from tests.integration.machines.fleet import CURRENT, RELEASED, blocks, installation
+from tests.integration.machines.guide import AWS_VARIABLES, CHECK, follow_guide
+
+(UPGRADE,) = blocks("upgrade", "Upgrade a machine")
+(REFRESH,) = blocks("upgrade", "From 0.8 to 0.9")
+LIST, LAG, RESTORE = blocks("upgrade", "Roll back")
+(BACK_UP,) = blocks("runbook", "Back up")
+CREDENTIALS = AWS_VARIABLES + CHECK.splitlines(keepends=True)[0]
+
+
+@pytest.mark.timeout(1200)
+async def test_upgrade_and_rollback_keep_exact_totals(fleet):
+    ring = await follow_guide(fleet, RELEASED)
+    workstation, eu, us, game = ring
+    for machine in (eu, us):  # that release's manual created no link
+        await machine.run("sudo rm /usr/local/bin/tallyring")
+    async with game.playing():
+        await workstation.run(BACK_UP.replace("sudo ", "sudo /opt/tallyring/bin/"))
+    before_upgrade = rfc3339(time.time_ns() // 1_000_000)
+
+    (install,) = blocks("install", "From a Git URL")
+    await workstation.run(install + REFRESH)
+    assert "upgrade /opt/tallyring first" in await workstation.fail(installation("eu"))
+    for machine in (eu, us):
+        async with game.playing():
+            await machine.run(UPGRADE)
+        assert RELEASED not in await machine.run("/opt/tallyring/bin/tallyring --version")
+        assert (await machine.service())["NRestarts"] == "0"
+    for machine in (eu, us):
+        async with game.playing():
+            assert "systemctl restart" in await workstation.run(installation(machine.name))
+            await machine.run("sudo systemctl restart tallyring")
+        assert (await machine.service())["Type"] == "notify"
+    await ring.until_healthy()
+
+    assert RELEASED in await workstation.run(CREDENTIALS + LIST + LAG)
+    without_start = UPGRADE.replace(CURRENT, RELEASED).replace("systemctl start tallyring", "")
+    await eu.run(without_start)
+    await workstation.run(f"sed -i /^Type=notify/d ring/eu/tallyring.service\n{installation('eu')}")
+    await eu.run(RESTORE.replace("2026-11-30T14:05:00Z", before_upgrade))
+    await eu.run("sudo systemctl start tallyring")
+    assert RELEASED in await eu.run("tallyring --version")
+    await game.until_exact()
+    await game.until_serves(game.urls[0])
+    await ring.until_healthy()
