@@ -7,11 +7,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NoReturn
 
-import structlog
-
 from agent.errors import TallyringError, words_of
-
-logger = structlog.get_logger()
+from agent.failure_log import FailureLog
 
 SETTLE_S = 0.02  # after a wake-up, so that what follows it shares the next turn
 
@@ -47,6 +44,7 @@ class BackgroundLoop:
         self._retry_s = retry_s
         self._survives = survives
         self._woken = asyncio.Event()
+        self._failures = FailureLog("background_loop_failed")
         self.error = ""
 
     def wake(self) -> None:
@@ -61,12 +59,12 @@ class BackgroundLoop:
             try:
                 pause_s = await self._turn()
             except self._survives as error:
-                if words_of(error) != self.error:
-                    self.error = words_of(error)
-                    logger.warning("background_loop_failed", loop=self._name, error=self.error)
+                self.error = words_of(error)
+                self._failures.failed(error, loop=self._name)
                 await asyncio.sleep(self._retry_s)
                 continue
             self.error = ""
+            self._failures.succeeded()
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if pause_s is None else max(pause_s, SETTLE_S)):
                     await self._woken.wait()

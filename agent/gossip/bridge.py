@@ -17,6 +17,7 @@ import structlog
 
 from agent.config import SHARDS
 from agent.errors import DamagedCell, ExchangeRefused, TallyringError
+from agent.failure_log import FailureLog
 from agent.gossip import wire
 from agent.gossip.bridge_state import Bridge
 from agent.gossip.client import Client
@@ -108,7 +109,8 @@ class Bridges:
 
     async def _follow(self, name: str, url: str, shard: int) -> None:
         """Read one shard's log until cancelled."""
-        peers, clock, logged = self._peers, asyncio.get_running_loop().time, ""
+        peers, clock = self._peers, asyncio.get_running_loop().time
+        failures = FailureLog("bridge_failed")
         connection = PeerConnection(moved_url(url, shard - self._own.shard), name)
         cursor: Cursor | None = None
         while True:
@@ -118,13 +120,13 @@ class Bridges:
                 link = peers.links.get(url)
                 has_more = link is not None and await self._accept(link, shard, response, sent_s)
                 cursor = bridge.cursor_on(peers.state, response.sender.log, response.parent)
+                failures.succeeded()
             except TallyringError as error:
                 has_more = False
                 if isinstance(error, DamagedCell):
                     peers.found_damage(error.key)
-                if (link := peers.links.get(url)) and link.bridge and str(error) != logged:
-                    logger.warning("bridge_failed", peer=name, shard=shard, error=str(error))
-                    logged = str(error)
+                if (link := peers.links.get(url)) and link.bridge:
+                    failures.failed(error, peer=name, shard=shard)
             if not has_more:
                 await asyncio.sleep(self._poll_s)
 

@@ -173,9 +173,9 @@ class Gossip:
             try:
                 async with semaphore:
                     has_more = await self._exchange_client.exchange(link)
-                if link.logged_error:
-                    logger.warning("exchange_works_again", peer=link.name or link.url)
-                    link.logged_error = ""
+                if link.failure_log.is_failing:
+                    logger.info("exchange_works_again", peer=link.name or link.url)
+                link.failure_log.succeeded()
                 link.succeeded(loop.time(), self._now_ms())
                 if link.url in self._seeds.urls and link.name in self._queue.state.ring.agents:
                     self._seeds.reached[link.url] = link.name
@@ -257,6 +257,4 @@ class Gossip:
             backoff_max_s = min(backoff_max_s, SUSPECT_S / 2)
         backoff_s = schedule.backoff_s(link.failures_in_a_row, backoff_max_s, self._random)
         link.not_before = asyncio.get_running_loop().time() + backoff_s
-        if link.last_error != link.logged_error:
-            logger.warning("exchange_failed", peer=link.name or link.url, error=link.last_error)
-            link.logged_error = link.last_error
+        link.failure_log.failed(error, peer=link.name or link.url)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from agent.errors import ExchangeRefused, TallyringError
+from agent.failure_log import FailureLog
 from agent.gossip.bridge_state import Bridge
 from agent.gossip.peer_call import Endpoint
 from agent.gossip.zone_check import ZoneReport
@@ -48,7 +49,7 @@ class PeerConnection(Endpoint):
     alarms: the service alarms of its region, from its last request.
     boot, zones_sent: its process that last replied, and the zone report that this process has.
     diverged: consecutive exchanges in which it had the same writes as this agent but other cells.
-    logged_error: the call error that was last logged; cleared when a call succeeds.
+    failure_log: logs the errors of calls to it.
     knows_removal: whether it has rejected this agent as removed.
     log_read: the log that this agent has read to the end since this process started.
     rows_behind: how many entries of the local log it has not acknowledged; None if unknown.
@@ -95,7 +96,7 @@ class PeerConnection(Endpoint):
     last_error: str = ""
     last_error_code: str = ""
     last_error_ms: int | None = None
-    logged_error: str = ""
+    failure_log: FailureLog = field(default_factory=lambda: FailureLog("exchange_failed"))
     knows_removal: bool = False
     failures_in_a_row: int = 0
     not_before: float = 0.0

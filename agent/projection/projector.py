@@ -99,7 +99,7 @@ class _Outage:
         if self.error:
             self.error = ""
             self._causes.clear()
-            logger.warning("redis_available")
+            logger.info("redis_available")
 
 
 class Projector:

@@ -53,7 +53,7 @@ class ReadHealth:
                     self.error = error
                 await asyncio.sleep(RETRY_S)
             if self.error is not None:
-                logger.warning("rank_reads_recovered")
+                logger.info("rank_reads_recovered")
                 self.error = None
 
 

@@ -82,7 +82,7 @@ class ReplicaHealth:
                 logger.warning("redis_replica_failing", replica=name, error=probe.error)
         else:
             if probe.failures >= FAILURES_MIN:
-                logger.warning("redis_replica_recovered", replica=name)
+                logger.info("redis_replica_recovered", replica=name)
             probe.failures = 0
         if self._listed_s - probe.listed_s > (UNLISTED_S if timed_out else 0):
             self.probes.pop(address).connection.close()

@@ -207,8 +207,7 @@ async def test_a_full_redis_says_what_to_do_and_heals(agent: Rig) -> None:
     errors = {line["error"] for line in logs if line["event"] == "redis_unavailable"}
     assert {error.partition(":")[0] for error in errors} == {"OutOfMemoryError"}
     assert len(errors) <= 2
-    warnings = ["redis_unavailable"] * len(errors) + ["redis_available"]
-    assert told == [(event, "warning") for event in warnings]
+    assert told == [("redis_unavailable", "warning")] * len(errors) + [("redis_available", "info")]
 
 
 async def _full_and_mended(agent: Rig, scores: dict[str, int]) -> None:
