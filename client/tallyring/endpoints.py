@@ -9,13 +9,16 @@ from urllib.request import getproxies
 
 from yarl import URL
 
+SOCKS_SCHEMES = ("socks5", "socks5h")
+
 
 class Endpoint(NamedTuple):
-    """`url` is encoded, and has no credentials or final slash."""
+    """`url` is encoded, and has no credentials or final slash. At most one proxy is set."""
 
     url: str
     headers: Mapping[str, str]
-    proxy: URL | None
+    proxy: URL | None = None
+    socks_proxy: URL | None = None
 
 
 def endpoint_of(region_url: str, token: str | None) -> Endpoint:
@@ -25,7 +28,10 @@ def endpoint_of(region_url: str, token: str | None) -> Endpoint:
     if url.user or url.password:
         credentials = f"{url.user or ''}:{url.password or ''}".encode()
         headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
-    return Endpoint(str(url.with_user(None)).rstrip("/"), headers, _proxy_of(url))
+    base_url, proxy = str(url.with_user(None)).rstrip("/"), _proxy_of(url)
+    if proxy is not None and proxy.scheme in SOCKS_SCHEMES:
+        return Endpoint(base_url, headers, socks_proxy=proxy)
+    return Endpoint(base_url, headers, proxy)
 
 
 def _proxy_of(url: URL) -> URL | None:
@@ -36,7 +42,7 @@ def _proxy_of(url: URL) -> URL | None:
     if not address or any(_excludes(rule, url) for rule in exceptions):
         return None
     proxy = URL(address if "://" in address else f"http://{address}")
-    if proxy.scheme not in ("http", "https"):
+    if proxy.scheme not in ("http", "https", *SOCKS_SCHEMES):
         raise ValueError(f"a {proxy.scheme} proxy is not supported; add {url.host} to NO_PROXY")
     return proxy
 

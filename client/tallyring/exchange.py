@@ -16,9 +16,10 @@ import aiohttp
 import msgspec
 from yarl import URL
 
+from tallyring.connector import on_connection
 from tallyring.endpoints import endpoint_of
 from tallyring.errors import Unreachable
-from tallyring.sessions import Sessions, on_connection
+from tallyring.sessions import Sessions
 from tallyring.timer import Timer
 from tallyring.tls import handshake_error
 
@@ -123,7 +124,8 @@ class Connections:
     async def _start(
         self, progress: _Progress, limits: aiohttp.ClientTimeout
     ) -> aiohttp.ClientResponse:
-        session, endpoint = self._sessions.current(), self._endpoint_of(progress.url)
+        endpoint = self._endpoint_of(progress.url)
+        session = self._sessions.current(endpoint.socks_proxy)
         request, content = progress.request, progress.request.content
         previous = on_connection.set(progress.note_connection)
         try:

@@ -1,46 +1,30 @@
-"""One aiohttp session per event loop, since no other loop or process can use its connections."""
+"""One aiohttp session per event loop, since no other loop or process can use its connections.
+
+A SOCKS proxy needs a connector of its own, and therefore another session.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-import sys
 import weakref
-from collections.abc import AsyncGenerator, Callable
-from contextvars import ContextVar
+from collections.abc import AsyncGenerator
 from functools import partial
 from typing import Any, NamedTuple
 
 import aiohttp
-from aiohttp.connector import Connection
+from yarl import URL
 
+from tallyring.connector import Connector
 from tallyring.errors import TallyringError
 from tallyring.process import at_loop_end
 
 IDLE_S = 5.0  # for how long an unused connection is kept; proxies close them soon after
 
-on_connection: ContextVar[Callable[[], None]] = ContextVar("on_connection")
-"""Called when the current task's request has a connection. It may raise to prevent sending."""
 
-
-class _Connector(aiohttp.TCPConnector):
-    """Reports each connection, and does not warn if the application never closes its client."""
-
-    async def connect(self, *args: Any, **kwargs: Any) -> Connection:
-        connection = await super().connect(*args, **kwargs)
-        try:
-            on_connection.get()()
-        except BaseException:
-            connection.release()
-            raise
-        return connection
-
-    @property
-    def closed(self) -> bool:
-        return super().closed or sys.is_finalizing()
-
-    def __del__(self, *_: Any) -> None:
-        """The end of the event loop closes the connections, or else the end of the process."""
+class _Key(NamedTuple):
+    loop: asyncio.AbstractEventLoop
+    socks_proxy: URL | None
 
 
 class LoopSession(NamedTuple):
@@ -57,27 +41,29 @@ class Sessions:
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._tls = tls
-        self._by_loop: dict[asyncio.AbstractEventLoop, LoopSession] = {}
+        self._open: dict[_Key, LoopSession] = {}
         self._is_closed = False
 
-    def current(self) -> LoopSession:
+    def current(self, socks_proxy: URL | None) -> LoopSession:
         """The running loop's session."""
         if self._is_closed:
             raise TallyringError("this client is closed")
-        loop = asyncio.get_running_loop()
-        return self._by_loop.get(loop) or self._create(loop)
+        key = _Key(asyncio.get_running_loop(), socks_proxy)
+        return self._open.get(key) or self._create(key)
 
     async def close(self) -> None:
-        """Close the running loop's session, and reject further requests from any loop."""
+        """Close the running loop's sessions, and reject further requests from any loop."""
         self._is_closed = True
-        if own := self._by_loop.get(asyncio.get_running_loop()):
-            await own.closer.aclose()
+        for key, session in self._open.copy().items():
+            if key.loop is asyncio.get_running_loop():
+                await session.closer.aclose()
 
-    def _create(self, loop: asyncio.AbstractEventLoop) -> LoopSession:
-        for closed in [each for each in [*self._by_loop] if each.is_closed()]:
-            if abandoned := self._by_loop.pop(closed, None):
+    def _create(self, key: _Key) -> LoopSession:
+        for closed in [each for each in [*self._open] if each.loop.is_closed()]:
+            if abandoned := self._open.pop(closed, None):
                 abandoned.finalizer()
-        connector = _Connector(
+        connector = _connector(
+            key.socks_proxy,
             ssl=self._tls or True,
             limit=0,  # the lanes bound the attempts; a limit here would also count open streams
             keepalive_timeout=IDLE_S,
@@ -88,13 +74,21 @@ class Sessions:
         # A session that is detached from its connector does not log that it was left open.
         finalizer = weakref.finalize(self, session.detach)
         finalizer.atexit = False  # the outbox is flushed at exit
-        closer = at_loop_end(partial(self._close_session, loop, connector))
-        own = self._by_loop[loop] = LoopSession(session, weakref.WeakSet(), closer, finalizer)
+        closer = at_loop_end(partial(self._close_session, key, connector))
+        own = self._open[key] = LoopSession(session, weakref.WeakSet(), closer, finalizer)
         return own
 
-    async def _close_session(self, loop: asyncio.AbstractEventLoop, connector: _Connector) -> None:
-        if own := self._by_loop.pop(loop, None):
+    async def _close_session(self, key: _Key, connector: Connector) -> None:
+        if own := self._open.pop(key, None):
             for response in own.responses:
                 response.close()
             own.finalizer.detach()  # requests in flight still need the connector
         await connector.close()
+
+
+def _connector(socks_proxy: URL | None, **options: Any) -> Connector:
+    if socks_proxy is None:
+        return Connector(**options)
+    from tallyring.socks import SocksConnector  # noqa: PLC0415 -- few programs need its libraries
+
+    return SocksConnector(socks_proxy, **options)

@@ -5,7 +5,7 @@ import os
 import ssl
 import sys
 from asyncio.subprocess import PIPE
-from contextlib import closing, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from datetime import UTC, datetime
 
 import pytest
@@ -103,18 +103,26 @@ except BadCertificate as error:
 """
 
 
-async def test_the_environment_sets_the_proxy_and_the_authority(run, tmp_path):
+@pytest.fixture
+def serving(tmp_path):
+    """A server's TLS context, whose authority is in `ca.pem`."""
     authority = create_authority(datetime.now(UTC))
-    pair = issue(authority, "eu", ["127.0.0.1"], datetime.now(UTC), 1)
+    pair = issue(authority, "eu", ["127.0.0.1", "localhost"], datetime.now(UTC), 1)
     (tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
     (tmp_path / "pair.pem").write_bytes(pair.certificate_pem + pair.key_pem)
-    serving, tunnels = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
-    serving.load_cert_chain(tmp_path / "pair.pem")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "pair.pem")
+    return context
 
-    async def pipe(reader, writer):
-        with closing(writer), suppress(ConnectionError):
-            while data := await reader.read(4096):
-                writer.write(data)
+
+async def pipe(reader, writer):
+    with closing(writer), suppress(ConnectionError):
+        while data := await reader.read(4096):
+            writer.write(data)
+
+
+async def test_the_environment_sets_the_proxy_and_the_authority(run, tmp_path, serving):
+    tunnels = []
 
     async def tunnel(reader, writer):
         tunnels.append(await reader.readuntil(b"\r\n\r\n"))
@@ -133,6 +141,64 @@ async def test_the_environment_sets_the_proxy_and_the_authority(run, tmp_path):
     (head,) = tunnels
     assert b"Proxy-Authorization: Basic YW5uOnBhc3M=" in head
     assert b"secret" not in head
+
+
+@asynccontextmanager
+async def socks_proxy():
+    """A SOCKS5 server for the login ann:p@ss. Yields its address and the requested host names."""
+    hosts = []
+
+    async def serve(reader, writer):
+        async def field():
+            return await reader.readexactly((await reader.readexactly(1))[0])
+
+        await reader.readexactly(1)
+        await field()  # the methods of authentication
+        writer.write(b"\5\2")
+        await reader.readexactly(1)
+        if (await field(), await field()) != (b"ann", b"p@ss"):
+            writer.write(b"\1\1")
+            writer.close()
+            return
+        writer.write(b"\1\0")
+        assert await reader.readexactly(4) == b"\5\1\0\3"  # connect to a host name
+        hosts.append((await field()).decode())
+        port = int.from_bytes(await reader.readexactly(2))
+        from_agent, to_agent = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"\5\0\0\1" + bytes(6))
+        await asyncio.gather(pipe(reader, to_agent), pipe(from_agent, writer))
+
+    async with await asyncio.start_server(serve, "127.0.0.1") as server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", hosts
+
+
+async def test_socks_proxy_carries_tls_and_reports_a_bad_certificate(run, tmp_path, serving):
+    async with scripted_region(serving) as eu, socks_proxy() as (address, hosts):
+        url, proxy = eu.url.replace("127.0.0.1", "localhost"), f"socks5://ann:p%40ss@{address}"
+        assert await run(SECURE, url, HTTPS_PROXY=proxy) == ["True"]
+        authority = str(tmp_path / "ca.pem")
+        assert await run(SECURE, url, HTTPS_PROXY=proxy, SSL_CERT_FILE=authority) == ["ann"]
+    assert set(hosts) == {"localhost"}
+
+
+async def test_unclosed_clients_work_through_a_socks_proxy(run):
+    async with scripted_region() as eu, socks_proxy() as (address, hosts):
+        url, proxy = eu.url.replace("127.0.0.1", "localhost"), f"socks5h://ann:p%40ss@{address}"
+        assert await run(UNCLOSED, url, ALL_PROXY=proxy) == ["dropped", "1"] * 2
+    assert (eu.stored["at exit"], set(hosts)) == (1, {"localhost"})
+
+
+FAILOVER = """
+with Client([url.replace("127.0.0.1", "localhost"), url], timeout_s=60) as game:
+    print(game.add("b", "ann").member)
+"""
+
+
+async def test_rejection_by_a_socks_proxy_fails_over_to_a_direct_region(run):
+    async with scripted_region() as eu, socks_proxy() as (address, hosts):
+        variables = {"ALL_PROXY": f"socks5://ann:wrong@{address}", "NO_PROXY": "127.0.0.1"}
+        assert await run(FAILOVER, eu.url, **variables) == ["ann"]
+    assert (eu.stored["ann"], hosts) == (1, [])
 
 
 @pytest.mark.parametrize(
