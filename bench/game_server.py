@@ -1,7 +1,7 @@
 """A Python game server, which makes the game's calls through a caller. game_server.mjs is its twin.
 
 Each line of the input is a `Play` or a `Repeat` as JSON, and is answered by a line with a `Report`.
-Every command opens the caller anew, because the servers may have been suspended since the last one.
+Every command reopens the caller, because the servers may have been suspended since the last one.
 """
 
 from __future__ import annotations
