@@ -142,19 +142,14 @@ def test_the_dashboard_has_room_for_each_panel() -> None:
 
 
 def test_files_and_commands_are_there() -> None:
-    image = page("deploy/Dockerfile")
-    assert (ROOT / "deploy/agent.toml").is_file()
-    assert "COPY deploy/agent.toml /etc/tallyring/" in image
     kept = {line[1:] for line in page("deploy/Dockerfile.dockerignore").splitlines() if "!" in line}
     assert all((ROOT / name).exists() for name in kept)
     mounted = re.findall(r"\./([\w.]+):/", page("deploy/compose.yaml"))
     assert len(mounted) == 4
     assert all((DEPLOY / name).is_file() for name in mounted)
-    commands = [json.loads(re.findall(r"^CMD (.*)$", image, re.MULTILINE)[-1])]
-    commands += [re.findall(r"ExecStart=\S+ (.*)", page("deploy/tallyring.service"))[0].split()]
-    for name, *options in commands:
-        assert options == ["--config", "/etc/tallyring/agent.toml"]
-        assert "--config" in CliRunner().invoke(main, [name, "--help"]).output
+    name, *options = re.findall(r"ExecStart=\S+ (.*)", page("deploy/tallyring.service"))[0].split()
+    assert options == ["--config", "/etc/tallyring/agent.toml"]
+    assert "--config" in CliRunner().invoke(main, [name, "--help"]).output
 
 
 def test_the_reader_unit_has_a_valid_command_and_the_agents_sandbox():

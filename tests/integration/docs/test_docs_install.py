@@ -1,14 +1,13 @@
 """The server recipes of docs/operations/install.md work outside the checkout.
 
-They install the pinned dependencies from pip's configured package index. The image is not built:
-its commands run on the installed wheel, with folders in place of volumes.
+They install the pinned dependencies from pip's configured package index. The container image is
+tested in tests/integration/machines/test_image.py.
 """
 
 import asyncio
 import json
 import os
 import re
-import shlex
 import shutil
 import signal
 import sys
@@ -137,31 +136,3 @@ async def test_wheel_serves_the_sample_game_console_and_openapi(tallyring, tmp_p
 async def test_wheel_runs_size_and_explains_that_bench_needs_a_checkout(tallyring, tmp_path):
     await shell(f"'{tallyring}' size --players 1M", tmp_path)
     assert "source checkout" in await shell(f"! '{tallyring}' bench", tmp_path)
-
-
-async def test_container_commands_start_a_region(tallyring, tmp_path):
-    _, script = scripts(PAGE, "Container image")
-    port = free_port()
-    (tmp_path / "run").mkdir()
-
-    def local(text):
-        text = re.sub(r"/(run|var/lib|etc)/tallyring", rf"{tmp_path}/\1", text)
-        return re.sub(r"[\d.]+:7401", f"127.0.0.1:{port}", text)
-
-    (tmp_path / "etc").mkdir()
-    (tmp_path / "etc/agent.toml").write_text(local(page("deploy/agent.toml")))
-    credentials, start, show_token = local(script).replace("\\\n", "").splitlines()
-    credentials = credentials.partition("--entrypoint sh tallyring /")[2]
-    path = f"{tallyring.parent}{os.pathsep}{os.environ['PATH']}"
-    await shell(f"sh {shlex.quote(str(ROOT))}/deploy/{credentials}", tmp_path, PATH=path)
-    token = await shell(show_token.removeprefix("docker exec tallyring"), tmp_path)
-    arguments = json.loads(
-        local(re.findall(r"^CMD (.*)", page("deploy/Dockerfile"), re.MULTILINE)[-1])
-    )
-    settings = dict(re.findall(r"-e (\w+)=(\S+)", start))
-    async with (
-        running(tallyring, *arguments, folder=tmp_path, **settings),
-        aiohttp.ClientSession(headers={"Authorization": f"Bearer {token.strip()}"}) as session,
-    ):
-        await eventually(lambda: get(session, f"http://127.0.0.1:{port}/readyz?for=ranks"))
-        assert await get(session, f"http://127.0.0.1:{port}/v1/ring")
