@@ -356,6 +356,7 @@ def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | N
         now_ms=peers.now_ms,
         board_now_ms=clock.now_ms if clock else None,
         is_behind_peers=peers.is_behind,
+        is_embedded=rank_store.is_embedded,
     )
 
 

@@ -41,6 +41,8 @@ REDIS_SCHEMES = (
     *("unix", "redis", "rediss"),
     *(f"{scheme}+{kind}" for scheme in ("redis", "rediss") for kind in ("sentinel", "cluster")),
 )
+MEMORY_UNITS = {"mb": 2**20, "gb": 2**30}
+MAXMEMORY = re.compile(r"([1-9]\d{0,8}[mg]b|[1-9]\d?%|100%)?", re.ASCII | re.IGNORECASE)
 S3 = "s3://"
 S3_URL = re.compile(r"s3://[a-z0-9][a-z0-9.-]*(/[A-Za-z0-9_=-][A-Za-z0-9._=-]*)*/?")
 DEFAULT_PORTS = {"http": "80", "https": "443"}
@@ -87,6 +89,7 @@ class RedisSection:
     read: str = "primary"
     details: bool = False
     port: int = 0
+    maxmemory: str = ""
     timeout_s: float = 5.0
 
 
@@ -412,6 +415,12 @@ def _check(config: Config) -> None:
         raise ConfigError("api.ranks", f"expected 'exact' or 'estimated', got {config.api.ranks!r}")
     if redis == EMBEDDED and not 0 <= config.redis.port < 2**16:
         raise ConfigError("redis.port", f"{config.redis.port} is outside 0..65535")
+    if not MAXMEMORY.fullmatch(config.redis.maxmemory):
+        raise ConfigError(
+            "redis.maxmemory",
+            "expected a size or a share, such as '512mb', '4gb' or '80%', got"
+            f" {config.redis.maxmemory!r}",
+        )
     _check_origins(config)
     _check_shards(config)
     _check_readers(config)

@@ -208,7 +208,7 @@ async def _open(stack: AsyncExitStack, config: Config, machine: Machine) -> _Ope
         stack.enter_context(locked(folder, on_wait=log_flush_wait))
     make_private(folder)
     ring_secrets = Secrets(config.ring.secret_file, time.monotonic)
-    rank_store = await RankStore.open(config)
+    rank_store = await RankStore.open(config, is_embedded=machine.is_embedded)
     stack.push_async_callback(rank_store.close)
     if rank_store.embedded is not None:  # after the database is closed, so that a kill is harmless
         stack.push_async_callback(save, config, rank_store.embedded.url)

@@ -87,8 +87,7 @@ def _serve_ranks(config: Config, told: int | None) -> None:
     """Run the embedded server, and write its URL to a pipe once it answers."""
 
     async def serve() -> None:
-        guarded = config.auth.tokens_file is not None
-        server = EmbeddedValkey(config.agent.data_dir, config.redis.port, guarded=guarded)
+        server = EmbeddedValkey.of(config)
         ended = asyncio.Event()
         for number in ENDS:  # the shards need the server while they stop
             asyncio.get_running_loop().add_signal_handler(number, lambda: None)

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 import structlog
 from redis.exceptions import OutOfMemoryError
 
+from agent.projection.oom_kills import OomKills
 from agent.projection.window import WindowId
 from agent.ranks.client import RankClient
 
@@ -41,9 +42,12 @@ class Memory:
 
     policy: the server's `maxmemory-policy`; empty if unknown.
     limit_bytes: its `maxmemory`; 0 if unlimited or unknown.
+    kills: those of the embedded server; an external server never has any.
     """
 
-    def __init__(self, client: RankClient) -> None:
+    def __init__(self, client: RankClient, *, is_embedded: bool = False) -> None:
+        self.is_embedded = is_embedded
+        self.kills = OomKills()
         self.policy = ""
         self.limit_bytes = 0
         self._used_bytes = 0
@@ -58,6 +62,8 @@ class Memory:
     async def read_settings(self) -> None:
         """Read the server's memory settings; log a warning when eviction becomes enabled."""
         info = await self._client.optional("INFO", "memory")
+        if self.is_embedded:
+            self.kills.poll()
         if info is None:  # evictions are still detected, as missing keys
             return
         was_evicting, limit_bytes = self.evicts, self.limit_bytes

@@ -107,6 +107,7 @@ class Projector:
 
     board_now_ms: the board clock, by which windows begin and end; defaults to the system clock.
     is_behind_peers: whether the log lacks writes of peers that respond, which makes ranks stale.
+    is_embedded: whether Redis is the embedded server, which shares the agent's memory.
     """
 
     def __init__(
@@ -119,6 +120,7 @@ class Projector:
         *,
         board_now_ms: Callable[[], int] | None = None,
         is_behind_peers: Callable[[], bool] = bool,
+        is_embedded: bool = False,
     ) -> None:
         self._is_behind_peers = is_behind_peers
         self._config = config
@@ -129,7 +131,7 @@ class Projector:
             client, lease_s, now_ms, self._on_progress, is_behind_peers
         )
         self.server_clock = ServerClock(client, now_ms)
-        self.memory = Memory(client)
+        self.memory = Memory(client, is_embedded=is_embedded)
         self.rebuild_requests = RebuildRequests(self._pace.wake)
         self._parts = Parts(
             writer=self._writer,
@@ -432,6 +434,11 @@ class Projector:
                     f"{reason}: Redis evicts each rebuild; set its maxmemory-policy to"
                     " 'noeviction', and raise its maxmemory",
                 )
+                await asyncio.sleep(self._pace.check_interval_s)
+                return
+            case Rebuild() if self.memory.kills.delays_rebuild():
+                self._follower = None
+                self._enter(Phase.REBUILDING, "waiting, because the last rebuild ran out of memory")
                 await asyncio.sleep(self._pace.check_interval_s)
                 return
             case Rebuild(reason):

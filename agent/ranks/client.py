@@ -303,7 +303,8 @@ _MOVING = "the cluster is migrating these keys; ranks resume when it finishes"
 # By redis-py's type of the error; by its first word where there is no type.
 _HINTS = {
     "OutOfMemoryError": (
-        "Redis has reached maxmemory: raise it or delete other applications' keys"
+        "Redis has reached maxmemory: raise it, retire boards or delete other applications' keys;"
+        " for the embedded server, raise redis.maxmemory or add memory, and restart the agent"
     ),
     "ReadOnlyError": "this server is a replica; promote it or point redis.url at the primary",
     "BusyLoadingError": "Redis is loading its dataset; ranks resume when it finishes",

@@ -27,8 +27,9 @@ from secrets import token_urlsafe
 import structlog
 from redis.exceptions import RedisError
 
+from agent.config import Config
 from agent.errors import ConfigError, words_of
-from agent.ranks import saved_files
+from agent.ranks import memory_limit, saved_files
 from agent.ranks.client import ACL_RULES, RankClient
 
 logger = structlog.get_logger()
@@ -49,10 +50,13 @@ STARTS_MAX = 5  # each on a new free port, because another process may bind it f
 # program, because Python code between fork and exec can deadlock in a threaded process.
 # It blocks the signals that a terminal or systemd sends to all of the agent's processes, because
 # the server must outlive the agent's stop to be saved.
+# It asks to be killed first if memory runs out, because the agent can rebuild its data.
 _EXIT_WITH_PARENT = """
-import ctypes, os, signal, sys
+import contextlib, ctypes, os, signal, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT))
 ctypes.CDLL(None).prctl(1, 9)
+with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
+    score.write("1000")
 if os.getppid() == int(sys.argv[1]):
     os.execv(sys.argv[2], sys.argv[2:])
 """
@@ -123,9 +127,13 @@ class EmbeddedValkey:
         port: 0 selects a free one.
         guarded: whether the server needs a password, which is written to `valkey.password`.
             Without one every process of this machine can read and change ranks.
+        limit_bytes: its `maxmemory`; 0 for no limit.
     """
 
-    def __init__(self, data_dir: Path, port: int, *, guarded: bool = False) -> None:
+    def __init__(
+        self, data_dir: Path, port: int, *, guarded: bool = False, limit_bytes: int = 0
+    ) -> None:
+        self._limit_bytes = limit_bytes
         self._folder = (data_dir / saved_files.FOLDER).resolve()
         self._port_file = data_dir / "valkey.port"
         self._password_file = data_dir / "valkey.password"
@@ -135,6 +143,16 @@ class EmbeddedValkey:
         self._process: asyncio.subprocess.Process | None = None
         self._stopping = asyncio.Event()
         self.restarts = 0
+
+    @classmethod
+    def of(cls, config: Config) -> EmbeddedValkey:
+        """The server that an agent's configuration describes."""
+        return cls(
+            config.agent.data_dir,
+            config.redis.port,
+            guarded=config.auth.tokens_file is not None,
+            limit_bytes=memory_limit.limit_bytes(config),
+        )
 
     @property
     def url(self) -> str:
@@ -229,6 +247,7 @@ class EmbeddedValkey:
             "dbfilename": saved_files.WORKING,
             "rdbcompression": "no",
             "appendonly": "no",
+            "maxmemory": str(self._limit_bytes),
             "maxmemory-policy": "noeviction",
             "lazyfree-lazy-server-del": "yes",
             "loglevel": "warning",

@@ -13,6 +13,7 @@ class RankStore:
 
     writes: for the projector alone. reads: for everything else, so that reads never delay writes.
     replica: for reads of ranks that may be a moment older, if one is configured.
+    is_embedded: the server is the embedded one, which this process or another one runs.
     """
 
     def __init__(
@@ -23,9 +24,11 @@ class RankStore:
         shard: int = 0,
         *,
         replica: bool = False,
+        is_embedded: bool = False,
     ) -> None:
         self.url = url
         self.embedded = embedded
+        self.is_embedded = is_embedded or embedded is not None
         self.writes = RankClient(url, timeout_s, WRITE_CONNECTIONS_MAX, shard=shard)
         renewal, finder = self.writes.renewal, self.writes.finder
         self.reads = RankClient(
@@ -38,18 +41,18 @@ class RankStore:
         )
 
     @classmethod
-    async def open(cls, config: Config) -> RankStore:
+    async def open(cls, config: Config, *, is_embedded: bool = False) -> RankStore:
         """Start the embedded server if it is configured; ConfigError if the URL can't be used."""
         embedded = None
         url = config.redis.url
         if url == EMBEDDED:
-            guarded = config.auth.tokens_file is not None
-            embedded = EmbeddedValkey(config.agent.data_dir, config.redis.port, guarded=guarded)
+            embedded = EmbeddedValkey.of(config)
             await embedded.start()
             url = as_agent(embedded.url)
         check_url(url)
         replica = config.redis.read == "replica"
-        return cls(url, config.redis.timeout_s, embedded, config.served[0], replica=replica)
+        timeout_s, shard = config.redis.timeout_s, config.served[0]
+        return cls(url, timeout_s, embedded, shard, replica=replica, is_embedded=is_embedded)
 
     async def run(self) -> None:
         """Restart the embedded server when it dies, until `close`; returns at once without one."""

@@ -86,7 +86,7 @@ def create_ring(
     shared: Document = {
         "agent": {"data_dir": "/var/lib/tallyring/data"},
         "ring": {"name": ring_name, "secret_file": "ring.secret", "shards": shards, "seeds": seeds},
-        "redis": {"url": EMBEDDED},
+        "redis": {"url": EMBEDDED, "maxmemory": "80%"},
         "auth": {"tokens_file": "tokens.toml"},
         "tls": {"ca_file": "ca.pem"},
         "backup": {"to": backup, "continuous": True, "restore": "latest"},

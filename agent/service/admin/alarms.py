@@ -275,10 +275,18 @@ def _of_memory(memory: Memory, who: str) -> dict[AlarmName, str]:
             f"the Redis of {who} can evict ranks because its maxmemory-policy is"
             f" {memory.policy!r}; set it to 'noeviction'"
         )
-    if waiting := memory.waiting():
+    if kills := memory.kills.count:
+        times = "once" if kills == 1 else f"{kills} times"
+        sentences["redis_full"] = (
+            f"the kernel killed the embedded Valkey of {who} {times} for lack of memory; entries"
+            " are still accepted. Add memory, or set a lower redis.maxmemory to serve the windows"
+            " that fit, and restart the agent; or move to an external Redis"
+        )
+    elif waiting := memory.waiting():
+        setting = "redis.maxmemory" if memory.is_embedded else "maxmemory"
         sentences["redis_full"] = (
             f"the Redis of {who} is out of memory: {len(waiting)} windows are unavailable,"
-            f" including {waiting[0][0]!r}; increase maxmemory (currently {memory.limit_bytes:,}"
+            f" including {waiting[0][0]!r}; increase {setting} (currently {memory.limit_bytes:,}"
             " bytes)"
         )
     return sentences

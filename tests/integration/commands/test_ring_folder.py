@@ -173,6 +173,7 @@ async def test_add_checks_the_ring_and_extends_the_seeds(tmp_path, stack, monkey
     old, new = load(file, {}), load(ring / "ap/agent.toml", {})
     assert old.ring.seeds == new.ring.seeds == (old.advertise, "https://a:7401")
     assert (new.backup, new.agent.data_dir) == (old.backup, old.agent.data_dir)
+    assert new.redis.maxmemory == old.redis.maxmemory == "80%"
     assert "# mine" in file.read_text()
     assert f"\nReadWritePaths=-{BACKUPS}\n" in (ring / "ap/tallyring.service").read_text()
 
