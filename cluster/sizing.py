@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
 from itertools import chain, cycle, islice
+from statistics import fmean
 
 from agent.backups.kept_times import DAY_MS, PIECES_MS, REPLAY_BYTES_MAX, kept_times
 from cluster.process_plan import BUSY_MAX, Ranking, Traffic, Writers, one_shard, rankings, writers
@@ -24,6 +25,8 @@ KEY_BUCKET_S = 900  # keys expire a bucket at a time, so they outlive their rete
 KEY_INDEX_BYTES = 12  # the memory budget per live key
 ARCHIVE_REQUESTS = 3  # per upload, besides one per board
 UPLOAD_S = 10  # the default of backup.upload_every
+CHECKS_PER_DAY = DAY_S / (25 * UPLOAD_S)  # that the backup store still has a shard's last upload
+LISTING_KEYS = 1_000  # per request to S3
 GAME_WRITE_MS = 100  # the `game` benchmark's limit for the p99 of writes
 RINGS_MAX = 2**32
 SHARDS_RESOURCE = "the processes of the shards"
@@ -83,6 +86,7 @@ class Size:
         windows that cannot expire.
     backup_bytes, backup_bytes_per_day: what this region keeps in the backup store, and uploads.
     continuous_*: the same with `backup.continuous`, and its upload requests if no shard is idle.
+    *_listings_per_day: the requests that list the backup store, which no other field includes.
     archive_requests_per_day: to the store, if the archive is enabled and every board is active.
     *_certification_s: of one window, with a spare core per shard.
     rebuild_s: until an empty Redis has every retained window again.
@@ -107,9 +111,11 @@ class Size:
     outage_disk_bytes_per_day: int
     backup_bytes: int
     backup_bytes_per_day: int
+    backup_listings_per_day: int
     continuous_bytes: int
     continuous_bytes_per_day: int
     continuous_requests_per_day: int
+    continuous_listings_per_day: int
     archive_requests_per_day: int
     direct_reads: bool
     reader_processes: int
@@ -303,11 +309,13 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
         backup_bytes_per_day=round(
             DAY_S / 60 / load.backup_minutes * backups_bytes + lists_bytes_per_day
         ),
+        backup_listings_per_day=copies * _backup_listings(load, shards),
         continuous_bytes=round(
             (load.backup_days + 1) * backups_bytes + chain_days * chain_bytes + backup_lists_bytes
         ),
         continuous_bytes_per_day=round(backups_bytes + chain_bytes + lists_bytes_per_day),
         continuous_requests_per_day=copies * shards * DAY_S // UPLOAD_S,
+        continuous_listings_per_day=copies * _continuous_listings(shards),
         archive_requests_per_day=round(
             copies * shards * (ARCHIVE_REQUESTS + load.modes) * DAY_S / 60 / load.archive_minutes
         ),
@@ -339,6 +347,26 @@ def _size(load: Workload, costs: UnitCosts, writing: Writers, ranking: Ranking) 
 def _backups_kept(load: Workload) -> int:
     keep_ms = load.backup_days * DAY_S * 1_000
     return len(kept_times(range(0, keep_ms + 1, load.backup_minutes * 60_000), keep_ms, keep_ms))
+
+
+def _backup_listings(load: Workload, shards: int) -> int:
+    """Per day, with scheduled backups. Shard 0 also checks final standings, and thins."""
+    backups = DAY_S / 60 / load.backup_minutes
+    each_shard = CHECKS_PER_DAY + 4 * backups
+    shard_0 = CHECKS_PER_DAY + 3 * backups
+    return round(shards * each_shard + shard_0)
+
+
+def _continuous_listings(shards: int) -> int:
+    """Per day, if no shard is idle and each starts one chain per day."""
+    pieces = DAY_S // UPLOAD_S
+    full_chain = math.ceil(pieces / LISTING_KEYS)
+    growing_chain = fmean(math.ceil(count / LISTING_KEYS) for count in range(1, pieces + 1))
+    checks = CHECKS_PER_DAY * (1 + growing_chain)  # the full copy's folder, and the chain
+    retained_chains = PIECES_MS // DAY_MS * full_chain + growing_chain
+    hourly_checks = 24 * (3 + retained_chains)
+    shard_0 = CHECKS_PER_DAY + 24 * 3  # it also checks final standings, and thins
+    return round(shards * (checks + hourly_checks) + shard_0)
 
 
 def _windows(load: Workload) -> Iterator[tuple[int, int, int]]:

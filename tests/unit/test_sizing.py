@@ -166,6 +166,15 @@ def test_continuous_backups_start_a_chain_daily_and_at_the_replay_limit():
         assert size.continuous_bytes == pytest.approx(15 * one + 3 * chains)
 
 
+def test_listings_of_the_backup_store_are_close_to_those_counted_in_a_day():
+    size = size_of(Workload(100_000), COSTS)
+    assert size.shards == 1
+    assert size.backup_listings_per_day == pytest.approx(1_364, rel=0.03)
+    assert size.continuous_listings_per_day == pytest.approx(3_117, rel=0.03)
+    redundant = size_of(Workload(100_000, redundant=True), COSTS)
+    assert redundant.continuous_listings_per_day == 2 * size.continuous_listings_per_day
+
+
 def test_groupings_add_memory_disk_and_redis_cpu():
     costs = replace(
         COSTS, group_rank_bytes=130, group_score_bytes=90, group_final_bytes=7, group_update_us=10
