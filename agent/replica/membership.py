@@ -100,6 +100,11 @@ class Cause(StrEnum):
     COPY = "twin"  # another process writes as the same incarnation
     BEHIND = "behind"  # the local database lacks some of the incarnation's writes
 
+    @property
+    def is_routine(self) -> bool:
+        """Whether a clean restart causes it: that of a sole agent, or while a peer is stopped."""
+        return self is Cause.UNCONFIRMED
+
 
 class Retirement(NamedTuple):
     """Why an incarnation was retired: a `cause` for programs, and a `detail` for operators."""

@@ -96,7 +96,8 @@ async def begin(
     )
     if start.retired_because is not None:
         cause, detail = start.retired_because
-        logger.warning("incarnation_retired", cause=cause, detail=detail)
+        log = logger.info if cause.is_routine else logger.warning
+        log("incarnation_retired", cause=cause, detail=detail)
     try:
         store.begin(boot.nonce, *start)
     except sqlite3.Error as error:

@@ -268,9 +268,8 @@ class CommitQueue:
         self.cells = commit.cells
         if commit.replaced:
             inc, retirement = f"{commit.state.inc:x}", commit.replaced
-            log.warning(
-                "incarnation_replaced", inc=inc, cause=retirement.cause, detail=retirement.detail
-            )
+            emit = log.info if retirement.cause.is_routine else log.warning
+            emit("incarnation_replaced", inc=inc, cause=retirement.cause, detail=retirement.detail)
         for reason in commit.failures:
             log.error("transaction_failed", error=reason)
         failure: Exception | None = None

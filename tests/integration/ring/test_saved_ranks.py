@@ -77,6 +77,7 @@ async def test_resumes_after_a_signal_to_all_processes(session, tmp_path, names,
         assert "projection_rebuild" not in log
         assert "projection_take_over" not in log
         assert "us" in names or "incarnation_retired" in log
+        assert all('"level": "info"' in line for line in log.splitlines() if "incarnation_" in line)
         assert not copies(eu)
         assert_no_traceback(eu.log)
 
