@@ -165,6 +165,10 @@ async def confirmations(
     finally:
         await client.close()
     responses.pop("", None)
+    # A peer that was not queried may be the only one that has writes which this database lost.
+    unqueried = ExchangeRefused("unreachable", "its recorded URL now belongs to another agent")
+    for member in ring.peers_of(me.agent):
+        responses.setdefault(member.name, unqueried)
     peer = removed_by(responses)
     if peer:
         raise NotAdmitted(

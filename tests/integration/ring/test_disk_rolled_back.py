@@ -9,10 +9,20 @@ import aiohttp
 import pytest
 
 from cluster.chaos import disks
-from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.agent import LocalAgent, free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, define, show
+from tests.integration.fixtures.local_ring_rig import (
+    SETTINGS,
+    SUM,
+    add,
+    all_met,
+    define,
+    member_of,
+    scores,
+    show,
+)
+from tests.waiting import eventually
 
 ROLLBACKS = 4  # an identity that is told by chance alone would pass one
 
@@ -84,3 +94,48 @@ async def test_a_restored_file_that_is_put_back_to_before_its_first_start(
         await add(session, ring["a"], "m", 10)
         ring.resume("b")
         await show(session, ring, {"m": 110})
+
+
+def _move(ring: LocalRing, name: str, port: int) -> None:
+    ring[name].port = port
+    ring.change(name, "agent", "listen", f"127.0.0.1:{port}")
+    ring.change(name, "ring", "advertise", ring[name].url)
+
+
+@pytest.mark.parametrize("url", ["unused", "of a peer"])
+async def test_a_rolled_back_agent_on_a_new_url_resynchronizes(
+    session: aiohttp.ClientSession, tmp_path: Path, url: str
+) -> None:
+    """Only b has the lost writes, and is down when a returns. Peer c sees nothing wrong."""
+    settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 1}}
+    async with LocalRing(("a", "b", "c"), settings=settings) as ring:
+
+        async def b_has_all() -> bool:
+            return await scores(session, ring["b"]) == {"m": 100}
+
+        async def b_knows_new_url() -> bool:
+            member = await member_of(session, ring["b"], "a")
+            return member is not None and member["url"] == ring["a"].url
+
+        await define(session, ring, SUM)
+        await all_met(session, ring)
+        await add(session, ring["a"], "m", 60)
+        await show(session, ring, {"m": 60})
+        await ring.stop("c")
+        await asyncio.to_thread(disks.copy_disk, ring["a"], tmp_path / "copy")
+        await add(session, ring["a"], "m", 40)
+        await eventually(b_has_all)
+        ring.kill("a")
+        await ring.stop("b")
+        await ring.start("c")
+        await asyncio.to_thread(disks.roll_back, ring["a"], tmp_path / "copy")
+        if url == "unused":
+            _move(ring, "a", free_port())
+        else:
+            _move(ring, "a", ring["b"].port)
+            _move(ring, "b", free_port())
+        await ring.start("a")
+        await add(session, ring["a"], "m", 10)
+        await ring.start("b")
+        await show(session, ring, {"m": 110})
+        await eventually(b_knows_new_url)
