@@ -124,6 +124,16 @@ class History:
             return restore
         return None
 
+    def abandoned_before(self, backup: Scheduled, at_ms: int) -> Restore | None:
+        """The restore that had abandoned a backup by a time, unless peers have since undone it."""
+        if (restore := self.at(at_ms).abandoned_by(backup)) is None:
+            return None
+        # The next restore may bring the discarded writes back, which would look like peers did.
+        later_ms = (each.restored_ms - 1 for each in self._restores if each.restored_ms > at_ms)
+        timelines = self.at(min(later_ms, default=TIME_MS_MAX))._rules(restore.ring)[1]
+        is_in_effect = any(restore == each for it in timelines for each, _ in it.restores)
+        return restore if is_in_effect else None
+
     def is_abandoned_at(self, ring: str, region: str, at_ms: int) -> bool:
         """Whether a region's point at a time is abandoned."""
         points = self.chains.before(at_ms) if self._restores else ()

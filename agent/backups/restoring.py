@@ -71,12 +71,11 @@ def choose_backup(
         warn(warning)
     if at_ms is not None and history.chains.all and newest.scheduled_ms < at_ms - GAP_WARNING_MS:
         warn(f"not every shard has an upload between {rfc3339(newest.scheduled_ms)} and that time")
+    if at_ms is not None:
+        return _choose_for_time(history, backups, newest, at_ms, warn)
     if (restore := history.abandoned_by(newest)) is None:
         return newest
     problem = f"the backup of {rfc3339(newest.taken_ms)} is abandoned: {restore}"
-    if at_ms is not None:
-        warn(f"{problem}; restoring it brings the discarded writes back")
-        return newest
     kept = history.newest_kept(backups)
     if kept is None or restore.region != region:
         earlier = f"{rfc3339(kept.taken_ms)} or " if kept else ""
@@ -86,6 +85,27 @@ def choose_backup(
         )
     warn(f"{problem}; using the backup of {rfc3339(kept.taken_ms)}")
     return kept
+
+
+def _choose_for_time(
+    history: History,
+    backups: Sequence[Scheduled],
+    newest: Scheduled,
+    at_ms: int,
+    warn: Callable[[str], object],
+) -> Scheduled:
+    """The newest backup up to a time, unless its region's own restore had abandoned it by then."""
+    earlier_restore = history.abandoned_before(newest, at_ms)
+    if (restore := earlier_restore or history.abandoned_by(newest)) is None:
+        return newest
+    problem = f"the backup of {rfc3339(newest.taken_ms)} is abandoned: {restore}"
+    if earlier_restore and restore.region == newest.region:
+        kept = history.at(at_ms).newest_kept(it for it in backups if it.taken_ms <= at_ms)
+        if kept is not None:
+            warn(f"{problem}; using the backup of {rfc3339(kept.taken_ms)}")
+            return kept
+    warn(f"{problem}; restoring it brings the discarded writes back")
+    return newest
 
 
 def restore_shard(config: Config, file: Path, note: RestoreNote, progress: Progress) -> Adopted:

@@ -343,3 +343,42 @@ def test_abandoned_writes_never_return_and_no_other_is_dropped(seeds, is_continu
 @pytest.mark.parametrize(("seed", "is_continuous"), [(619, False), (1137, True), (2591, False)])
 def test_a_rollback_keeps_the_writes_of_both_agents_of_a_region(seed, is_continuous, bucket):
     assert run(seed, bucket, is_continuous)["merge"]
+
+
+def test_a_time_after_a_rollback_does_not_select_what_it_discarded(bucket):
+    assert run(1423, bucket, is_continuous=False)
+
+
+@pytest.mark.parametrize("is_continuous", [False, True])
+@pytest.mark.parametrize("restored", ["eu", "us"])
+def test_a_time_between_a_rollback_and_the_next_backup(bucket, restored, is_continuous):
+    """A region's own rollback decides. That of another may have been meant for one agent."""
+    world = World(0, bucket, is_continuous)
+    good_ms = world.tick()
+    world.write("eu", 0)
+    world.sync(AGENTS)
+    for name in AGENTS:
+        world.back_up(name)
+    bad_ms = world.tick()
+    world.restore_to(restored, good_ms)
+    between_ms = world.tick()
+    for _ in range(2):  # also after a second rollback has brought the discarded write back
+        backup, warnings = world.choose("eu", between_ms, "eu")
+        assert (backup.taken_ms < good_ms) == (restored == "eu")
+        assert any("is abandoned" in each for each in warnings)
+        assert world.choose("eu", bad_ms, "eu")[0].taken_ms > good_ms
+        world.restore_to(restored, bad_ms)
+
+
+def test_a_time_selects_a_backup_whose_writes_the_peers_returned(bucket):
+    world = World(0, bucket, is_continuous=False)
+    good_ms = world.tick()
+    world.write("eu", 0)
+    world.sync(AGENTS)
+    world.back_up("eu")
+    world.restore_to("eu", good_ms)
+    between_ms = world.tick()
+    world.sync(AGENTS)
+    world.back_up("eu")
+    backup, warnings = world.choose("eu", between_ms, "eu")
+    assert (backup.taken_ms > good_ms, warnings) == (True, [])
