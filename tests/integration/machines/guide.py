@@ -1,14 +1,38 @@
 """The commands of the production guide, and a ring that they have set up."""
 
+import json
+import time
+from contextlib import asynccontextmanager
 from typing import NamedTuple
 
+from agent.entry import rfc3339
 from tests.integration.machines.fleet import CURRENT, blocks
 from tests.integration.machines.game import Game, url_of
 from tests.integration.machines.machine import Machine
+from tests.waiting import eventually
 
 PREPARE, INSTALL, CHECK, CHECK_FILES, NEW_TOKEN, REVOKE = blocks("production")
 ADD, CHECK_ADDED, _ = blocks("add-a-region")
 AWS_VARIABLES = PREPARE.splitlines(keepends=True)[0]
+
+
+def time_in(seconds):
+    return rfc3339(time.time_ns() // 1_000_000 + seconds * 1_000)
+
+
+@asynccontextmanager
+async def first_backups(store, *machines):
+    """Wait for the full copy of each agent that starts in this block, which its uploads need."""
+    started_at = time_in(0)
+    yield
+
+    async def have_copies():
+        command = f"sudo tallyring backups list {store} --config /etc/tallyring/agent.toml --json"
+        backups = json.loads(await machines[0].run(command))["backups"]
+        regions = {backup["region"] for backup in backups if backup["taken_at"] > started_at}
+        return regions >= {machine.name for machine in machines}
+
+    await eventually(have_copies, poll_s=1)
 
 
 class Ring(NamedTuple):

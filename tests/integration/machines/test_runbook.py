@@ -1,27 +1,29 @@
 """Every procedure of the runbook runs as typed on the production guide's machines."""
 
 import re
-import time
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from agent.entry import rfc3339
 from tests.integration.machines.fleet import blocks
 from tests.integration.machines.game import url_of
-from tests.integration.machines.guide import ADD, AWS_VARIABLES, CHECK_ADDED, follow_guide
+from tests.integration.machines.guide import (
+    ADD,
+    AWS_VARIABLES,
+    CHECK_ADDED,
+    first_backups,
+    follow_guide,
+    time_in,
+)
 from tests.unit.documents import page, sections
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)
 SET_UP = AWS_VARIABLES + blocks("runbook")[0]
 procedure = partial(blocks, "runbook")
+BUCKET = "s3://bucket/prefix"
 LAYOUTS = ["", "--shards 2"]
-
-
-def time_in(seconds):
-    return rfc3339(time.time_ns() // 1_000_000 + seconds * 1_000)
 
 
 async def run(ring, *scripts):
@@ -102,9 +104,9 @@ async def test_a_whole_ring_returns_to_an_earlier_time(fleet, layout):
     await game.add(game.urls[0], "ann", 100)
     await game.add(game.urls[1], "ann", 10)
     await game.until_exact()
-    for machine in (eu, us):  # a stop uploads the last writes
-        await machine.run("sudo systemctl restart tallyring")
-    await ring.until_healthy()
+    async with first_backups(BUCKET, eu, us):
+        for machine in (eu, us):
+            await machine.run("sudo systemctl restart tallyring")
     good_time = time_in(0)
     await game.add(game.urls[0], "ann", 5_000)
     await game.until_exact()
@@ -112,7 +114,8 @@ async def test_a_whole_ring_returns_to_an_earlier_time(fleet, layout):
     stop, restore, start = procedure("Restore a whole ring")
     await run(ring, stop, "install_folders eu us\n")  # must not start them on the bad data
     assert [(await machine.service())["ActiveState"] for machine in (eu, us)] == ["inactive"] * 2
-    await run(ring, restore.replace("2026-11-30T14:05:00Z", good_time), start)
+    async with first_backups(BUCKET, eu, us):
+        await run(ring, restore.replace("2026-11-30T14:05:00Z", good_time), start)
     await ring.until_healthy()
     game.totals["ann"] = 110
     await game.until_exact()

@@ -1,17 +1,18 @@
 """On one machine, a command that reports success has left a service that runs and can restore."""
 
 import asyncio
+import shlex
 import time
 from functools import partial
 from typing import NamedTuple
 
 import pytest
 
-from agent.entry import rfc3339
 from tests.integration.machines.fleet import installation
 from tests.integration.machines.game import Game, url_of
-from tests.integration.machines.guide import CHECK
+from tests.integration.machines.guide import CHECK, first_backups, time_in
 from tests.integration.machines.machine import Machine
+from tests.unit.documents import page
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)
@@ -38,7 +39,8 @@ class Region(NamedTuple):
 async def install(fleet, options="", on_machine="true"):
     workstation, eu = await fleet.boot("workstation", "eu")
     await eu.run(on_machine)
-    await workstation.run(f"{PREPARE} {options}\n{INSTALL}")
+    async with first_backups(BACKUPS, eu):
+        await workstation.run(f"{PREPARE} {options}\n{INSTALL}")
     game = Game(workstation, url_of("eu"))
     await game.define()
     await game.add(game.urls, "ann", 110)
@@ -129,15 +131,17 @@ async def test_a_failed_start_fails_and_a_slow_one_is_awaited(fleet, layout):
 @pytest.mark.parametrize("layout", ["", "--shards 2 --readers 1"])
 async def test_a_restore_by_root_leaves_a_service_that_can_restore(fleet, layout):
     workstation, eu, game = await install(fleet, layout)
-    await eu.run("sudo systemctl restart tallyring")  # uploads the last writes
-    await workstation.until_succeeds(STATUS, "Healthy")
-    await asyncio.sleep(1)
-    good_time = rfc3339(time.time_ns() // 1_000_000)
+    restarted_s = time.time()
+    async with first_backups(BACKUPS, eu):
+        await eu.run("sudo systemctl restart tallyring")
+    assert await eu.journal(f"-p warning -t tallyring --since @{restarted_s}") == ""
+    good_time = time_in(0)
     await game.add(game.urls, "ann", 5_000)
-    await eu.run(f"""sudo systemctl stop tallyring
-        sudo mv -T /var/lib/tallyring/data /var/lib/tallyring/data.old
-        sudo tallyring restore {BACKUPS} {good_time} --config {CONFIG}
-        sudo systemctl start tallyring""")
+    async with first_backups(BACKUPS, eu):
+        await eu.run(f"""sudo systemctl stop tallyring
+            sudo mv -T /var/lib/tallyring/data /var/lib/tallyring/data.old
+            sudo tallyring restore {BACKUPS} {good_time} --config {CONFIG}
+            sudo systemctl start tallyring""")
     game.totals["ann"] = 110
     await game.until_exact()
     assert await eu.run(f"sudo find {BACKUPS} /var/lib/tallyring ! -user tallyring") == ""
@@ -178,3 +182,16 @@ async def test_a_region_serves_while_its_backup_mount_is_missing(fleet):
     assert await eu.run(f"sudo ls -A {BACKUPS}") == ""
     await eu.run(MOUNT_DISK)
     await eventually(partial(game.scores, game.urls[0]), equals=game.totals, poll_s=0.5)
+
+
+async def test_a_separate_readers_start_reports_its_outcome(fleet):
+    _, eu, game = await install(fleet)
+    unit = page("deploy/tallyring-reader.service")
+    await eu.run(f"echo {shlex.quote(unit)} > /etc/systemd/system/tallyring-reader.service", "root")
+    await eu.fail("sudo systemctl start tallyring-reader")  # it cannot use the embedded Valkey
+
+    await eu.run("""sudo systemctl set-environment TALLYRING_REDIS_URL=redis://127.0.0.1:6379
+        sudo systemctl restart tallyring-reader""")
+    assert (await eu.run("ss -Hltn sport = :7501")).count("LISTEN") == 2
+    await game.add(url_of("eu", 7501), "bob", 7)
+    await game.until_exact()

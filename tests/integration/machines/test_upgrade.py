@@ -1,12 +1,9 @@
 """A ring of the last release is upgraded and rolled back with the commands of upgrade.md."""
 
-import time
-
 import pytest
 
-from agent.entry import rfc3339
 from tests.integration.machines.fleet import CURRENT, RELEASED, blocks, installation
-from tests.integration.machines.guide import AWS_VARIABLES, CHECK, follow_guide
+from tests.integration.machines.guide import AWS_VARIABLES, CHECK, follow_guide, time_in
 
 (UPGRADE,) = blocks("upgrade", "Upgrade a machine")
 (REFRESH,) = blocks("upgrade", "From 0.8 to 0.9")
@@ -23,7 +20,7 @@ async def test_upgrade_and_rollback_keep_exact_totals(fleet):
         await machine.run("sudo rm /usr/local/bin/tallyring")
     async with game.playing():
         await workstation.run(BACK_UP.replace("sudo ", "sudo /opt/tallyring/bin/"))
-    before_upgrade = rfc3339(time.time_ns() // 1_000_000)
+    before_upgrade = time_in(0)
 
     (install,) = blocks("install", "From a Git URL")
     await workstation.run(install + REFRESH)
