@@ -22,17 +22,17 @@ def time_in(seconds):
 
 @asynccontextmanager
 async def first_backups(store, *machines):
-    """Wait for the full copy of each agent that starts in this block, which its uploads need."""
+    """Wait until each agent that starts in this block backs up its writes again."""
     started_at = time_in(0)
     yield
 
-    async def have_copies():
+    async def are_backed_up():
         command = f"sudo tallyring backups list {store} --config /etc/tallyring/agent.toml --json"
-        backups = json.loads(await machines[0].run(command))["backups"]
-        regions = {backup["region"] for backup in backups if backup["taken_at"] > started_at}
+        periods = json.loads(await machines[0].run(command)).get("ranges", ())
+        regions = {period["region"] for period in periods if period["from"] > started_at}
         return regions >= {machine.name for machine in machines}
 
-    await eventually(have_copies, poll_s=1)
+    await eventually(are_backed_up, poll_s=1)
 
 
 class Ring(NamedTuple):

@@ -81,9 +81,13 @@ async def test_an_agent_recovers_from_a_deleted_or_corrupt_database(fleet, layou
     for member in ("ann", "bob", "cy", "dee"):
         await game.add(game.urls[0], member, 110)
     await eu.run("sudo find /var/lib/tallyring -name 'tallyring.db*' -delete")
-    await run(ring, *procedure("Recover a deleted database"))
+    copy, restart, use_copy = procedure("Recover a deleted database")
+    await run(ring, copy, restart)
     assert "removed_database_written_back" in await eu.journal()
-    assert await eu.run("sudo find rescued -name tallyring.db-wal -size +0")
+    await eventually(partial(game.scores, game.urls[0]), equals=game.totals, poll_s=0.2)
+    await run(ring, use_copy)
+    assert "started_from_backup" not in await eu.journal()
+    await eventually(partial(game.scores, game.urls[0]), equals=game.totals, poll_s=0.2)
     await us.run("sudo systemctl start tallyring")
     await game.until_exact()
 
