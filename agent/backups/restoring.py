@@ -72,7 +72,7 @@ def choose_backup(
     if at_ms is not None and history.chains.all and newest.scheduled_ms < at_ms - GAP_WARNING_MS:
         warn(f"not every shard has an upload between {rfc3339(newest.scheduled_ms)} and that time")
     if at_ms is not None:
-        return _choose_for_time(history, backups, newest, at_ms, warn)
+        return choose_for_time(history, backups, newest, at_ms, warn)
     if (restore := history.abandoned_by(newest)) is None:
         return newest
     problem = f"the backup of {rfc3339(newest.taken_ms)} is abandoned: {restore}"
@@ -87,7 +87,7 @@ def choose_backup(
     return kept
 
 
-def _choose_for_time(
+def choose_for_time(
     history: History,
     backups: Sequence[Scheduled],
     newest: Scheduled,

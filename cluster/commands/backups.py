@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import Scheduled
     from agent.backups.chains import Chains, Range
+    from agent.backups.lineage import History
 
 MANIFEST_READERS = 8
 
@@ -135,8 +136,8 @@ def verify(
     records its region as retired. Exits with 1 if one is damaged or incomplete, or there is none.
     """
     from agent.backups.bucket import Bucket
-    from agent.backups.catalog import choose, complete_backups, ring_objects, select
-    from agent.backups.download import LATEST, parse_when, verify_backup
+    from agent.backups.catalog import complete_backups, ring_objects, select
+    from agent.backups.download import parse_when, verify_backup
     from agent.backups.lineage import History
     from agent.entry import rfc3339
     from agent.errors import StoreError
@@ -147,11 +148,7 @@ def verify(
         objects = ring_objects(bucket, ring)
         history = History(bucket, objects)
         stored = select(url, history.around(at_ms), ring, region)
-        newest = choose(url, stored, at_ms)
-        if when == LATEST:
-            for name, last in newest.items():
-                newest[name] = history.newest_kept(it for it in stored if it.region == name) or last
-        chosen = [*newest.values()]
+        chosen = _restored_backups(url, history, stored, at_ms)
         if when is None:
             places = {each.parts[0][:2] for each in stored}
             chosen = [each for each in complete_backups(objects) if each.parts[0][:2] in places]
@@ -186,6 +183,23 @@ def verify(
         raise CommandError(detail, hint, {"detail": detail, "hint": hint, "backups": documents})
     if as_json:
         click.echo(json.dumps({"backups": documents}))
+
+
+def _restored_backups(
+    url: str, history: History, stored: list[Scheduled], at_ms: int | None
+) -> list[Scheduled]:
+    """For each region, the backup that a restore to a time, or of the latest, would use."""
+    from agent.backups.catalog import choose
+    from agent.backups.restoring import choose_for_time
+
+    chosen = []
+    for region, newest in choose(url, stored, at_ms).items():
+        backups = [each for each in stored if each.region == region]
+        if at_ms is None:
+            chosen.append(history.newest_kept(backups) or newest)
+        else:
+            chosen.append(choose_for_time(history, backups, newest, at_ms, lambda _warning: None))
+    return chosen
 
 
 def _chain_ends(chains: Chains, places: set[tuple[str, str]]) -> list[Scheduled]:

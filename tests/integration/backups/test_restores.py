@@ -150,6 +150,9 @@ async def test_discarded_writes_do_not_return_with_latest(shards, tmp_path):
 
         await site.restore("eu", good_at)
         assert await site.abandoned() >= bad
+        now = rfc3339(time.time_ns() // 1_000_000)
+        verified = await Cli().answers("backups", "verify", site.store, now, "--region", "eu")
+        assert verified["backups"][0]["taken_at"] <= good_at
         line = ("restore", site.store, "latest", "--config", ring["us"].config)
         assert "--region eu" in await Cli().fails(*line)
         await site.restore("us", good_at)
