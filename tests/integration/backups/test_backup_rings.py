@@ -258,18 +258,11 @@ async def test_the_runbook_restores_a_whole_ring_behind_a_new_secret(tmp_path):
     ):
         eu, us = ring["eu"], ring["us"]
 
-        async def restore(agent, options=""):
+        async def restore(agent, *options):
             await ring.stop(agent.name)
             ring.change(agent.name, "ring", "secret_file", "../new.secret")
-            real = {
-                "s3://bucket/prefix": url,
-                "ring.secret": "new.secret",
-                "data/eu": agent.data_dir,
-                "2026-11-30T14:05:00Z": taken_at,
-                "eu.toml": f"{agent.config} {options}",
-            }
-            new_secret, on_each_machine = scripts("runbook", "Restore a whole ring", real)
-            await run(new_secret + on_each_machine if agent is eu else on_each_machine, ring.folder)
+            agent.data_dir.rename(f"{agent.data_dir}.old")
+            await Cli().says("restore", url, taken_at, "--config", agent.config, *options)
             await ring.start(agent.name)
 
         await all_met(session, ring)
@@ -282,6 +275,7 @@ async def test_the_runbook_restores_a_whole_ring_behind_a_new_secret(tmp_path):
         await add(session, eu, "bot", 1_000_000)
         await show(session, ring, {"ann": 1_000_042, "bot": 1_000_000})
 
+        (ring.folder / "new.secret").write_text("a new secret for the restored ring")
         await restore(eu)
 
         async def rejection():
@@ -290,7 +284,7 @@ async def test_the_runbook_restores_a_whole_ring_behind_a_new_secret(tmp_path):
         await eventually(rejection, equals="unauthorized")
         await eventually(lambda: scores(session, eu), equals={"ann": 42})
         await add(session, eu, "ann", 8)
-        await restore(us, "--region eu")
+        await restore(us, "--region", "eu")
         await all_met(session, ring)
         await settled(ring)
         await show(session, ring, {"ann": 50})
