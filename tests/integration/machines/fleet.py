@@ -30,7 +30,7 @@ FILES = {
     "etc/pip.conf": "[global]\nno-index = true\nfind-links = /srv/wheels\n",
     "etc/gitconfig": '[url "file:///srv/"]\ninsteadOf = https://git.example.com/\n',
     # The strict umask of hardened systems must not break any procedure.
-    "etc/sudoers.d/admin": f"Defaults umask=0027\n{USER} ALL=NOPASSWD: ALL\n",
+    "etc/sudoers.d/admin": f"Defaults umask=0027\n{USER} ALL=(ALL) NOPASSWD: ALL\n",
     "etc/ssh/ssh_config.d/tests.conf": "StrictHostKeyChecking no\nLogLevel ERROR\n",
 }
 CREATE_USER = f"""useradd --create-home --shell /bin/bash {USER}
