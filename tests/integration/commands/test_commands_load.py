@@ -132,9 +132,11 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
         its_own = ["import", "--quarantine", backup, url]  # which the ring reads by itself
         split = ["ring", "split", f"--config={c.config}"]  # of a ring that has no shards
         unarchived = ["archive", "check", url]
-        assert await loads(its_own, split, unarchived, refused=True) == OF_FILES
+        refresh = ["ring", "refresh", f"--dir={tmp_path}"]  # which has no machine's folder
+        rejected = its_own, split, unarchived, refresh, ["check", f"--config={tiers}"]
+        assert await loads(*rejected, refused=True) == OF_FILES
 
-        others = *alone, overruled, split, its_own, unarchived
+        others = *alone, overruled, *rejected
         lines = [" ".join([*each, ""]) for each in (*others, *by_api, *of_files)]
         names = {path.removeprefix("tallyring ") for path in answering(main)}
         assert {n for n in names if not any(f"{n} " in line for line in lines)} == LONG_RUNNING

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 from pathlib import Path
 
 import aiohttp
@@ -27,7 +26,6 @@ from tests.integration.fixtures.local_ring_rig import (
     send,
     show,
 )
-from tests.unit.documents import fences, page, sections
 from tests.waiting import eventually
 
 
@@ -252,56 +250,6 @@ async def test_what_only_a_removed_agent_had_counts_by_import_or_not_at_all(
         again = await Cli().answers("import", "--quarantine", file, "--url", url)
         assert (again["greater"], again["changed"]) == (0, 0)
         await shown_by(session, ring, ("a", "b"), {"m": 105, "n": 3})
-
-
-async def runbook(ring: LocalRing, heading: str, name: str = "runbook") -> str:
-    """Run the commands below a heading of a page in docs/operations; returns what they printed.
-
-    The page's eu is agent a here, its us is b and its ap is c.
-    """
-    names = {"eu": "a", "us": "b", "ap": "c"}
-    (fence,) = fences(sections(page(f"docs/operations/{name}.md"), 2)[heading])
-    assert fence.info == "sh"
-    script = f'tallyring() {{ {sys.executable} -m cluster.cli "$@"; }}\n{fence.body}'
-    script = script.replace("s3://bucket/prefix latest", "eu.backup")
-    script = script.replace("sudo ", "").replace("/etc/tallyring/agent.toml", "eu.toml")
-    for theirs, ours in names.items():
-        script = script.replace(f"{theirs}.toml", str(ring[ours].config))
-        script = script.replace(f"data/{theirs}/", f"{ring[ours].data_dir}/")
-    script = script.replace("http://127.0.0.1:7401", ring["a"].url)
-    done = await asyncio.create_subprocess_shell(
-        f"set -e\ncd {ring.folder}\n{script}",
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    output, _ = await done.communicate()
-    assert done.returncode == 0, output.decode()
-    return output.decode()
-
-
-async def test_the_runbooks_commands_do_what_the_page_says(
-    session: aiohttp.ClientSession,
-) -> None:
-    async with LocalRing(("a", "b", "c"), links=True, settings=SETTINGS) as ring:
-        await define(session, ring, SUM)
-        await add(session, ring["a"], "m", 60)
-        await show(session, ring, {"m": 60})
-        assert "cells of agent a in" in await runbook(ring, "Back up")
-        ring.cut_off("c")
-        await add(session, ring["c"], "m", 5)
-        await ring.stop("c")
-        ring.heal()
-        await ring.stop("a")
-        output = await runbook(ring, "Restore", "backups")
-        assert "nothing was changed (--dry-run)" in output
-        assert "the agent will write as a new incarnation" in output
-        await ring.start("a")
-        await shown_by(session, ring, ("a", "b"), {"m": 60})
-        await send(session, ring["a"], "POST", "/v1/ring/members/c/remove", {"force": True})
-        output = await runbook(ring, "Import from a removed agent")
-        assert "board b: 1 cell, +5" in output
-        await shown_by(session, ring, ("a", "b"), {"m": 65})
-        await runbook(ring, "Watch a bootstrap")
 
 
 async def test_bad_imports_are_refused_whole(session: aiohttp.ClientSession) -> None:

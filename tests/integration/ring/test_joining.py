@@ -154,7 +154,9 @@ async def test_new_ring_starts_one_agent_at_a_time_after_init(session, shards):
             assert probe["reasons"][1:] == [f"seeds: waiting for {seed}"]
 
         await waits_for_its_seed()
-        await eventually(lambda: f'{{"seeds": ["{seed}"]' in first.log.read_text())
+        await eventually(
+            lambda: f'"waiting_for_seeds", "seeds": ["{seed}"]' in first.log.read_text()
+        )
         status = (await Cli(first).call("status")).output
         assert (seed in status, "ring init" in status) == (True, True)
 
