@@ -7,10 +7,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from cluster.commands.terminal import CommandError, config_option, say
+
+if TYPE_CHECKING:
+    from agent.config import Config
 
 
 @click.command(epilog="Example: tallyring check --config ring/eu/agent.toml")
@@ -22,13 +26,11 @@ def check(config_file: Path) -> None:
     the line if the agent could not start with these files, or would lack a package for its backups.
     Run it as the agent's user to check that this user can read the files.
     """
-    from agent.config import S3, load
-    from agent.config_check import check_references
+    from agent.config import S3
     from agent.errors import ConfigError
 
     with _located_errors(config_file):
-        config = load(config_file)
-        check_references(config)
+        config = _load_checked(config_file)
         if config.backup.to.startswith(S3) and not find_spec("obstore"):
             hint = "reinstall tallyring[backup] from your wheel, Git URL or checkout"
             raise ConfigError("backup.to", "backups in S3 need the 'backup' extra", hint=hint)
@@ -38,19 +40,25 @@ def check(config_file: Path) -> None:
 def check_before_start(config_file: Path) -> None:
     """Raise CommandError for an invalid configuration, which systemd then does not restart."""
     from agent import systemd
-    from agent.config import load
 
     try:
         with _located_errors(config_file):
-            config = load(config_file)  # report a mistake in the file before the slow imports
-            from agent.config_check import check_references
-
-            check_references(config)
+            _load_checked(config_file)
     except CommandError as error:
         if systemd.awaits_start():
             error.show()
             raise SystemExit(systemd.INVALID_CONFIGURATION) from None
         raise
+
+
+def _load_checked(config_file: Path) -> Config:
+    from agent.config import load
+
+    config = load(config_file)  # report a mistake in the file before the slow imports
+    from agent.config_check import check_references
+
+    check_references(config)
+    return config
 
 
 @contextmanager
