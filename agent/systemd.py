@@ -20,5 +20,10 @@ def report_started() -> None:
     address = os.environ.pop("NOTIFY_SOCKET")
     if address.startswith("@"):  # the abstract namespace
         address = f"\0{address[1:]}"
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as connection:
-        connection.sendto(b"READY=1", address)
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as connection:
+            connection.sendto(b"READY=1", address)
+    except OSError as error:  # the variable may be inherited from an unrelated service
+        import structlog  # noqa: PLC0415 -- commands import this module before their slow imports
+
+        structlog.get_logger().warning("start_not_reported", error=str(error))

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from agent.systemd import awaits_start, report_started
+
 SCRIPT = """
 import os, time
 from agent.processes import Child, Processes
@@ -89,3 +91,9 @@ def test_systemd_learns_of_a_start_only_if_every_child_has_started(can_start):
         assert supervisor.returncode == (0 if can_start else 2)
         with pytest.raises(BlockingIOError):
             systemd.recv(100, socket.MSG_DONTWAIT)
+
+
+def test_an_inherited_socket_that_is_unreachable_does_not_end_the_service(tmp_path, monkeypatch):
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "missing"))
+    report_started()
+    assert not awaits_start()
