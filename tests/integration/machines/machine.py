@@ -100,10 +100,6 @@ class Machine:
         await self._power.aclose()
         self._init = None
 
-    @property
-    def is_on(self):
-        return self._init is not None
-
     async def attempt(self, script, user=USER):
         """The exit code and output of commands that a user types in a login shell."""
         for shown, real in self.replacements.items():
