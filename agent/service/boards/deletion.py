@@ -61,24 +61,18 @@ class DeleteBoard(Request, kw_only=True):
 @action("admin", writes=True, placement="policy")
 async def delete_board(context: Context, request: DeleteBoard) -> DeletionAnswer:
     """Permanently delete the scores and standings of a retired board or of earlier generations."""
-    services, name, prefix = context.services, request.board, board_prefix(request.board)
+    services, name = context.services, request.board
     first, last = _generations(board_of(services, name), request)
-    _, changed = preview(services, change := Delete(name, first, last))
+    deletion = Delete(name, first, last)
+    _, changed = preview(services, deletion)  # rejects a generation that is in use
     check_converted(services, b"")
 
-    def selected(spaces: Iterable[bytes]) -> dict[bytes, str]:
-        decoded = {space: decode_space(space) for space in spaces}
-        return {
-            key: at.window for key, at in decoded.items() if at and first <= at.generation <= last
-        }
-
     def read(snapshot: SqliteSnapshot) -> tuple[list[DeletedLists], list[str]]:
-        lists = _summaries(services, selected(kept_spaces(snapshot, prefix)))
-        return lists, [*selected(held_in(snapshot, prefix)).values()]
+        certified = _affected_windows(deletion, kept_spaces(snapshot, board_prefix(name)))
+        held = _affected_windows(deletion, held_in(snapshot, board_prefix(name)))
+        return _summaries(services, certified), list(held.values())
 
-    others = await SHARD_SPACES.ask_others(services.shards, name)
-    scored = selected({*await _spaces_here(services, name)}.union(*others)).values()
-    windows = sum(name_of_id(each) not in (KEYS.name, TIERS_WINDOW) for each in scored)
+    windows = await _count_scored_windows(services, deletion)
     finals, held = await services.async_store.read(read)
     if held and not request.force:
         more = f" and {len(held) - 1} more are" if held[1:] else " is"
@@ -87,13 +81,17 @@ async def delete_board(context: Context, request: DeleteBoard) -> DeletionAnswer
             f"board: {held[0]}{more} held for review, so no prizes were paid",
             hint="approve and pay first, or use `force` to delete without a release",
         )
-    if not request.preview and (changed := bool((await services.queue.submit(change)).changed)):
-        by = context.caller.name
-        structlog.get_logger().info("board_deleted", board=name, first=first, last=last, by=by)
+    if not request.preview:
+        receipt = await services.queue.submit(deletion)  # this cannot be undone
+        changed = bool(receipt.changed)
+        if changed:
+            by = context.caller.name
+            structlog.get_logger().info("board_deleted", board=name, first=first, last=last, by=by)
     return DeletionAnswer(name, first, last, windows, finals, held, changed, request.preview)
 
 
 def _generations(board: Board, request: DeleteBoard) -> tuple[int, int]:
+    """The first and the last generation that a request selects."""
     if request.before is None:
         return request.generation or 0, generation_of(board, request.generation)
     if request.generation is not None:
@@ -103,26 +101,47 @@ def _generations(board: Board, request: DeleteBoard) -> tuple[int, int]:
     return 0, generation_of(board, request.before - 1)
 
 
+def _affected_windows(deletion: Delete, spaces: Iterable[bytes]) -> dict[bytes, str]:
+    """The window ID of each of these spaces that is in a generation of the deletion."""
+    windows = {}
+    for space in spaces:
+        decoded = decode_space(space)
+        if decoded is not None and deletion.first <= decoded.generation <= deletion.last:
+            windows[space] = decoded.window
+    return windows
+
+
+async def _count_scored_windows(services: Services, deletion: Delete) -> int:
+    """Count the affected windows that have scores in any shard."""
+    spaces = set(await _spaces_here(services, deletion.board))
+    for shard_spaces in await SHARD_SPACES.ask_others(services.shards, deletion.board):
+        spaces.update(shard_spaces)
+    windows = _affected_windows(deletion, spaces).values()
+    return sum(name_of_id(window) not in (KEYS.name, TIERS_WINDOW) for window in windows)
+
+
 @SHARD_SPACES
 async def _spaces_here(services: Services, board: str) -> list[bytes]:
     return await services.async_store.read(lambda view: view.spaces_of(board_prefix(board)))
 
 
 def _summaries(services: Services, spaces: Iterable[bytes]) -> list[DeletedLists]:
+    """Summarize the lists of these windows, by generation and window name."""
     folder = services.async_store.store.lists
     by_name = defaultdict[tuple[int, str], dict[bytes, str]](dict)
     for space in spaces:
-        if at := decode_space(space):
-            by_name[at.generation, name_of_id(at.window)][space] = at.window
+        decoded = decode_space(space)
+        if decoded is not None:
+            by_name[decoded.generation, name_of_id(decoded.window)][space] = decoded.window
     return [
         DeletedLists(
-            generation,
-            min(ids.values()),
-            max(ids.values()),
-            sum(len(folder.of(space)) for space in ids),
-            sum(map(folder.size_bytes, ids)),
+            generation=generation,
+            first=min(windows.values()),
+            last=max(windows.values()),
+            lists=sum(len(folder.of(space)) for space in windows),
+            bytes=sum(map(folder.size_bytes, windows)),
         )
-        for (generation, _), ids in sorted(by_name.items())
+        for (generation, _), windows in sorted(by_name.items())
     ]
 
 
