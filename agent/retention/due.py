@@ -22,7 +22,7 @@ from agent.replica.collection import DeleteCells, DropSpaces, SetRetentionMarks
 from agent.replica.features import DELETION, ONE_LIST
 from agent.replica.moderation import LiftExpiredBans
 from agent.replica.state import State
-from agent.retention.list_expiry import due_deletions, next_deadlines_ms
+from agent.retention.list_expiry import due_deletions, former_spaces, next_deadlines_ms
 from agent.store.lists.marks import final_in, held_in
 from agent.store.reads import Snapshot
 
@@ -111,14 +111,17 @@ def find_due(
             partial(_may_be_held, snapshot, shared),
             None if shared is None else shared.known_ms,
         )
+        boards = [*filter(None, [state.catalog.find(board)] if board else state.catalog)]
         named = [*spaces, *sorted(series)]
+        if shared is not None and not state.shard:
+            named += [space for each in boards for space in former_spaces(each, marks)]
         due = due_marks(named, state.catalog, marks, state.agent, agents, state.vv, now_ms, holds)
         next_ms = next_due_ms(named, state.catalog, now_ms, holds.known_ms)
         # An unknown agent may have entries, and an older one would expire its shard on its own.
         if awaits_seeds or state.ring.agents_lacking(ONE_LIST):
             due = [mark for mark in due if mark.kind != Kind.ACK or mark.series not in series]
         if not (state.shard or awaits_seeds or state.ring.agents_lacking(DELETION)):
-            for each in filter(None, [state.catalog.find(board)] if board else state.catalog):
+            for each in boards:
                 due += due_deletions(snapshot, state, each, heard_ms, shared and shared.applied)
                 expiries += next_deadlines_ms(state, each, heard_ms)
     # Of a window whose members were all erased, nothing but such marks may be left here.

@@ -14,12 +14,13 @@ from agent.boards.catalog import Board
 from agent.boards.due_marks import DueMark
 from agent.boards.finals.protocol import kind_in
 from agent.boards.leagues import leagues_of
-from agent.boards.windows.retention_marks import series_window_of
+from agent.boards.windows.retention_marks import RetentionMarks, series_window_of
 from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import Window
 from agent.crdt.slot import Kind
 from agent.durations import parse_duration
 from agent.replica.state import State
+from agent.retention.former_seasons import former_seasons
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 
@@ -54,6 +55,30 @@ def retentions_of(board: Board) -> list[Retention]:
     ]
 
 
+def all_retentions(board: Board, marks: RetentionMarks) -> list[Retention]:
+    """`retentions_of` a board, and the same for the former series of its seasons."""
+    retentions = retentions_of(board)
+    return retentions + [
+        Retention(former.counted, keep_ms)
+        for season, keep_ms in retentions
+        for former in former_seasons(season, marks)
+        if former.has_same_dates
+    ]
+
+
+def former_spaces(board: Board, marks: RetentionMarks) -> list[bytes]:
+    """The last closed window of each former series whose lists `keep_finals` will delete.
+
+    Shard 0 must collect these even if all their scores were in other shards.
+    """
+    return [
+        former.counted.prefix + former.closed.window.encode()
+        for season, _ in retentions_of(board)
+        for former in former_seasons(season, marks)
+        if former.has_same_dates
+    ]
+
+
 def applied_by_all(state: State, series: bytes) -> str:
     """The newest window whose lists this shard of every agent has applied to its leagues."""
     applied = (state.marks.window(Kind.APPLIED, series, name) for name in state.ring.names())
@@ -72,7 +97,7 @@ def due_deletions(
     Args:
         applied_elsewhere: by series, the least `applied_by_all` of the other shards, if any exist.
     """
-    for retention in retentions_of(board):
+    for retention in all_retentions(board, state.marks):
         series = retention.counted.marks
         ended = retention.counted.series.latest_ended(heard_ms - retention.keep_ms)
         limits = [ended.id if ended else "", state.marks.collected(series)]
@@ -85,7 +110,7 @@ def due_deletions(
 
 def next_deadlines_ms(state: State, board: Board, heard_ms: int) -> Iterator[int]:
     """For each series with a list that may be waiting for it, the next end of `keep_finals`."""
-    for counted, keep_ms in retentions_of(board):
+    for counted, keep_ms in all_retentions(board, state.marks):
         has_lists = state.marks.deleted(counted.marks) < state.marks.collected(counted.marks)
         if has_lists and (window := counted.series.upcoming(heard_ms - keep_ms)):
             yield window.end_ms + keep_ms

@@ -126,6 +126,10 @@ class RetentionMarks:
         """The series that have any mark."""
         return set[bytes]().union(*self._by_kind.values())
 
+    def closed_series(self, prefix: bytes) -> list[bytes]:
+        """The series with a prefix that have a close mark."""
+        return [series for series in self._by_kind[Kind.CLOSE] if series.startswith(prefix)]
+
     def of(self, kind: Kind, series: bytes) -> Mapping[str, RetentionMark]:
         """The marks of one kind of a series, by agent."""
         return self._by_kind[kind].get(series, {})

@@ -13,7 +13,7 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import Conflict, Malformed
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_closed
-from agent.service.boards.deletion import expiring_lists, unlimited_warnings
+from agent.service.boards.deletion import expiring_lists, other_dates_warnings, unlimited_warnings
 from agent.service.boards.descriptions import BoardAnswer, DeletedLists, describe, full
 from agent.service.boards.held_windows import held_warnings
 from agent.service.boards.patch import DefinitionPatch, patched
@@ -172,9 +172,12 @@ async def retire_board(context: Context, request: BoardChange) -> RetiredAnswer:
 
 def _change_warnings(services: Services, name: str, before: Catalog, after: Catalog) -> list[str]:
     old, new = before.find(name), after.find(name)
-    unlimited = unlimited_warnings(services, old, new) if old and new else []
-    ties = coarser_tie_warnings(old, new) if old and new else []
-    return [*held_warnings(services, before, after), *unlimited, *ties]
+    warnings = held_warnings(services, before, after)
+    if old is not None and new is not None:
+        warnings += unlimited_warnings(services, old, new)
+        warnings += other_dates_warnings(services, old, new)
+        warnings += coarser_tie_warnings(old, new)
+    return warnings
 
 
 def _checked_name(name: str) -> str:

@@ -13,10 +13,12 @@ from agent.boards.windows.series import KEYS
 from agent.boards.windows.spec import name_of_id
 from agent.crdt.space import board_prefix, decode_space
 from agent.crdt.tier import TIERS_WINDOW
+from agent.entry import rfc3339
 from agent.errors import Conflict, Malformed
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Delete
-from agent.retention.list_expiry import retentions_of
+from agent.retention.former_seasons import former_seasons
+from agent.retention.list_expiry import all_retentions, retentions_of
 from agent.service.boards.descriptions import DeletedLists
 from agent.service.boards.previews import preview
 from agent.service.dispatch import Context, Request, action
@@ -149,8 +151,9 @@ async def expiring_lists(
     services: Services, current: Board, proposed: Board
 ) -> list[DeletedLists] | msgspec.UnsetType:
     """The lists that are past a proposed `keep_finals`; UNSET if no such window changes."""
-    changed = [each for each in retentions_of(proposed) if each not in retentions_of(current)]
-    now_ms = services.board_now_ms()
+    marks, now_ms = services.queue.state.marks, services.board_now_ms()
+    unchanged = all_retentions(current, marks)
+    changed = [each for each in all_retentions(proposed, marks) if each not in unchanged]
 
     def read(snapshot: SqliteSnapshot) -> list[DeletedLists]:
         spaces: list[bytes] = []
@@ -158,9 +161,12 @@ async def expiring_lists(
             counted, series = retention.counted, retention.counted.series
             ended = series.latest_ended(now_ms - retention.keep_ms)
             expired = series.latest_closed(now_ms - (series.keep_ms or 0))
-            upto = max(expired.id if expired else "", snapshot.state.marks.collected(counted.marks))
-            windows = retention.deletable(snapshot, min(upto, ended.id if ended else ""))
-            spaces += map(counted.space_of, windows)
+            collected = snapshot.state.marks.collected(counted.marks)
+            newest_unrevisable = max(expired.id if expired else "", collected)
+            newest_due = min(newest_unrevisable, ended.id if ended else "")
+            # `space_of` would hide the windows from before a series was added again.
+            windows = retention.deletable(snapshot, newest_due)
+            spaces += [counted.prefix + window.id.encode() for window in windows]
         return _summaries(services, spaces)
 
     return await services.async_store.read(read) if changed else msgspec.UNSET
@@ -169,11 +175,15 @@ async def expiring_lists(
 def unlimited_warnings(services: Services, before: Board, after: Board) -> list[str]:
     """Warn if a change leaves lists behind, to which `keep_finals` no longer applies."""
     marks, remaining = services.queue.state.marks, {each.marks for each in after.counted}
+    deleted_seasons = {
+        counted.series.name
+        for counted, _ in all_retentions(before, marks)
+        if not counted.series.repeats and marks.deleted(counted.marks)
+    }
     names = [
         counted.series.name
         for counted, _ in retentions_of(before)
-        if counted.marks not in remaining
-        and (counted.series.repeats or not marks.deleted(counted.marks))
+        if counted.marks not in remaining and counted.series.name not in deleted_seasons
     ]
     remedy = "they are deleted only while the definition has that window"
     if after.retired or after.generation != before.generation:
@@ -181,3 +191,20 @@ def unlimited_warnings(services: Services, before: Board, after: Board) -> list[
         remedy = f"delete them with '{command}'"
     text = f"keep_finals no longer applies to the existing final standings of {', '.join(names)}"
     return [f"{text}; {remedy}"] if names else []
+
+
+def other_dates_warnings(services: Services, before: Board, after: Board) -> list[str]:
+    """Warn if a season is added again with `keep_finals`, but not with the dates that it had."""
+    marks, unchanged = services.queue.state.marks, retentions_of(before)
+    warnings = []
+    for retention in retentions_of(after):
+        former = former_seasons(retention.counted, marks)
+        if retention in unchanged or any(each.has_same_dates for each in former):
+            continue
+        warnings += [
+            f"{closed.window} ended at {rfc3339(closed.end_ms)} before it was removed; keep_finals"
+            " deletes its final standings only if the season is added with the same dates"
+            for counted, closed in former
+            if not marks.deleted(counted.marks)
+        ]
+    return warnings

@@ -7,8 +7,10 @@ from agent.errors import Refused
 from agent.gossip.peer_connection import SUSPECT_S
 from agent.retention import collector
 from agent.service.admin.alarms import raised
+from agent.service.finals.feed import list_finals
 from agent.service.finals.override import OverrideRequest, certify_window
 from agent.service.finals.standings import show_final
+from agent.shards import shard_of
 from tests.integration.fixtures.deletion_rig import Regions, two_regions
 from tests.integration.fixtures.ring_rig import DAY, NOON, ring_of
 
@@ -158,3 +160,38 @@ async def test_majority_that_misses_an_extension_certifies_by_its_deadline(tmp_p
         )
         await regions.wait()
         assert await standings(regions) == [("ann", 42)]
+
+
+@pytest.mark.parametrize("options", [{}, {"every": "3d"}], ids=["single", "repeating"])
+async def test_removed_season_is_added_again_to_delete_its_list(regions, options):
+    """The remedy of docs/operations/retention.md. With two shards, shard 0 has no scores."""
+    start_ms, other = regions.clock.ms, {"name": "all"}
+
+    def season(days, **more):
+        bounds = {"start": rfc3339(start_ms), "end": rfc3339(start_ms + days * DAY)}
+        return {"name": SEASON, **bounds, **options, **more}
+
+    member = next(name for name in "abcdef" if shard_of(name.encode(), 2) == 1)
+    await regions.define("trophy", season(4), other)
+    await regions.play("trophy", {member: 40})
+    await regions.define("trophy", season(5), other)
+    await regions.wait(days=6)
+    (window,) = [each.window for each in (await regions.call(list_finals, board="trophy")).finals]
+    await regions.define("trophy", other)
+    await regions.wait(days=1)
+
+    wrong = await regions.define("trophy", other, season(6, keep_finals="1h"))
+    assert any(rfc3339(start_ms + 5 * DAY) in warning for warning in wrong.warnings)
+    await regions.wait(days=1)
+    assert await regions.final("trophy", window) == 1
+    await regions.define("trophy", other)
+
+    await regions.define("trophy", other, season(5, keep_finals="30d"))
+    await regions.wait(days=20)
+    assert await regions.final("trophy", window) == 1
+    planned = await regions.define("trophy", other, season(5, keep_finals="1d"), preview=True)
+    assert [(each.first, each.lists) for each in planned.deleted_finals] == [(window, 1)]
+    await regions.wait(days=10)
+    assert await regions.final("trophy", window) == "final_deleted"
+    if not options:
+        assert not (await regions.define("trophy", other)).warnings
