@@ -29,6 +29,7 @@ FINAL_GROUP = Query(
     "Rank within a certified group, as NAME:VALUE. For a member, NAME alone selects its own.",
     least=1,
 )
+MERGES = Query("merges", "boolean", "Add `merged` to each row, for a review of the winners.", False)
 FEED_QUERY = (NAME_CURSOR, LIMIT, Query("board", "string", "List only this board.", least=1))
 
 _log = structlog.get_logger(__name__)
@@ -42,12 +43,14 @@ async def page_or_export(call: Call) -> AnyResponse:
     if _is_export(call, fields.pop("format")):
         if fields.pop("profiles"):
             raise Malformed("profiles: not available in signed exports, which never change")
+        if fields.pop("merges"):
+            raise Malformed("merges: not available in signed exports, which never change")
         export = await dispatch(call.services, call.caller, export_final, ExportFinal(**fields))
         headers = _headers(export.hash)
         if export.lines is not None:
             return await _stream(call, export.lines, headers)
     else:
-        if fields["profiles"]:  # a rename changes the page but not the hash
+        if fields["profiles"] or fields["merges"]:  # these change the page but not the hash
             fields["cached"] = frozenset()
         final: FinalPage = await call.run(ShowFinal(**fields))
         headers = _headers(final.tag)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from agent.api import console, live, peers, probes
 from agent.api.boards import IF_MATCH, conditional, tagged_board
 from agent.api.call import Call
-from agent.api.finals import FEED_QUERY, FINAL_GROUP, JSON_LINES, MATCHES, page_or_export
+from agent.api.finals import FEED_QUERY, FINAL_GROUP, JSON_LINES, MATCHES, MERGES, page_or_export
 from agent.api.http.openapi import encoded
 from agent.api.http.response import Response
 from agent.api.http.route import Route, tagged
@@ -453,7 +453,7 @@ _FINALS = (
         standings.show_final,
         adapter=page_or_export,
         answer=FinalAnswer,
-        query=(OFFSET, ROWS, GENERATION, VERSION, FINAL_GROUP, FORMAT, SHARD, PROFILES),
+        query=(OFFSET, ROWS, GENERATION, VERSION, FINAL_GROUP, FORMAT, SHARD, PROFILES, MERGES),
         codes=(*FINAL_CODES, "final_changed"),
         streamed=JSON_LINES,
         headers=MATCHES,

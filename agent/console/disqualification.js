@@ -1,6 +1,7 @@
 // Removes a member from one window, reinstates it, and lists a member's disqualifications.
 import { call, get, pathOf, useChange, usePolled } from "./api.js";
-import { html } from "./html.js";
+import { html, useState } from "./html.js";
+import { MergeNotice } from "./merges.js";
 import { ProblemBox, Reason, Table, Time } from "./parts.js";
 import { boardLink, scoreText, windowWords } from "./words.js";
 
@@ -14,8 +15,9 @@ export function Disqualification({ view, member, changed, openRevision }) {
   const { board, window, noun } = view;
   const load = () => get(`${pathOf("explain", board, member)}?${new URLSearchParams({ window })}`);
   const { data: explained, problem, reload } = usePolled(load, EVERY_MS);
+  const [outcome, setOutcome] = useState(null); // of the last change
   const change = useChange(async (method, body) => {
-    await call(method, disqualificationPath(view, member), body);
+    setOutcome(await (await call(method, disqualificationPath(view, member), body)).json());
     reload();
     changed();
   });
@@ -29,6 +31,7 @@ export function Disqualification({ view, member, changed, openRevision }) {
     ${disqualification
       ? html`<p role="status"><bdi>${member}</bdi> was disqualified from ${windowWords(window)} by${" "}
             ${disqualification.by} (<${Time} at=${disqualification.since} />)<${Reason} text=${disqualification.reason} /></p>
+          <${MergeNotice} merged=${outcome?.merged} verb="Disqualify" />
           <div class="buttons">
             ${openRevision && html`<button onClick=${openRevision}>Continue to the revision</button>`}
             <button class="quiet" aria-busy=${change.busy} onClick=${() => change.run("DELETE")}>

@@ -6,6 +6,7 @@ import { Correction } from "./correction.js";
 import { MemberDisqualifications } from "./disqualification.js";
 import { html, useRef, useState } from "./html.js";
 import { MemberTiers } from "./league.js";
+import { MergeNotice } from "./merges.js";
 import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Reason, Time } from "./parts.js";
 import { PastResults, usePast } from "./past.js";
 import { Places, loadPlaces } from "./places.js";
@@ -184,10 +185,12 @@ export function Standing({ ban, change }) {
 }
 
 export function BanForm({ name, noun, boards, everywhere, change }) {
+  const [merged, setMerged] = useState(null); // as of the last ban
   const ban = useChange(async (form) => {
     const days = Number(form.days.value);
     const until = days ? Date.now() + days * DAY_MS : null;
-    await change("PUT", banPath(form.board.value, name), { reason: form.reason.value, until });
+    const outcome = await change("PUT", banPath(form.board.value, name), { reason: form.reason.value, until });
+    setMerged(outcome.merged);
     form.reset();
   });
   const submit = (event) => {
@@ -217,14 +220,17 @@ export function BanForm({ name, noun, boards, everywhere, change }) {
       <label>Reason (shown to operators) <input name="reason" maxlength="500" required /></label>
       <button class="danger" aria-busy=${ban.busy}>Ban <bdi>${name}</bdi></button>
     </form>
+    <${MergeNotice} merged=${merged} verb="Ban" />
     <${ProblemBox} problem=${ban.problem} />`;
 }
 
 export function Erasure({ name, noun }) {
   const path = pathOf("members", name);
+  const [merged, setMerged] = useState(null); // as of the preview
   const look = async () => {
-    const { cells } = await (await call("DELETE", `${path}?dry_run=true`)).json();
-    const boards = Object.keys(cells).filter((board) => !board.startsWith("~"));
+    const preview = await (await call("DELETE", `${path}?dry_run=true`)).json();
+    setMerged(preview.merged);
+    const boards = Object.keys(preview.cells).filter((board) => !board.startsWith("~"));
     return [
       ...boards.map((board) => `all of this ${noun}'s data on ${board}`),
       "bans and ban history",
@@ -236,6 +242,7 @@ export function Erasure({ name, noun }) {
     location.hash = "#/player";
   };
   return html`<p>Use erasure for privacy requests. To hide a cheater, use a ban instead.</p>
+    <${MergeNotice} merged=${merged} verb="Erase" />
     <${ForGood} button=${html`Erase <bdi>${name}</bdi>`} look=${look} change=${erase} />`;
 }
 

@@ -4,7 +4,7 @@ import { disqualificationPath } from "./disqualification.js";
 import { SmallButton } from "./fields.js";
 import { html, useEffect, useState } from "./html.js";
 import { PlayerLink, ProblemBox, Reason, Table, Time } from "./parts.js";
-import { Winners, useWinners } from "./winners.js";
+import { Winners, isFlagged, useWinners } from "./winners.js";
 import { boardLink, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
@@ -44,7 +44,7 @@ export function Review({ view, hash, stamp, changed, reloadBoard, openJumps, ope
     if (isOutdated) reloadBoard();
   }, [isOutdated]);
   const open = jumps.data?.filter((row) => !row.banned).length;
-  const flagged = winners.rows?.filter((row) => row.flag).length;
+  const flagged = winners.rows?.filter(isFlagged).length;
   const needsRevision = review?.needs_revision ?? page?.needs_revision;
   const approval = (kind) => openRevision && (confirming === hash
     ? html`<button key="cancel" class="quiet" onClick=${() => setConfirming(null)}>Cancel</button>
@@ -63,7 +63,7 @@ export function Review({ view, hash, stamp, changed, reloadBoard, openJumps, ope
   else if (page.held && open === undefined) [title, actions] = ["Looking for jumps", jumps.problem && approval("quiet")];
   else if (page.held && (open || flagged)) {
     title = `${open ? plural(open, "jump") : plural(flagged, "flagged winner")} to review`;
-    actions = html`<button onClick=${openJumps}>Review jumps</button>${approval("quiet")}`;
+    actions = html`${jumps.all.length > 0 && html`<button onClick=${openJumps}>Review jumps</button>`}${approval("quiet")}`;
   } else if (page.held && review.blocked_by) [title, actions] = ["Checking the winners", approval("quiet")];
   else if (page.held) [title, actions] = ["Ready to approve", html`${approval()}${actions}`];
   return html`<article ref=${articleRef} aria-label="Review" aria-live="polite">

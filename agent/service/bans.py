@@ -35,6 +35,7 @@ from agent.service.actors import like_boards
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, ReadAfter, Request, action
 from agent.service.erasures import BANS, cell_counts, of_player
+from agent.service.merge_status import MergeStatus, merge_status
 from agent.service.paging import check_open
 from agent.service.services import Services
 from agent.store.commit_queue import Receipt
@@ -76,6 +77,8 @@ class BanAnswer(msgspec.Struct):
     newest first. PUT and DELETE responses include `changed` and `position`. PUT responses also
     include `scored`: whether the member has data on this board (on any board for a global ban).
     Their `like_boards` lists the `distinct` boards, if any, where the member's likes still count.
+    Their `merged` is `out` if the member was merged into another, `in` if another was merged into
+    it, `both`, `unknown` or null. Ban the other ID too. It is absent for an item.
     """
 
     board: str | None
@@ -91,6 +94,7 @@ class BanAnswer(msgspec.Struct):
     position: str | UnsetType = UNSET
     scored: bool | UnsetType = UNSET
     like_boards: list[str] | UnsetType = UNSET
+    merged: MergeStatus | UnsetType | None = UNSET
 
 
 class ListedBan(_Set):
@@ -220,6 +224,8 @@ async def _set(context: Context, request: PutGlobalBan, scope: str) -> BanAnswer
     if not (scored and scope.startswith(ITEM_SCOPE)):  # an item is not an actor
         boards = [name for name in like_boards(context) if answer.board in (None, name)]
         answer.like_boards = boards or UNSET
+    if not scope.startswith(ITEM_SCOPE):
+        answer.merged = await merge_status(context.services, request.member)
     return answer
 
 

@@ -28,6 +28,7 @@ from agent.service.bans import (
 )
 from agent.service.dispatch import Context, Request, action
 from agent.service.erasures import cell_counts
+from agent.service.merge_status import MergeStatus, merge_status
 from agent.service.services import Services
 from agent.store.commit_queue import Receipt
 from agent.store.lists.marks import final_in
@@ -39,6 +40,7 @@ class DisqualificationAnswer(msgspec.Struct):
     hidden: it is disqualified, or banned on the board or globally.
     certified: the window has final standings, which change only through a revision.
     scored: only in PUT responses; whether the member has data on this board.
+    merged: only in PUT responses, as for a ban. The other ID may need a disqualification too.
     """
 
     board: str
@@ -51,6 +53,7 @@ class DisqualificationAnswer(msgspec.Struct):
     changed: bool
     position: str
     scored: bool | UnsetType = UNSET
+    merged: MergeStatus | UnsetType | None = UNSET
 
 
 class DisqualificationRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -87,7 +90,10 @@ async def disqualify(context: Context, request: Disqualify) -> DisqualificationA
     reason, by = checked_reason(request.terms.reason), context.caller.name[:BY_CHARACTERS_MAX]
     scored = board_window.board.scope in await cell_counts(services, member)
     receipt = await services.queue.submit(SetBan(member, board_window.scope, None, reason, by))
-    return _answer(services, request, board_window, final, receipt, scored)
+    answer = _answer(services, request, board_window, final, receipt, scored)
+    if not board_window.board.has_items:
+        answer.merged = await merge_status(services, request.member)
+    return answer
 
 
 @action("admin", writes=True, placement="policy")

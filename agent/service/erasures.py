@@ -31,6 +31,7 @@ from agent.service.actors import like_boards
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.erased_winners import disqualify_rescored_rows
+from agent.service.merge_status import MergeStatus, merge_status
 from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot
 
@@ -60,6 +61,7 @@ class ErasureAnswer(msgspec.Struct):
     A dry run adds `cells`, the member's local cell count per board, capped at 10,001.
     An actual erasure adds `scored`: whether this agent had data for the member.
     Both add `like_boards`: the `distinct` boards, if any, where the member's likes still count.
+    Both add `merged`, as for a ban. Erase the other ID too: a repeated request no longer says so.
     """
 
     member: str
@@ -74,6 +76,7 @@ class ErasureAnswer(msgspec.Struct):
     scored: bool | UnsetType = UNSET
     purge_due_at: str | None = None
     like_boards: list[str] | UnsetType = UNSET
+    merged: MergeStatus | UnsetType | None = UNSET
 
 
 SHARD_CELLS: ShardCall[bytes, dict[str, int]] = ShardCall("cells", bytes, dict[str, int])
@@ -93,10 +96,12 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
     services, name = context.services, request.member
     member = name_bytes(name)
     cells = of_player(await cell_counts(services, member))
+    merged = await merge_status(services, name)  # before its cells are deleted
     if request.dry_run:
         answer = await _of_all_shards(services, await receipt_of(services, name))
         answer.changed, answer.dry_run, answer.cells = answer.erased_at is None, True, cells
         answer.like_boards = like_boards(context) or UNSET
+        answer.merged = merged
         return answer
     await disqualify_rescored_rows(services, member)
     receipt = await services.queue.submit(Erase(member, token_bytes(KEY_BYTES)))
@@ -107,6 +112,7 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
         bool(cells.keys() - {BANS}),
     )
     answer.like_boards = like_boards(context) or UNSET
+    answer.merged = merged
     return answer
 
 

@@ -123,6 +123,15 @@ RUNS_WITH = _lookup(
     "m",
 )
 """The runs in a half-open range of spaces in which a member has a cell."""
+SLOTS_IN_RUNS = _lookup(
+    "t.id, hex(t.space), hex(c.slot)",
+    "spaces",
+    "true CROSS JOIN cells AS c ON c.space = t.id AND c.member = m AND c.slot >= l AND c.slot < b",
+    "m",
+    "l",
+    "b",
+)
+"""A member's slots in a half-open range, in all runs."""
 _LOGGED = (
     f"{_numbers('t', 'major', 'minor')}, iif(t.body >= x'', hex(t.body), NULL),"
     f" {_numbers('t', 'inc', 'seq')}"

@@ -215,14 +215,32 @@ class SqliteSnapshot(Tables):
     def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
         """Each (space, member) that has a cell, among all spaces with a prefix, even own ones."""
         names = set(members)
-        changed = {
+        changed = self._changed_members(names, prefix)
+        return super().locate(names, prefix) - changed | {*filter(self._has_member, changed)}
+
+    def locate_slots(self, members: Collection[bytes], prefix: bytes) -> set[Key]:
+        """The keys of the members' cells whose slots have a prefix, in all spaces."""
+        keys = super().locate_slots(members, prefix)
+        for space, member in self._changed_members(set(members), b""):
+            for slot in self._view.slots(space, member):
+                key = space, member, slot
+                if not slot.startswith(prefix) or (version := self._view.cell(key)) is None:
+                    continue
+                if version.lsn > 0:
+                    keys.add(key)
+                else:
+                    keys.discard(key)
+        return keys
+
+    def _changed_members(self, names: set[bytes], prefix: bytes) -> set[MemberKey]:
+        """Each (space, member) that may have unflushed changes, among the spaces with a prefix."""
+        return {
             (space, member)
             for memtable in self._view.memtables
             for space, changes in memtable.spaces.copy().items()
             if space.startswith(prefix)
             for member in changes.members.keys() & names
         }
-        return super().locate(names, prefix) - changed | {*filter(self._has_member, changed)}
 
     def _has_member(self, key: MemberKey) -> bool:
         versions = (self._view.cell((*key, slot)) for slot in self._view.slots(*key))

@@ -11,7 +11,7 @@ from typing import TypeAlias
 from agent.crdt.cell import Key, MemberKey, Row, row_of
 from agent.crdt.fingerprint import Stored, fingerprint
 from agent.crdt.space import is_own
-from agent.store.lookup import RUNS_WITH, above, fetch_all, look_up
+from agent.store.lookup import RUNS_WITH, SLOTS_IN_RUNS, above, fetch_all, look_up
 from agent.store.runs import Runs, stored_sums
 
 VALUE_COLUMNS = "member, slot, major, minor, body"
@@ -63,6 +63,18 @@ class Tables:
         return {
             (bytes.fromhex(space), keys[at][2])
             for at, (_, run, space) in look_up(self._db, RUNS_WITH, keys)
+            if run not in self._runs.dropped
+        }
+
+    def locate_slots(self, members: Collection[bytes], prefix: bytes) -> set[Key]:
+        """The keys of the members' cells whose slots have a prefix, in all spaces.
+
+        Like `locate`, this probes the primary key per space and member.
+        """
+        keys = [(member, prefix, above(prefix)) for member in members]
+        return {
+            (bytes.fromhex(space), keys[at][0], bytes.fromhex(slot))
+            for at, (_, run, space, slot) in look_up(self._db, SLOTS_IN_RUNS, keys)
             if run not in self._runs.dropped
         }
 

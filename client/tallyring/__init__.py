@@ -94,7 +94,7 @@ from tallyring.finals import (
 from tallyring.ids import Id
 from tallyring.importing import Result
 from tallyring.leagues import MemberTier, TierWritten
-from tallyring.merges import Merged, MovedScore, SkippedScore
+from tallyring.merges import Merged, MergeStatus, MovedScore, SkippedScore
 from tallyring.moderation import (
     ActiveBan,
     Ban,
@@ -177,6 +177,7 @@ __all__ = [
     "MemberRanks",
     "MemberScore",
     "MemberTier",
+    "MergeStatus",
     "Merged",
     "MovedScore",
     "NoKeys",

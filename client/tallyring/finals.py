@@ -9,6 +9,7 @@ from typing import Any
 
 from tallyring.answers import Move, Profile, RankedEntry, Value, answer
 from tallyring.errors import refusal
+from tallyring.merges import MergeStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,7 @@ class FinalEntry:
     banned: it is banned or disqualified now; the row does not change.
     rank_uncertain: an older version's erasure in its tie may have worsened its rank and band.
     groups: its place in each of its groups, by grouping.
+    merged: with `merges=True`, set if the member took part in a merge.
     """
 
     rank: int
@@ -50,6 +52,7 @@ class FinalEntry:
     groups: Mapping[str, GroupPlace] = field(default_factory=dict)
     tier: str | None = None
     move: Move | None = None
+    merged: MergeStatus | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

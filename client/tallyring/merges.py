@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal, TypeAlias
 
 from tallyring.answers import Value, Written
+
+MergeStatus: TypeAlias = Literal["out", "in", "both", "unknown"]
+"""`out`: the member was merged into another. `in`: another was merged into it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

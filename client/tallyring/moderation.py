@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from tallyring.answers import Profile, Value, Written
+from tallyring.merges import MergeStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -189,11 +190,13 @@ class BanWritten(Written):
 
     hidden: this ban or a global one hides the member.
     scored: after `ban`, whether the member has any data there. False suggests a misspelled name.
+    merged: after `ban` or `disqualify`, set if the player has another ID that needs the same.
     """
 
     changed: bool
     hidden: bool
     scored: bool | None = None
+    merged: MergeStatus | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -222,6 +225,7 @@ class Erasure:
     purge_due_at: when `purged` is expected at the latest; None once it is true.
     backed_up: a restore would repeat the erasure; None without scheduled backups.
     changed: this call erased the member; False if it was already erased, as after a retry.
+    merged: set if this call erased a member whose player has another ID. Erase that too.
     """
 
     member: str
@@ -232,3 +236,4 @@ class Erasure:
     purge_due_at: datetime | None = None
     backed_up: bool | None = None
     changed: bool = False
+    merged: MergeStatus | None = None

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, Command, api_options, segment
+from cluster.commands.merge_status import mention_merge
 from cluster.commands.remove_likes import mention_likes
 from cluster.commands.terminal import CommandError, Table, end_of, safe
 
@@ -37,6 +38,7 @@ def ban(api: Api, member: str, board: str | None, until: str | None, reason: str
     body = {"until": ends, "reason": reason}
     answer = api.send("PUT", _path(board, member), body)
     api.show(answer, lambda: _line(answer, "banned", "already banned") + _unknown(answer))
+    mention_merge(api, answer, "ban")
     mention_likes(api, answer)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.merge_status import mention_merge
 from cluster.commands.terminal import Table, safe
 
 
@@ -33,6 +34,7 @@ def disqualify(api: Api, board: str, window: str, member: str, reason: str, undo
     else:
         answer = api.send("PUT", path, {"reason": reason})
     api.show(answer, lambda: _lines(answer))
+    mention_merge(api, answer, "disqualify")
 
 
 def _lines(answer: dict[str, Any]) -> str:

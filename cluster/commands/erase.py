@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.merge_status import mention_merge
 from cluster.commands.remove_likes import mention_likes
 from cluster.commands.terminal import CommandError, Table, plural, safe
 
@@ -41,14 +42,17 @@ def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> N
     if dry_run:
         answer = api.send("DELETE", path, None, {"dry_run": "true"})
         api.show(answer, lambda: _would(answer))
+        mention_merge(api, answer, "erase")
         mention_likes(api, answer)
         return
     answer = api.get(path) if receipt else api.send("DELETE", path)
+    mention_merge(api, answer, "erase")
     mention_likes(api, answer)
+    merge_status = {"merged": answer["merged"]} if "merged" in answer else {}  # not in receipts
     until_s = time.monotonic() + wait
     while wait and not answer["complete"] and time.monotonic() < until_s:
         time.sleep(LOOK_S)
-        answer = api.get(path)
+        answer = api.get(path) | merge_status
     if wait and not answer["complete"]:
         missing = _missing(answer) or ["an unreachable shard"]
         raise CommandError(

@@ -13,6 +13,7 @@ import click
 from agent.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.display_names import display_name, profiles_option
+from cluster.commands.merge_status import LABELS, with_merges
 from cluster.commands.review import review_line
 from cluster.commands.score_cells import score_cells, score_headers
 from cluster.commands.terminal import (
@@ -111,6 +112,10 @@ def show(  # noqa: PLR0913, PLR0917 -- one per option
         api.show(own, lambda: _member(own))
         return
     answer = api.get(path, **query, offset=offset, limit=limit, group=group, profiles=profiles)
+    if answer.get("held"):
+        answer = with_merges(
+            api, answer, offset=offset, limit=limit, group=group, profiles=profiles
+        )
     if api.as_json:
         click.echo(json.dumps(answer, ensure_ascii=False))
         return
@@ -354,7 +359,10 @@ def _rows(answer: dict[str, Any]) -> Table:
 
 def _notes(row: dict[str, Any]) -> list[str]:
     notes = {"banned": "banned now", "rank_uncertain": "rank uncertain"}
-    return [text for field, text in notes.items() if row.get(field)]
+    texts = [text for field, text in notes.items() if row.get(field)]
+    if label := LABELS.get(row.get("merged") or ""):
+        texts.append(label)
+    return texts
 
 
 def _place(place: dict[str, Any] | None) -> str:

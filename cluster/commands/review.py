@@ -33,7 +33,8 @@ def approve(
     """Release a held WINDOW of BOARD to payout jobs in all regions. This cannot be undone.
 
     Pass the --hash that 'tallyring final' showed, to be rejected if that version was replaced.
-    Without it, the command asks first in a terminal if a winner is banned, new or a jump.
+    Without it, the command asks first in a terminal if a winner is banned, new, a jump or merged
+    into another member.
     """
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}"
     try:

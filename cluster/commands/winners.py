@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from cluster.commands.api import Api, segment
+from cluster.commands.merge_status import LABELS, with_merges
 from cluster.commands.terminal import CommandError, safe, say
 
 REVIEWED_MAX = 1_000  # as for jumps
@@ -12,7 +13,7 @@ SHOWN_MAX = 10
 
 
 class Winner(NamedTuple):
-    """A winner as a line of text, and whether it is banned, new or a jump."""
+    """A winner as a line of text, and whether it is banned, new, a jump or merged into another."""
 
     line: str
     is_flagged: bool
@@ -21,12 +22,21 @@ class Winner(NamedTuple):
 def winners_of(api: Api, page: dict[str, Any]) -> list[Winner]:
     """The rows of a page with a band or a promotion; the first three if there are none."""
     flags, winners = _jumps(api, page), []
-    for row in [*filter(_prizes, page["entries"])] or page["entries"][:3]:
+    rows = [*filter(_prizes, page["entries"])] or page["entries"][:3]
+    if rows:
+        rows_to_last_winner = page["entries"].index(rows[-1]) + 1
+        page = with_merges(api, page, limit=rows_to_last_winner)
+    merges = {row["member"]: row.get("merged") for row in page["entries"]}
+    for row in rows:
         name = row["member"] or "(erased)"
         name = f"{row['profile']['name']} ({name})" if row.get("profile") else name
         flag = "banned" if row.get("banned") else flags.get(row["member"], "")
-        parts = f"{row['rank']:>4}", name, str(row["score"]), ", ".join(_prizes(row)), flag.upper()
-        winners.append(Winner(safe("  ".join(filter(None, parts))), bool(flag)))
+        merged = merges.get(row["member"])
+        marks = ", ".join(filter(None, (flag, LABELS.get(merged or "")))).upper()
+        parts = f"{row['rank']:>4}", name, str(row["score"]), ", ".join(_prizes(row)), marks
+        # "in" is normal for any account that began as a guest.
+        is_flagged = bool(flag) or merged not in (None, "in")
+        winners.append(Winner(safe("  ".join(filter(None, parts))), is_flagged))
     return winners
 
 

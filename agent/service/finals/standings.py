@@ -16,6 +16,7 @@ from agent.crdt.space import holds_items
 from agent.entry import Score
 from agent.finals.export_lines import name_of_row
 from agent.limits import PAGE_DEFAULT
+from agent.region.overload import Reads
 from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, action
@@ -29,6 +30,8 @@ from agent.service.finals.certificates import (
 from agent.service.finals.groups import requested_group
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import TAG_SEPARATOR, VersionRequest, find_version, is_cached
+from agent.service.merge_status import MergeStatus, merge_statuses
+from agent.service.services import Services
 from agent.store.lists.list_file import ListReader
 
 
@@ -42,6 +45,9 @@ class FinalEntry(msgspec.Struct):
     groups: its place in each of its groups. Present on overall pages of a board with groupings.
     rank_uncertain: only in standings that version 0.3 or earlier certified on a sharded ring, if it
         lost the position of an erased row in the same tie. The rank may then have been better.
+    merged: present with `merges=true`, except for items and erased members. It is `out` if the
+        member was merged into another, `in` if another was merged into it, `both`, `unknown` or
+        null. It is not part of the certified row.
     """
 
     rank: int
@@ -56,6 +62,7 @@ class FinalEntry(msgspec.Struct):
     rank_uncertain: bool | UnsetType = UNSET
     tier: str | UnsetType = UNSET
     move: Move | UnsetType | None = UNSET
+    merged: MergeStatus | UnsetType | None = UNSET
 
 
 class FinalAnswer(msgspec.Struct):
@@ -93,13 +100,17 @@ class FinalAnswer(msgspec.Struct):
     needs_revision: bool | UnsetType = UNSET
 
 
-class ShowFinal(VersionRequest):
-    """A page of final standings, optionally of one group."""
+class ShowFinal(VersionRequest, omit_defaults=True):
+    """A page of final standings, optionally of one group.
+
+    Defaults are not sent to other shards, because an older one would reject `merges`.
+    """
 
     offset: int = 0
     limit: int | None = None
     group: str | None = None
     profiles: bool = False
+    merges: bool = False
 
 
 class FinalPage(msgspec.Struct):
@@ -163,8 +174,17 @@ async def show_final(context: Context, request: ShowFinal) -> FinalPage:
             answer.entries.append(entry)
 
     await read_list(services, requested, certificate, read)
+    if request.merges and not holds_items(requested.space):
+        await _add_merges(services, answer)
     tag = _tag_of(answer)
     return FinalPage(tag, None if is_cached(request, tag) else answer)
+
+
+async def _add_merges(services: Services, page: FinalAnswer) -> None:
+    services.overload.check(Reads.FRIENDS)
+    rows = {row.member: row for row in page.entries if row.member is not None}
+    for member, status in (await merge_statuses(services, [*rows])).items():
+        rows[member].merged = status
 
 
 def _tag_of(page: FinalAnswer) -> str:

@@ -46,7 +46,7 @@ class FinalMethods(BaseClient):
         path = "boards", board, "windows", window, "final", to_id("member", member)
         return answer(FinalRank, await self._get(query, *path))
 
-    async def final_top(
+    async def final_top(  # noqa: PLR0913 -- one per query parameter
         self,
         board: str,
         window: str,
@@ -57,10 +57,16 @@ class FinalMethods(BaseClient):
         version: int | None = None,
         generation: int | None = None,
         profiles: bool = False,
+        merges: bool = False,
     ) -> FinalPage:
-        """A page of certified standings, overall or of a `group` such as `country:DE`."""
+        """A page of certified standings, overall or of a `group` such as `country:DE`.
+
+        Args:
+            merges: set each row's `merged`. This is slower, and meant for a review of the winners.
+        """
         query = {"group": group, "version": version, "generation": generation}
         query |= {"limit": limit, "offset": offset, "profiles": flag(profiles)}
+        query |= {"merges": flag(merges)}
         return final_page(await self._get(query, "boards", board, "windows", window, "final"))
 
     async def finals(

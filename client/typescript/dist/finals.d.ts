@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6df37467e93519ca
+// Made by `make typescript` from 16221c9a8d970710
 import { type FinalResult, type Store } from "./consumer.js";
 import { type Id } from "./ids.js";
 import { ReadMethods } from "./reads.js";
@@ -24,6 +24,8 @@ export declare class FinalMethods extends ReadMethods {
     finalTop<S = number>(board: string, window: string, given?: FinalReading & {
         limit?: number;
         offset?: number;
+        /** Set each row's `merged`. This is slower, and meant for a review of the winners. */
+        merges?: boolean;
     }): Promise<FinalPage<S>>;
     /** The certified and revised standings after a cursor. Deduplicate them by `id`. */
     finals(cursor?: string, given?: {

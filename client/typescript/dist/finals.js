@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6df37467e93519ca
+// Made by `make typescript` from 16221c9a8d970710
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";

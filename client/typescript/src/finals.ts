@@ -38,7 +38,12 @@ export class FinalMethods extends ReadMethods {
   async finalTop<S = number>(
     board: string,
     window: string,
-    given: FinalReading & { limit?: number; offset?: number } = {},
+    given: FinalReading & {
+      limit?: number;
+      offset?: number;
+      /** Set each row's `merged`. This is slower, and meant for a review of the winners. */
+      merges?: boolean;
+    } = {},
   ): Promise<FinalPage<S>> {
     const query = { ...given, limit: given.limit ?? 10 };
     return this.request("GET", path("boards", board, "windows", window, "final"), { query });

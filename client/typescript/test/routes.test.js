@@ -113,6 +113,7 @@ test("likes and results", async () => {
   const merged = await game.mergeMember(17, { into: 18, boards: ["merged"] });
   assert.deepEqual(merged.moved, planned.moved);
   assert.equal((await game.rank("merged", 18, { after: merged })).score, 5);
+  assert.equal((await game.disqualify("merged", "all", 17)).merged, "out");
 });
 
 test("profiles", async () => {
@@ -129,6 +130,7 @@ test("final standings", async () => {
   const [{ window }] = (await game.finals(undefined, { board: "b" })).finals;
   assert.equal((await game.finalRank("b", window, "ann")).band, "gold");
   assert.equal((await game.finalTop("b", window)).total, 4);
+  assert.equal((await game.finalTop("b", window, { merges: true })).entries[0].merged, null);
   await game.ban("cy");
   const late = await game.lateChanges("b", window);
   assert.deepEqual(late.banned_entries.map((row) => row.member), ["cy"]);

@@ -93,7 +93,38 @@ async def test_review_from_a_held_week_to_its_payment(tmp_path, page, width, sha
         await press("Reinstate eve")
         await expect(page.get_by_text("Gains: eve (winner)")).to_be_in_viewport()
         await expect(page.get_by_text("Loses: ann (winner), cy (podium)")).to_be_visible()
+        await review_a_winner_who_has_signed_in(region, page)
         await page.goto("about:blank")
+
+
+async def review_a_winner_who_has_signed_in(region, page):  # noqa: F811
+    week, url = await close_week(region, HONEST), region.urls[0]
+    await region.enter("xp", {"ann": 1})
+    await region.send("a", "POST", "/v1/members/ann/merge", {"into": "account"})
+    alert = page.get_by_role("alert").filter(has_text="merged")
+
+    await page.goto(f"{url}/#/player/account")
+    await page.get_by_text("Ban this player").click()
+    await page.get_by_label("Reason (shown to operators)").fill("a bot")
+    await page.keyboard.press("Enter")
+    await expect(alert).to_contain_text("Another ID was merged into this one. Ban that ID too.")
+    await page.get_by_text("Erase this player").click()
+    await page.get_by_role("button", name="Preview data loss").click()
+    await expect(alert.last).to_contain_text("Erase that ID too.")
+    await page.goto(f"{url}/#/player/bob")
+    await expect(page.get_by_role("heading", level=1, name="bob")).to_be_visible()
+    await expect(alert).to_have_count(0)
+
+    await page.goto(f"{url}/#/boards/xp?window={week}")
+    review = page.get_by_role("article", name="Review")
+    await expect(review).to_contain_text("1 flagged winner to review")
+    await expect(review.get_by_role("listitem")).to_have_text(
+        ["ann: 600, winner merged out", "bob: 500, podium", "cy: 400, podium"]
+    )
+    await page.get_by_role("button", name="Disqualify ann").dispatch_event("click")
+    await page.get_by_label("Reason for the disqualification").fill("a bot")
+    await page.keyboard.press("Enter")
+    await expect(alert).to_contain_text("merged into another one. Disqualify that ID too.")
 
 
 async def test_winners_of_an_overdue_week_are_named_and_flagged(tmp_path, page):  # noqa: F811

@@ -1,5 +1,7 @@
 """`tallyring approve` names the winners, and asks only a person about flagged ones."""
 
+from tallyring import AsyncClient
+
 from tests.integration.commands.test_operator_mistakes import in_terminal
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.final_cases_rig import payable
@@ -32,8 +34,36 @@ async def test_only_a_flagged_winner_without_a_hash_needs_a_reply():
         await close_week(ann=5_000)
         assert "JUMP" in await Cli(ring["eu"]).says(*command)
 
+        await close_week(guest=40)
+        await close_week(guest=40)  # neither new nor a jump
+        await finals.play("eu", "xp", {"guest": 1})
+        await check_notices_after_a_merge(ring, command)
+
         await close_week(ann=50, eve=60)
         await finals.send("eu", "PUT", "/v1/bans/eve", {})
         assert "needs a revision" in await Cli(ring["eu"]).fails(*command)
         code, shown = await in_terminal(ring, "y", *command, "--as-is")
         assert (code, "BANNED" in shown, "Continue?" in shown) == (0, True, True)
+
+
+async def check_notices_after_a_merge(ring, approve):
+    """The guest, who has won the held week, signs in."""
+    cli = Cli(ring["eu"])
+    await cli.says("merge", "guest", "--into=user")
+    code, shown = await in_terminal(ring, "n", *approve)
+    assert (code, "1 guest 40 winner MERGED OUT" in shown) == (1, True)
+    assert "merged out" in await cli.says("final", "xp", "previous:week")
+    for command, notice in (
+        (("ban", "user"), "merged into user; ban that ID too"),
+        (("disqualify", "xp", "week", "guest"), "guest was merged into another member; disqualify"),
+        (("erase", "guest", "--dry-run"), "guest was merged into another member; erase"),
+    ):
+        result = await cli.call(*command)
+        assert (notice in result.stderr, "merged" in result.stdout) == (True, False)
+    async with AsyncClient(ring["eu"].url, timeout_s=60) as game:
+        page = await game.final_top("xp", "previous:week", merges=True)
+        assert [row.merged for row in page] == ["out"]
+        assert (await game.ban("user")).merged == "in"
+        assert (await game.disqualify("xp", "week", "guest")).merged == "out"
+        assert (await game.erase("user")).merged == "in"
+    assert (await cli.answers("erase", "guest", "--wait=30"))["merged"] == "out"

@@ -18,6 +18,7 @@ from agent.crdt.space import BANS_SPACE, MARKS_SPACE, NO_SHAPE, Space, encode_sp
 from agent.crdt.total import Total, total_of
 from agent.replica.exchange import Chunk, Reading
 from agent.replica.received import Merge
+from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 from tests.integration.fixtures.store_rig import (
     INC,
@@ -284,6 +285,10 @@ def check(bench: Bench, plain: dict[Key, Row], members: list[MemberKey]) -> None
     spaces = sorted({key[0] for key in plain})
     assert snapshot.spaces() == spaces
     assert snapshot.locate({name for _, name in members}) == {key[:2] for key in plain}
+    if isinstance(snapshot, SqliteSnapshot):
+        for prefix in (b"+", b"M"):
+            keys = {key for key in plain if key[2].startswith(prefix)}
+            assert snapshot.locate_slots({name for _, name in members}, prefix) == keys
     assert [snapshot.space_after(space) for space in (b"", *spaces)] == [*spaces, None]
     totals = {
         member: total_of((row.slot, row.value) for row in plain.values() if row[:2] == member)
