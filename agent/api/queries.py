@@ -65,6 +65,13 @@ COMPARISON = Query(
 PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
 GENERATION = Query("generation", "integer", "Board generation. Defaults to the current one.")
+STORED_GENERATION = Query(
+    "generation",
+    "integer",
+    "Read this generation, even if the board was retired or reset since. By default, the board must"
+    " be in use.",
+)
+RETIRED = Query("retired", "boolean", "Also describe a retired board, until it is deleted.", False)
 DELETION = (
     Query("generation", "integer", "Delete only this generation."),
     Query("before", "integer", "Delete only the generations before this one."),

@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from operator import attrgetter
 from typing import NamedTuple, TypeAlias
@@ -307,6 +307,22 @@ def board_of(name: str, cells: BoardCells) -> Board:
     )
 
 
+def with_definition(board: Board, generation: int, content: definitions.DefinitionBody) -> Board:
+    """A board as if a definition were in force in a generation, to read the scores stored there."""
+    definition = content.definition
+    assert definition is not None
+    counted = _counted(board.name, generation, definition, content)
+    return replace(
+        board,
+        generation=generation,
+        definition=definition,
+        counted=counted,
+        slidings=_slidings(definition, counted),
+        first_ends=content.first_ends,
+        has_items=definition.members == "items",
+    )
+
+
 def _counted(
     name: str, generation: int, definition: Definition, content: definitions.DefinitionBody
 ) -> tuple[CountedSeries, ...]:
@@ -391,8 +407,13 @@ class Catalog:
             return board
         if board is None or (board.readable and not board.retired):
             hint = "define it with PUT /v1/boards/{board}; a new board may not have replicated yet"
+        elif board.retired and board.has_deleted(board.generation):
+            hint = "it was retired and deleted; PUT /v1/boards/{board} creates an empty board"
         elif board.retired:
-            hint = "it was retired; PUT /v1/boards/{board} recreates it"
+            hint = (
+                "it was retired; PUT /v1/boards/{board} creates an empty board, and the scores do"
+                f" not return. Export them with GET .../scores?generation={board.generation}"
+            )
         else:
             hint = "it was defined by a newer version of the agent; upgrade this agent"
         raise NotFound(

@@ -606,13 +606,22 @@ def has_moved_single_season(definition: Definition, first_ends: FirstEnds) -> bo
     return any(spec.name in first_ends and not spec.every for spec in definition.windows)
 
 
+# One letter, so that a retirement is never larger than the definition and always fits its cell.
+# Older versions ignore this key.
+_RETIRED_DEFINITION = "d"
+
+
 def to_body(
     definition: Definition | None,
     seen: dict[str, int],
     opens: dict[str, int] | None = None,
     first_ends: FirstEnds | None = None,
+    *,
+    retired: bool = False,
 ) -> bytes:
     """The body of a definition's cell. None retires the board.
+
+    `retired` retires it too, but keeps the definition, without which its scores cannot be read.
 
     `opens` is, by window, the time before which it takes no entries, where there is one.
 
@@ -629,7 +638,9 @@ def to_body(
         if first_ends:  # inside the definition, which older versions then do not read at all
             key = "moved_ends" if has_moved_single_season(definition, first_ends) else "first_ends"
             content["definition"][key] = first_ends
-        if opens:
+        if retired:
+            content = {"retired": True, _RETIRED_DEFINITION: content["definition"]}
+        elif opens:
             content["opens"] = opens
     known = sorted(seen.items(), key=lambda item: item[1])
     while True:
@@ -658,7 +669,15 @@ def from_body(data: bytes) -> DefinitionBody:
     A body that this version can't read, or would itself refuse, is kept and forwarded as a cell,
     and shown as unreadable: its board takes no entries here.
     """
-    document = body.unpack(data)
+    return _from_document(body.unpack(data))
+
+
+def from_retired_body(data: bytes) -> DefinitionBody:
+    """The definition that a retirement kept. It is unreadable if an older version wrote that."""
+    return _from_document({"definition": body.unpack(data).get(_RETIRED_DEFINITION)})
+
+
+def _from_document(document: Any) -> DefinitionBody:
     try:
         seen = msgspec.convert(document.get("seen", {}), dict[str, int])
         if document.get("retired") is True:

@@ -69,6 +69,7 @@ class Version(NamedTuple):
     number: int
     opens: dict[str, int]
     first_ends: FirstEnds | None = None
+    retired: bool = False
 
 
 def next_version(
@@ -165,7 +166,7 @@ def reset(
 
 
 def retire(catalog: Catalog, agent: str, name: str, hlc: int) -> Writes:
-    """The cell that retires a board.
+    """The cell that retires a board. It keeps the definition, for exports.
 
     Raises:
         NotFound: (`unknown_board`).
@@ -174,8 +175,8 @@ def retire(catalog: Catalog, agent: str, name: str, hlc: int) -> Writes:
     board = catalog.board(name)
     if name == COUNTERS:
         raise _built_in()
-    version = Version(board.generation, board.version + 1, {})
-    return [_definition(board, agent, name, version, None, hlc)]
+    version = Version(board.generation, board.version + 1, {}, board.first_ends, retired=True)
+    return [_definition(board, agent, name, version, board.definition, hlc)]
 
 
 def delete(board: Board, agent: str, first: int, last: int, hlc: int) -> Writes:
@@ -222,7 +223,9 @@ def _definition(
     hlc: int,
 ) -> tuple[Key, Value]:
     seen = {} if board is None else board.seen()
-    body = definitions.to_body(new, seen, version.opens, version.first_ends)
+    body = definitions.to_body(
+        new, seen, version.opens, version.first_ends, retired=version.retired
+    )
     major = (version.generation << GENERATION_SHIFT) | version.number
     key = (BOARDS_SPACE, name.encode(), slot_of_name(Kind.DEFINITION, agent))
     return key, (major, hlc, body)

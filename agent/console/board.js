@@ -155,6 +155,7 @@ function Retirement({ board: { board, windows }, tag, noun }) {
     await call("DELETE", pathOf("boards", board), undefined, { "If-Match": tag });
     location.hash = "#/boards";
   };
-  return html`<p>A retired board serves no ranks and rejects entries. Final standings are kept.</p>
+  return html`<p>A retired board serves no ranks and rejects entries. Final standings are kept. The scores do not return
+    ${" "}if it is defined again; until then, <code>tallyring board export ${board}</code> reads them.</p>
     <${ForGood} button=${`Retire ${board}`} look=${look} change=${retire} />`;
 }

@@ -19,6 +19,7 @@ from agent.projection.policy import policy_of
 from agent.region.consistency import Freshness, least_fresh
 from agent.region.overload import Reads
 from agent.service.answers import Origin, WindowAnswer, time_text, window_fields
+from agent.service.boards.generations import check_same_shape, stored_window
 from agent.service.dispatch import Context, FreshRead, Merged, action
 from agent.service.paging import PAGE_CELLS_MAX, merge_by_member
 from agent.store.snapshot import SqliteSnapshot
@@ -69,12 +70,16 @@ class NamePage(FreshRead, kw_only=True):
         return prefix, max(cursor, below)
 
 
-class ListScores(NamePage, kw_only=True):
-    """A page of a window's scores."""
+class ListScores(NamePage, kw_only=True, omit_defaults=True):
+    """A page of a window's scores. With `generation`, the board may be retired or reset since.
+
+    Defaults are omitted between shards, because an older shard rejects `generation`.
+    """
 
     board: str
     window: str | None = None
     with_banned: bool = False
+    generation: int | None = None
 
 
 def _merge(_context: Context, request: ListScores, parts: Sequence[ScoreList]) -> ScoreList:
@@ -92,15 +97,19 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
     Unlike pages of ranks, these pages neither skip nor repeat a member while scores change.
     """
     services, (prefix, after) = context.services, request.bounds()
-    board_window, now_ms = services.window(request.board, request.window), services.board_now_ms()
+    board_window, at_ms, is_earlier = stored_window(
+        services, request.board, request.window, request.generation
+    )
     fresh = services.freshness.of(services.queue.state)
     # Names are spread by hash, so this share almost always fills the merged page.
     limit = min(request.limit, 3 * request.limit // (2 * services.shards.count) + 20)
 
     def read(snapshot: SqliteSnapshot) -> tuple[list[ListedScore], str | None]:
+        if is_earlier and request.cursor is None:
+            check_same_shape(snapshot, board_window)
         policy, scope, rows = policy_of(snapshot.state), board_window.scope, list[ListedScore]()
         hides = policy.erases if request.with_banned else policy.hides
-        steps, last = scan_by_name(snapshot, board_window, after, now_ms), after
+        steps, last = scan_by_name(snapshot, board_window, after, at_ms), after
         for step in islice(steps, PAGE_CELLS_MAX // STEP_CELLS):
             for row in step:
                 if not (last := row.member).startswith(prefix):
@@ -108,7 +117,7 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
                 if row.standing is not None and not hides(last, scope):
                     if len(rows) == limit:
                         return rows, rows[-1].member
-                    rows.append(_listed(board_window, row))
+                    rows.append(_listed(board_window, row, is_earlier=is_earlier))
         return rows, last.decode(errors="replace") if next(steps, None) else None
 
     scores, following = await services.async_store.read(read)
@@ -116,13 +125,16 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
     return ScoreList(scores=scores, next=following, origin=origin, **fields)
 
 
-def _listed(board_window: BoardWindow, row: Scanned) -> ListedScore:
+def _listed(board_window: BoardWindow, row: Scanned, *, is_earlier: bool) -> ListedScore:
     assert row.standing is not None
     score, reached_ms, data = row.standing
+    sort_key = f"{row.composite + 2**63:016x}"
+    if is_earlier:  # the present score range may be narrower, which clamps the composite
+        sort_key = f"{score + 2**63:016x}{sort_key}"
     return ListedScore(
         row.member.decode(errors="replace"),
         board_window.board.scoring.format.show(score),
         time_text(reached_ms),
         body.unpack(data) if data else None,
-        f"{row.composite + 2**63:016x}",
+        sort_key,
     )

@@ -346,6 +346,8 @@ class Board:
 
     changed, created: this call modified it, or created it.
     removed: the options, windows and groupings that `define` removed, such as "windows.week".
+    shortened: the seasons whose end this call moved to an earlier time.
+    warnings: what an operator should know about the definition or this change.
     """
 
     board: str
@@ -356,6 +358,8 @@ class Board:
     windows: Sequence[CurrentWindow] = ()
     created: bool = False
     removed: Sequence[str] = ()
+    shortened: Sequence[str] = ()
+    warnings: Sequence[str] = ()
 
 
 class Window(TypedDict, total=False):

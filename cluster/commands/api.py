@@ -24,6 +24,7 @@ DEFAULT_URL = "http://127.0.0.1:7401"
 READ_BYTES = 2**16
 IN_OTHER_WORDS = {  # what hints of the API say -> what an operator types; --json shows it as it was
     "PUT /v1/boards/{board}": "'tallyring board define'",
+    "GET .../scores?generation=": "'tallyring board export' and --generation ",
     "POST .../reset": "'tallyring board reset'",
     "window=": "--window ",
     "force removes it": "--force removes it",

@@ -261,7 +261,8 @@ def define(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> Non
 
     Omitted options revert to their defaults: order 'high', window 'all', and the rule's tie policy
     and score range. Omitted windows are removed; use --dry-run to preview, or 'board update' to
-    change single options.
+    change single options. The command lists what changes. In a terminal, it asks before it moves a
+    season's end earlier, deletes final standings, or starts a retired board empty.
     """
     definition = _definition(**options)
     current = _current_definition(api, name)
@@ -313,7 +314,8 @@ def update(
 
     --window and --group add one, or change the named settings of an existing one. Options that
     stored scores depend on, such as the rule, require 'board reset'. To move a season's end, use
-    --window season:NAME,end=END with a time, or a duration since the season's start.
+    --window season:NAME,end=END with a time, or a duration since the season's start. In a terminal,
+    the command asks before it moves an end earlier or deletes final standings.
     """
     patch = dict.fromkeys(field.replace("-", "_") for field in unset) | _fields(**options)
     if not patch and not remove_window and not remove_group:
@@ -335,18 +337,21 @@ def update(
     answer = _change(api, partial(api.send, "PATCH", path, patch, headers=headers), dry_run, yes)
     warnings = _left_out(before, answer, dry_run) + _coarse_ties(answer)
     _warn(answer)
-    api.show(answer, lambda: _changed(answer, dry_run, lists_changes=True) + warnings)
+    api.show(answer, lambda: _changed(answer, dry_run) + warnings)
 
 
 def _change(
     api: Api, send: Callable[[dict[str, str]], dict[str, Any]], dry_run: bool, yes: bool
 ) -> dict[str, Any]:
-    """Send a definition. In a terminal, ask first if it deletes final standings."""
+    """Send a definition. In a terminal, ask first if it has an effect that cannot be undone."""
     if dry_run or (not yes and is_interactive(api.as_json)):
         planned = send({"preview": "true"})
         if dry_run:
             return planned
-        if planned.get("deleted_finals"):
+        # A retired board continues its generations, and has a warning unless it was deleted.
+        hides_scores = planned.get("created") and planned["generation"] and planned.get("warnings")
+        if hides_scores or planned.get("deleted_finals") or planned.get("shortened"):
+            _warn(planned)
             confirm(_changed(planned, True))
     return send({})
 
@@ -364,7 +369,8 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
     """Reset board NAME in every region, optionally with a new definition.
 
     Existing scores are no longer shown. Closed windows that are not yet certified get no final
-    standings. In a terminal, the command asks first.
+    standings. 'board export --generation' reads the old scores, unless a new definition makes them
+    unreadable. In a terminal, the command asks first.
     """
     if definition := _definition(**options):
         definition = _keeping_members(definition, _current_definition(api, name))
@@ -397,10 +403,16 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
 def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
     """Retire board NAME in every region. It stops accepting entries and serving ranks.
 
-    Its scores and final standings stay on disk until 'board delete'. In a terminal, the command
-    asks first.
+    This cannot be undone: 'board define' starts the board empty, and the scores do not return.
+    Until 'board delete', 'board export' reads its final standings, and its scores without their
+    groups. Export before you define it again: afterwards that needs --generation, and another
+    definition can make the scores unreadable. In a terminal, the command asks first.
     """
-    what = "be retired: its keys in every region's Redis would be removed"
+    what = (
+        "be retired, and lose its ranks in every region. The scores do not return: 'board define'"
+        f" would start it empty. 'tallyring board export {safe(name)}' reads them, without their"
+        " groups, until the board is deleted or defined again"
+    )
     if dry_run:
         _would(api, name, what, {})
         return
@@ -584,15 +596,13 @@ def _coarse_ties(answer: dict[str, Any]) -> str:
     )
 
 
-def _changed(answer: dict[str, Any], dry_run: bool, *, lists_changes: bool = False) -> str:
+def _changed(answer: dict[str, Any], dry_run: bool) -> str:
     would = "would be " if dry_run else ""
     created = answer.get("created", (answer["generation"], answer["version"]) == (0, 1))
     done = "created" if created else "changed"
     what = f"{would}{done}" if answer["changed"] else "unchanged"
     version = f"generation {answer['generation']}, version {answer['version']}"
-    lines = [f"{answer['board']}: {what} ({version})"]
-    if dry_run or lists_changes:
-        lines += _changes(answer)
+    lines = [f"{answer['board']}: {what} ({version})", *_changes(answer)]
     if deleted := answer.get("deleted_finals"):
         verb = "would" if dry_run else "will"
         lines += [f"keep_finals {verb} delete these final standings:", *list_lines(deleted)]

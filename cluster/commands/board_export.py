@@ -27,7 +27,11 @@ if TYPE_CHECKING:
     " --final, its first window that is certified.",
 )
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
-@click.option("--generation", type=click.IntRange(0), help="With --final: board generation.")
+@click.option(
+    "--generation",
+    type=click.IntRange(0),
+    help="Board generation, to export what a reset or a retirement left. Default: the latest.",
+)
 @click.option("--version", type=click.IntRange(0), help="With --final: version of the standings.")
 @profiles_option
 @api_options
@@ -45,19 +49,24 @@ def export_board(
     A window that receives writes is not a snapshot, but every member that existed before the
     export appears once. Exits with 1 if members are missing, which requires an older agent or a
     shard that is down.
+
+    A retired board can be exported until it is deleted. Its scores, like those of an earlier
+    generation, are exported without their groups.
     """
     from cluster.commands.final_export import ExportError
     from cluster.commands.transfer.exporting import default_window, export_final, export_live
 
-    if not final and any(value is not None for value in query.values()):
-        raise click.UsageError("--generation and --version require --final")
+    if not final and query["version"] is not None:
+        raise click.UsageError("--version requires --final")
     window = window or default_window(api, board, final=final)
     try:
         with replacing(output) as draft, progress_bar() as progress:
             if final:
                 summary = export_final(api, board, window, draft, query, profiles)
             else:
-                summary = export_live(api, board, window, draft, progress, profiles)
+                summary = export_live(
+                    api, board, window, draft, progress, profiles, generation=query["generation"]
+                )
     except ExportError as error:
         raise CommandError(f"the downloaded standings are invalid: {safe(str(error))}") from None
     if summary.missing:

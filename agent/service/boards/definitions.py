@@ -15,10 +15,12 @@ from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_closed
 from agent.service.boards.deletion import expiring_lists, other_dates_warnings, unlimited_warnings
 from agent.service.boards.descriptions import BoardAnswer, DeletedLists, describe, full
+from agent.service.boards.generations import restart_warnings
 from agent.service.boards.held_windows import held_warnings
 from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import field_changes, preview, removed_fields
 from agent.service.boards.score_limits import check_scores_fit, coarser_tie_warnings
+from agent.service.boards.shortened_seasons import shortened_seasons
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.seasons import check_seasons_are_new
 from agent.service.services import Services
@@ -78,9 +80,13 @@ async def create_board(context: Context, request: CreateBoard) -> BoardAnswer:
     """Create a board if it is missing or retired. An existing board is returned unchanged."""
     services = context.services
     change = Create(_checked_name(request.board), _checked(request.definition))
+    before = services.queue.state.catalog.find(change.board)
     receipt = await services.queue.submit(change)
-    answer = describe(receipt.state.catalog.board(change.board), services.board_now_ms())
+    board = receipt.state.catalog.board(change.board)
+    answer = describe(board, services.board_now_ms())
     answer.changed = answer.created = bool(receipt.changed)
+    if warnings := restart_warnings(before, board):
+        answer.warnings = [*warnings, *(answer.warnings or ())]
     return answer
 
 
@@ -155,6 +161,8 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
     if current is not None and (is_preview or isinstance(change, Define)):  # a reset deletes them
         dropped = await dropped_tiers(services, current, catalog.board(change.board))
         answer.dropped_tiers = dropped or msgspec.UNSET
+    shortened = shortened_seasons(replaced.find(change.board), catalog.board(change.board))
+    answer.shortened = [season.after.name for season in shortened] or msgspec.UNSET
     if warnings := _change_warnings(services, change.board, replaced, catalog):
         answer.warnings = [*warnings, *(answer.warnings or ())]
     answer.preview, answer.deleted_finals = is_preview, expiring
@@ -163,7 +171,10 @@ async def _apply(services: Services, change: Define | Reset, *, is_preview: bool
 
 @action("admin", writes=True, placement="policy")
 async def retire_board(context: Context, request: BoardChange) -> RetiredAnswer:
-    """Retire a board. It accepts no entries and has no ranks until it is defined again."""
+    """Retire a board. It accepts no entries and has no ranks; defining it again starts it empty.
+
+    Until it is deleted, its scores can be listed by `generation`.
+    """
     services, before = context.services, context.services.queue.state.catalog
     receipt = await services.queue.submit(Retire(request.board, request.expected))
     warnings = _change_warnings(services, request.board, before, receipt.state.catalog)
@@ -174,6 +185,8 @@ def _change_warnings(services: Services, name: str, before: Catalog, after: Cata
     old, new = before.find(name), after.find(name)
     warnings = held_warnings(services, before, after)
     if old is not None and new is not None:
+        warnings += restart_warnings(old, new)
+        warnings += [season.warning for season in shortened_seasons(old, new)]
         warnings += unlimited_warnings(services, old, new)
         warnings += other_dates_warnings(services, old, new)
         warnings += coarser_tie_warnings(old, new)

@@ -146,7 +146,7 @@ class DeletedLists(msgspec.Struct):
 
 
 class BoardAnswer(msgspec.Struct):
-    """An active board.
+    """A board.
 
     `generation` increases with each reset, and `version` with each change within a generation.
     `written_by` is the agent that accepted the last change (null for a built-in board). `score` is
@@ -160,7 +160,10 @@ class BoardAnswer(msgspec.Struct):
     `dropped_tiers` is present if a definition removes tiers, and when a league's reset is
     previewed. `removed` names what a replaced definition had and the new one omits, such as
     `review` or `windows.week`. `deleted_finals` is present if a change sets `keep_finals`, and has
-    the final standings that are already past it.
+    the final standings that are already past it. `shortened` names the seasons whose `end` a
+    change moves to an earlier time; each also has a warning.
+
+    `retired` is present if a retired board was requested. It is described as it was at that time.
     """
 
     board: str
@@ -179,10 +182,12 @@ class BoardAnswer(msgspec.Struct):
     warnings: list[str] | UnsetType = UNSET
     removed: list[str] | UnsetType = UNSET
     deleted_finals: list[DeletedLists] | UnsetType = UNSET
+    shortened: list[str] | UnsetType = UNSET
+    retired: bool | UnsetType = UNSET
 
 
 def describe(board: Board, now_ms: int) -> BoardAnswer:
-    """Describe an active board, with the windows that are open at `now_ms`."""
+    """Describe a board that has a definition, with the windows that are open at `now_ms`."""
     assert board.definition is not None
     return answer_from(
         BoardAnswer,
@@ -193,6 +198,7 @@ def describe(board: Board, now_ms: int) -> BoardAnswer:
         score=_effective_range(board.definition),
         windows=windows_of(board, now_ms),
         overruled=UNSET,
+        retired=board.retired or UNSET,
         warnings=[*_warnings(board.definition), *_outlasting_keep(board)] or UNSET,
     )
 

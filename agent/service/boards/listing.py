@@ -12,6 +12,7 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import Malformed
 from agent.limits import PAGE_DEFAULT
 from agent.service.boards.descriptions import BoardAnswer, describe
+from agent.service.boards.generations import last_state
 from agent.service.boards.overruled import overruled_definitions
 from agent.service.dispatch import Context, RankContext, Request, action
 
@@ -68,16 +69,20 @@ async def list_boards(context: Context, request: ListBoards) -> BoardsAnswer:
 
 
 class ShowBoard(Request):
-    """The board to describe."""
+    """The board to describe. With `retired`, it may be one that is retired and not deleted."""
 
     board: str
+    retired: bool = False
 
 
 @action("read")
 async def show_board(context: Context, request: ShowBoard) -> TaggedBoard:
     """Get a board's definition and current windows."""
     services = context.services
-    board = services.queue.state.catalog.board(request.board)
-    answer = describe(board, services.board_now_ms())
-    answer.overruled = await overruled_definitions(services, board)
+    if request.retired:
+        board, at_ms = last_state(services, request.board)
+    else:
+        board, at_ms = services.queue.state.catalog.board(request.board), services.board_now_ms()
+    answer = describe(board, at_ms)
+    answer.overruled = [] if board.retired else await overruled_definitions(services, board)
     return TaggedBoard(answer, tag_of(board))

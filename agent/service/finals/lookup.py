@@ -177,6 +177,11 @@ async def find_named(services: Services, name: FinalName) -> RequestedFinal:
     requested = await services.async_store.read(read)
     if requested is None:
         check_converted(services, b"")
+        if refused is not None and board.retired and not board.has_deleted(generation):
+            refused.hint = (
+                "it was retired, and has final standings only for windows that were certified"
+                " before, by their ID. 'tallyring board export' without --final reads its scores"
+            )
         raise refused or NotFound(
             "unknown_window",
             f"window: no final standings for {(window + suffix)[:80]!r} in generation {generation}"

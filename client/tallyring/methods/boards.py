@@ -22,9 +22,10 @@ class BoardMethods(BaseClient):
         )
 
     async def define(self, board: str, **definition: Unpack[Definition]) -> Board:
-        """Create a board or replace its definition. Logs a warning if that removes anything.
+        """Create a board or replace its definition.
 
-        At start-up, use `create`, which keeps the changes of operators.
+        Logs a warning if that removes anything or moves a season's end earlier. At start-up, use
+        `create`, which keeps the changes of operators.
         """
         defined = answer(
             Board, await self.request("PUT", path_of("boards", board), _body(definition))
@@ -33,6 +34,13 @@ class BoardMethods(BaseClient):
             logging.getLogger("tallyring").warning(
                 "define removed %s from board %r; create() keeps an existing board unchanged",
                 ", ".join(defined.removed),
+                board,
+            )
+        if defined.shortened:
+            logging.getLogger("tallyring").warning(
+                "define moved the end of %s on board %r earlier; create() keeps an existing board"
+                " unchanged",
+                ", ".join(defined.shortened),
                 board,
             )
         return defined

@@ -60,10 +60,16 @@ class CounterMethods(CorrectionMethods):
         prefix: str = "",
         window: str | None = None,
         after: Written | str | None = None,
+        generation: int | None = None,
     ) -> AsyncGenerator[ListedScore]:
-        """Yield scores in name order. Unlike `pages`, this skips no member while scores change."""
+        """Yield scores in name order. Unlike `pages`, this skips no member while scores change.
+
+        With `generation`, this also reads a board that was retired or reset, until it is deleted.
+        """
         path = path_of("boards", board, "scores")
-        async for row in self._items_by_cursor(path, "scores", window, after, prefix=prefix):
+        async for row in self._items_by_cursor(
+            path, "scores", window, after, prefix=prefix, generation=generation
+        ):
             yield answer(ListedScore, row)
 
     async def counters(

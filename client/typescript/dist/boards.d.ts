@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8e73cb24250f1ef5
+// Made by `make typescript` from 328f3ad6835235c8
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import type { Schemas, Scored } from "./types.js";
@@ -15,8 +15,8 @@ export declare class BoardMethods extends ModerationMethods {
     /** Create a board if it is missing or retired. An existing board is returned unchanged. */
     create<S = number>(board: string, definition: Definition): Promise<Board<S>>;
     /**
-     * Create a board or replace its definition. Logs a warning if that removes anything. At start-up,
-     * use `create`, which keeps the changes of operators.
+     * Create a board or replace its definition. Logs a warning if that removes anything or moves a
+     * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
      */
     define<S = number>(board: string, definition: Definition): Promise<Board<S>>;
     /** Change only the named fields of a board's definition. */

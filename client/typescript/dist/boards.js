@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8e73cb24250f1ef5
+// Made by `make typescript` from 328f3ad6835235c8
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { ModerationMethods } from "./moderation.js";
 import { path } from "./transport.js";
@@ -8,13 +8,16 @@ export class BoardMethods extends ModerationMethods {
         return this.request("POST", path("boards", board), { body: expanded(definition) });
     }
     /**
-     * Create a board or replace its definition. Logs a warning if that removes anything. At start-up,
-     * use `create`, which keeps the changes of operators.
+     * Create a board or replace its definition. Logs a warning if that removes anything or moves a
+     * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
      */
     async define(board, definition) {
         const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
         if (defined.removed)
             console.warn(`tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
+                "create() keeps an existing board unchanged");
+        if (defined.shortened)
+            console.warn(`tallyring: define moved the end of ${defined.shortened.join(", ")} on board "${board}" earlier; ` +
                 "create() keeps an existing board unchanged");
         return defined;
     }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ad275656154263a1
+// Made by `make typescript` from 3c3aff2be2e3ceee
 /** Feeds, histories and lists of counts, and changes of counters other than increments. */
 import { type Correction, CorrectionMethods } from "./corrections.js";
 import { type Id } from "./ids.js";
@@ -29,9 +29,13 @@ export declare class CounterMethods extends CorrectionMethods {
     }): Promise<Lookup<S>>;
     /** A member's score in each period of a window such as "day", oldest first. */
     history<S = number>(board: string, member: Id, given?: Periods): Promise<PeriodScore<S>[]>;
-    /** Yield scores in name order. Unlike `pages`, this skips no member while scores change. */
+    /**
+     * Yield scores in name order. Unlike `pages`, this skips no member while scores change. With
+     * `generation`, this also reads a board that was retired or reset, until it is deleted.
+     */
     listScores<S = number>(board: string, given?: Reading & {
         prefix?: string;
+        generation?: number;
     }): AsyncGenerator<ListedScore<S>>;
     /** The values of up to 100 counters, by name; 0 for one that was never written. */
     counters(names: Id[], given?: After): Promise<Record<string, number>>;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ad275656154263a1
+// Made by `make typescript` from 3c3aff2be2e3ceee
 /** Feeds, histories and lists of counts, and changes of counters other than increments. */
 import { CorrectionMethods } from "./corrections.js";
 import { toId, withIds } from "./ids.js";
@@ -16,9 +16,12 @@ export class CounterMethods extends CorrectionMethods {
         const where = path("boards", board, "history", toId("member", member));
         return (await this.transport.read(given, "GET", where, { query }, false)).periods;
     }
-    /** Yield scores in name order. Unlike `pages`, this skips no member while scores change. */
+    /**
+     * Yield scores in name order. Unlike `pages`, this skips no member while scores change. With
+     * `generation`, this also reads a board that was retired or reset, until it is deleted.
+     */
     async *listScores(board, given = {}) {
-        const filters = { prefix: given.prefix };
+        const filters = { prefix: given.prefix, generation: given.generation };
         yield* this.itemsByCursor(path("boards", board, "scores"), "scores", given, false, filters);
     }
     /** The values of up to 100 counters, by name; 0 for one that was never written. */

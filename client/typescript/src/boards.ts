@@ -18,14 +18,19 @@ export class BoardMethods extends ModerationMethods {
   }
 
   /**
-   * Create a board or replace its definition. Logs a warning if that removes anything. At start-up,
-   * use `create`, which keeps the changes of operators.
+   * Create a board or replace its definition. Logs a warning if that removes anything or moves a
+   * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
    */
   async define<S = number>(board: string, definition: Definition): Promise<Board<S>> {
     const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
     if (defined.removed)
       console.warn(
         `tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
+          "create() keeps an existing board unchanged",
+      );
+    if (defined.shortened)
+      console.warn(
+        `tallyring: define moved the end of ${defined.shortened.join(", ")} on board "${board}" earlier; ` +
           "create() keeps an existing board unchanged",
       );
     return defined;

@@ -37,12 +37,15 @@ export class CounterMethods extends CorrectionMethods {
     return (await this.transport.read(given, "GET", where, { query }, false)).periods;
   }
 
-  /** Yield scores in name order. Unlike `pages`, this skips no member while scores change. */
+  /**
+   * Yield scores in name order. Unlike `pages`, this skips no member while scores change. With
+   * `generation`, this also reads a board that was retired or reset, until it is deleted.
+   */
   async *listScores<S = number>(
     board: string,
-    given: Reading & { prefix?: string } = {},
+    given: Reading & { prefix?: string; generation?: number } = {},
   ): AsyncGenerator<ListedScore<S>> {
-    const filters = { prefix: given.prefix };
+    const filters = { prefix: given.prefix, generation: given.generation };
     yield* this.itemsByCursor(path("boards", board, "scores"), "scores", given, false, filters);
   }
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -18,6 +18,7 @@ from agent.score_text import to_text
 from cluster.commands.api import Api, segment
 from cluster.commands.display_names import display_name
 from cluster.commands.final_export import verify
+from cluster.commands.terminal import CommandError, say
 from cluster.commands.transfer.group_columns import (
     GroupColumns,
     final_columns,
@@ -34,6 +35,9 @@ _SORTED = {  # a row has either a rank or a sort key
     "low": "SELECT entry FROM entries ORDER BY rank, sort_key, member",
     "high": "SELECT entry FROM entries ORDER BY rank, sort_key DESC, member DESC",
 }
+GROUPS_OMITTED = (
+    "warning: groups are omitted, because this generation has no ranks; --final includes them"
+)
 _FIELDS = ("rank", "member", "score", "reached_at")
 
 
@@ -53,25 +57,55 @@ class Exported:
     clamped: int = 0
 
 
+def _describe(api: Api, board: str) -> dict[str, Any]:
+    """Get a board, even if it is retired."""
+    path = f"/v1/boards/{segment(board)}"
+    try:
+        return api.get(path)
+    except CommandError as error:
+        if error.document.get("code") != "unknown_board":
+            raise
+        missing = error
+    try:
+        return api.get(path, retired="true")
+    except CommandError as error:
+        if error.document.get("code") != "malformed":
+            raise
+    if "retired" in missing.hint:  # an older agent, whose hint suggests that the scores return
+        missing.hint = "it was retired, and this agent is too old to export its scores; upgrade it"
+    raise missing
+
+
 def default_window(api: Api, board: str, *, final: bool) -> str:
     """`all`, or the first window with final standings; failing that, the board's default."""
-    windows = api.get(f"/v1/boards/{segment(board)}")["definition"]["windows"]
+    windows = _describe(api, board)["definition"]["windows"]
     preferred = (w for w in windows if (w.get("certify") if final else w["name"] == "all"))
     return str(next(preferred, windows[0])["name"])
 
 
 def export_live(
-    api: Api, board: str, window: str, output: Path, progress: Progress, profiles: str | None = None
+    api: Api,
+    board: str,
+    window: str,
+    output: Path,
+    progress: Progress,
+    profiles: str | None = None,
+    *,
+    generation: int | None = None,
 ) -> Exported:
     """Export once each member that is ranked throughout the export.
 
     Only pages of ranks, the fallback of `window_pages`, can miss a member that moves.
     """
-    definition = api.get(f"/v1/boards/{segment(board)}")["definition"]
+    described = _describe(api, board)
+    definition = described["definition"]
+    if generation is None:
+        generation = described["generation"]
+    has_ranks = generation == described["generation"] and not described.get("retired")
     summary, has_data, offset, total = Exported(board, window), False, 0, 0
     with closing(temporary_database()) as database:
         database.execute("CREATE TABLE entries (member PRIMARY KEY, rank, sort_key, entry)")
-        for page in window_pages(api, board, window):
+        for page in window_pages(api, board, window, None if has_ranks else generation):
             entries = page["scores"] if "scores" in page else page["entries"]
             total, summary.window = page.get("total", 0), page["window"]
             summary.moved |= page.get("offset", offset) != offset
@@ -95,10 +129,21 @@ def export_live(
                 yield entry
 
         bands = [Band(**band) for band in definition.get("bands") or ()]
+        if generation != described["generation"]:  # it may have had other bands
+            bands = []
         rows = with_ranks(stored(), summary.rows, bands, shared=definition["ties"] == "shared")
         if profiles and definition.get("members") != "items":
-            rows = with_names(api, board, summary.window, rows)
-        grouped = window_columns(api, board, summary.window, definition)
+            rows = (
+                with_names(api, board, summary.window, rows)
+                if has_ranks
+                else with_profiles(api, rows)
+            )
+        if has_ranks:
+            grouped = window_columns(api, board, summary.window, definition)
+        else:
+            grouped = GroupColumns(has_band=bool(bands))
+            if definition.get("groups"):
+                say(GROUPS_OMITTED, err=True)
         if grouped.groups:
             rows = with_groups(api, board, summary.window, grouped.groups, rows)
         columns = [column["name"] for column in definition.get("columns") or ()]
@@ -116,6 +161,8 @@ def export_final(
     profiles: str | None = None,
 ) -> Exported:
     """Download the signed export next to `output`, verify it, and convert it."""
+    with suppress(CommandError):  # final standings outlive their definition and their scores
+        window = _id_if_retired(api, board, window, query.get("generation"))
     signed = output.with_suffix(".signed")
     with signed.open("wb") as file:
         path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/final"
@@ -144,6 +191,15 @@ def export_final(
     rows = with_profiles(api, entries()) if has_names else entries()
     _write(output, rows, columns, ["name"] * bool(profiles), grouped)
     return summary
+
+
+def _id_if_retired(api: Api, board: str, window: str, generation: int | None) -> str:
+    """Resolve a window's name on a retired board, whose final standings are found only by ID."""
+    described = _describe(api, board)
+    if not described.get("retired") or generation not in (None, described["generation"]):
+        return window
+    path = f"/v1/boards/{segment(board)}/scores"
+    return str(api.get(path, window=window, generation=described["generation"], limit=1)["window"])
 
 
 def _write(

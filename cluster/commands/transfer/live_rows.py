@@ -16,16 +16,21 @@ from cluster.commands.transfer.retries import with_retries
 Row = dict[str, Any]
 
 
-def window_pages(api: Api, board: str, window: str) -> Iterator[Row]:
-    """Pages of `scores`; or of ranked `entries` from an older agent, or while a shard is down."""
+def window_pages(api: Api, board: str, window: str, generation: int | None = None) -> Iterator[Row]:
+    """Pages of `scores`; or of ranked `entries` from an older agent, or while a shard is down.
+
+    `generation` names one that is no longer in use, and so has no ranks to fall back on.
+    """
 
     def read(route: str, window: str, cursor: str | None = None) -> Row:
         get = partial(api.get, f"/v1/boards/{segment(board)}/{route}", limit=PAGE_MEMBERS_MAX)
-        return with_retries(partial(get, window=window, cursor=cursor))
+        return with_retries(partial(get, window=window, cursor=cursor, generation=generation))
 
     try:
         page = read(route := "scores", window)
     except CommandError as error:
+        if generation is not None:
+            raise
         if error.document.get("code") == "busy":
             say(f"warning: {error.message}; reading the ranks from Redis instead", err=True)
         elif error.document.get("code") != "unknown_route":

@@ -104,6 +104,29 @@ async def test_delete_asks_in_a_terminal(ring):
         assert (await run(ring, "board", "delete", "old", "--dry-run"))["changed"] == is_kept
 
 
+async def test_define_asks_before_it_shortens_a_season_or_restarts_a_retired_board(ring):
+    def define(end):
+        window = f"--window=season:s1,start=2040-01-01T00:00:00Z,end={end}"
+        return "board", "define", "cup", "--rule=sum", window
+
+    await run(ring, *define("60d"))
+    for reply, exit_code, end in (("n", 1, "2040-03-01"), ("y", 0, "2040-01-31")):
+        code, shown = await in_terminal(ring, reply, *define("30d"), who="only-admin")
+        assert (code, QUESTION in shown) == (exit_code, True)
+        (season,) = (await run(ring, "board", "show", "cup"))["definition"]["windows"]
+        assert season["end"].startswith(end)
+
+    script = await Cli(ring["eu"]).call(*define("20d"), "--token=boss")
+    summary, change, *_ = script.stdout.splitlines()
+    assert (script.exit_code, summary) == (0, "cup: changed (generation 0, version 3)")
+    assert change.index("2040-01-31") < change.index("2040-01-21")
+    assert script.stderr.startswith("warning: season:s1")
+
+    await run(ring, "board", "retire", "cup")
+    code, shown = await in_terminal(ring, "n", *define("20d"), who="only-admin")
+    assert (code, QUESTION in shown, "season:s1 cannot be exported" in shown) == (1, True, True)
+
+
 @pytest.mark.parametrize("command", ["reset", "retire"])
 async def test_reset_and_retire_ask_only_in_a_terminal(ring, command):
     await board_with_history(ring, command)

@@ -102,16 +102,46 @@ def test_old_standings_and_an_earlier_generation_are_deleted(ring):
         game.final_top("trophies", WEEK, generation=0)
 
 
-def test_a_retired_board_is_deleted(ring):
-    define, retire, preview, delete = DELETE
+def test_a_retired_board_is_exported_until_it_is_deleted(ring, tmp_path, monkeypatch):
+    define, retire, export, preview, delete = DELETE
+    monkeypatch.chdir(tmp_path)
     run(ring, define)
-    ring.client("eu").write(*(Entry("cup.friday", name, score=1) for name in "abcd"))
+    ring.client("eu").write(*(Entry("cup.friday", name, score=ord(name)) for name in "abcd"))
+    run(ring, export)
+    in_use = (tmp_path / "cup.csv").read_bytes()
     run(ring, retire)
+    ring.stop("eu")
+    ring.start("eu")
+    assert run(ring, export, Cli.answers)["rows"] == 4
+    assert (tmp_path / "cup.csv").read_bytes() == in_use
+    listed = ring.client("eu").list_scores("cup.friday", generation=0)
+    assert [row.member for row in listed] == [*"abcd"]
     with pytest.raises(Malformed):  # it belongs in the query, and must not be ignored
         ring.client("eu").request("DELETE", "/v1/boards/cup.friday/generations", {"preview": True})
     assert "would delete generation 0, with the scores of 1 window" in run(ring, preview)
     assert run(ring, delete, Cli.answers)["changed"]
     wait_for(lambda: run(ring, preview, Cli.answers)["windows"], 0)
+    assert "unknown_board" in run(ring, export, Cli.fails)
+
+
+def test_retired_board_is_exported_as_of_its_retirement(ring, tmp_path):
+    export = f"tallyring board export daily --output {tmp_path}/daily.csv"
+    define, game = "tallyring board define daily --rule sum --window day", ring.client("eu")
+    run(ring, define)
+    game.add("daily", "bob", 1)
+    ring.advance(days=1)
+    wait_for(lambda: len(game.finals(board="daily").finals), 1)
+    game.write(*(Entry("daily", name, add=500) for name in ("ann", "cy")))
+    run(ring, "tallyring board retire daily")
+    ring.advance(days=30)  # beyond `keep`
+
+    assert run(ring, f"{export} --final --window previous:day", Cli.answers)["rows"] == 1
+    last_day = run(ring, export, Cli.answers)
+    assert last_day["rows"] == 2
+    run(ring, define)
+    assert run(ring, export, Cli.answers)["rows"] == 0
+    earlier = f"{export} --generation 0 --window {last_day['window']}"
+    assert run(ring, earlier, Cli.answers) == last_day
 
 
 @pytest.mark.parametrize(
