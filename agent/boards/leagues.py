@@ -10,7 +10,7 @@ from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import Window
 from agent.crdt import hybrid_clock, tier
 from agent.crdt.cell import Key, Value
-from agent.crdt.group import is_provisional, is_undivided, tier_of_division
+from agent.crdt.group import group_in, is_provisional, is_undivided, tier_of_division
 from agent.errors import Malformed
 
 
@@ -52,7 +52,7 @@ class BoardLeague(NamedTuple):
         self, window: Window, cell: Value | None, seat: Value | None, *, is_certified: bool = False
     ) -> str | None:
         """The tier in which a member needs a new seat; None if its seat is right, or must stay."""
-        if seat is None:
+        if seat is None or not group_in(seat):
             return self.tier_in(cell)
         if is_certified and not is_provisional(seat):
             return None

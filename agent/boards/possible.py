@@ -30,6 +30,7 @@ from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, decode_space
 from agent.crdt.total import NEVER_MS
+from agent.crdt.transfer import SLIDING_KINDS
 from agent.limits import (
     BODY_BYTES_MAX,
     CLOCK_MS_MAX,
@@ -80,6 +81,7 @@ BOUNDS: dict[Kind, tuple[tuple[int, int], tuple[int, int]]] = {
     Kind.OVERLAY: ((0, 1), _TIMES),
     Kind.SINCE_CORRECTION: (_HYBRID, _SCORES),  # these include the bounds of BEST
     Kind.TRANSFER: (_HYBRID, _SCORES),
+    Kind.SLIDING: (_HYBRID, _SCORES),  # and the bounds of the slot that it names
     Kind.GROUP: (_HYBRID, _COUNTS),
     Kind.SEAT: (_PAST, _COUNTS),
     Kind.DIVISION: (_COUNTS, _COUNTS),
@@ -136,10 +138,16 @@ def _adjustment_is_possible(row: Row) -> bool:
     )
 
 
+def _sliding_is_possible(row: Row) -> bool:
+    slot = row.slot[1:]
+    return bool(slot) and slot[0] in SLIDING_KINDS and is_possible(row._replace(slot=slot))
+
+
 # What the bounds of both numbers do not say, of kinds that are rare.
 _CHECKS: dict[Kind, Callable[[Row], bool]] = {
     Kind.ADJUSTMENT: _adjustment_is_possible,
     Kind.OVERLAY: _adjustment_is_possible,
+    Kind.SLIDING: _sliding_is_possible,
     Kind.CLOSE: _mark_is_possible,
     Kind.ACK: _mark_is_possible,
     Kind.COLLECTED: _mark_is_possible,

@@ -12,10 +12,14 @@
 
 The greater value wins. So any correction beats any import, corrections are ordered by `at` and then
 by key, and of two acceptances of one correction the earlier one wins.
+
+A merge hides its guest with a removal whose key begins with 0xFF. On `best` boards, the key
+continues with a `MovedRecord`, so that the removal does not hide a better, concurrent entry.
 """
 
 from __future__ import annotations
 
+import re
 from base64 import b85decode, b85encode
 from collections.abc import Iterable
 from enum import IntEnum
@@ -26,7 +30,7 @@ import msgspec
 
 from agent.crdt.cell import Value
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, slot_of_one
-from agent.limits import BODY_BYTES_MAX, INT64_MAX
+from agent.limits import BODY_BYTES_MAX, INT64_MAX, INT64_MIN
 
 ADJUSTMENT_SLOT = slot_of_one(Kind.ADJUSTMENT)
 OVERLAY_SLOT = slot_of_one(Kind.OVERLAY)
@@ -62,6 +66,35 @@ class Action(IntEnum):
 
 
 _ACTIONS = tuple(Action)
+_MOVED_RECORD = re.compile(rb"(?s)\xff(?P<major>[0-9a-f]{16})(?P<minor>[0-9a-f]{16})(?P<key>.*)")
+
+
+class MovedRecord(NamedTuple):
+    """The best entry that a merge has moved from a guest.
+
+    corrected_ms, key: the guest's last correction before any merge; 0 and empty without one.
+    order: the major and minor of the register in `slot` at the merge.
+    """
+
+    corrected_ms: int = 0
+    key: bytes = b""
+    order: tuple[int, int] = (INT64_MIN, INT64_MIN)
+
+    @property
+    def slot(self) -> bytes:
+        """The register that receives entries from agents that do not know of the merge."""
+        if not self.corrected_ms:
+            return slot_of_one(Kind.BEST)
+        return _since_slot(self.corrected_ms, self.key)
+
+    def merge_key(self) -> bytes:
+        """The key of the removal. Of two concurrent ones, that with the better record wins."""
+        major, minor = (number - INT64_MIN for number in self.order)
+        return MERGE_KEY + b"%016x%016x" % (major, minor) + self.key
+
+
+def _since_slot(at_ms: int, key: bytes) -> bytes:
+    return bytes([Kind.SINCE_CORRECTION]) + at_ms.to_bytes(8, signed=True) + key
 
 
 class Adjustment(NamedTuple):
@@ -96,7 +129,15 @@ class Adjustment(NamedTuple):
     @property
     def is_merge(self) -> bool:
         """Whether it only hides a merged guest, and keeps the effect of what it has replaced."""
-        return self.key == MERGE_KEY
+        return self.key.startswith(MERGE_KEY)
+
+    @property
+    def moved_record(self) -> MovedRecord | None:
+        """What a merge has moved on a `best` board. Version 0.8 did not record it."""
+        if not (match := _MOVED_RECORD.fullmatch(self.key)):
+            return None
+        order = int(match["major"], 16) + INT64_MIN, int(match["minor"], 16) + INT64_MIN
+        return MovedRecord(self.offset, match["key"], order)
 
     @property
     def target(self) -> int | None:
@@ -106,7 +147,16 @@ class Adjustment(NamedTuple):
     @property
     def since_slot(self) -> bytes:
         """The register for entries accepted by agents that know this correction."""
-        return bytes([Kind.SINCE_CORRECTION]) + self.at_ms.to_bytes(8, signed=True) + self.key
+        return _since_slot(self.at_ms, self.key)
+
+    @property
+    def entry_slots(self) -> tuple[bytes, ...]:
+        """The registers besides M or L that count while this correction wins.
+
+        An entry writes all of them, so that a concurrent repeat of a merge cannot hide it.
+        """
+        moved = self.moved_record
+        return (self.since_slot, moved.slot) if moved and moved.corrected_ms else (self.since_slot,)
 
     def pack(self) -> Value:
         """Encode it as a cell value."""

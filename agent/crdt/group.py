@@ -14,7 +14,8 @@ A locked group has the latest possible time, and a minor that falls with the tim
 Once the lock is off, later groups have that major too, and a higher minor that rises with time. A
 seat that replaces another has a positive major, which counts the replacements. A seat that is given
 after its window was certified is *provisional*: it has the least major, so it loses to all others,
-and its minor counts the replacements.
+and its minor counts the replacements. A merged guest's seat is *released*: its division is empty,
+and its minor is 1, so it wins over a concurrent replacement.
 
 Only its own incarnation fills a division, whose name contains that incarnation. Divisions
 therefore never exceed their size, without any coordination. A tier that is not divided has the one
@@ -79,6 +80,16 @@ def imported(current: Value | None, group: bytes, now_ms: int) -> Value | None:
 def seat(division: bytes, now_ms: int, replaced: Value | None = None) -> Value:
     """The value of a new seat."""
     return -now_ms if replaced is None else max(0, replaced[0]) + 1, 0, division
+
+
+def released_seat(replaced: Value | None) -> Value:
+    """The value of a seat that its member has given up. Unlike a vacant one, it does not count."""
+    return (max(0, replaced[0]) if replaced else 0) + 1, 1, b""
+
+
+def group_in(value: Value | None) -> bytes:
+    """The group or division in a member's cell; empty if it has none, or has left it."""
+    return b"" if value is None else value[2]
 
 
 def provisional_seat(division: bytes, replaced: Value | None) -> Value:

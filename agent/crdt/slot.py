@@ -39,6 +39,7 @@ class Kind(IntEnum):
     OVERLAY = ord("P")  # one: an adjustment of a best or latest register, without a total
     SINCE_CORRECTION = ord("N")  # name: a best or latest entry, by the correction that it follows
     TRANSFER = ord("m")  # replica, of incarnation 0: a record of a merge; see transfer.py
+    SLIDING = ord("l")  # name: another slot, whose value only sliding windows read; transfer.py
     GROUP = ord("Q")  # name: a member's group, by grouping
     SEAT = ord("U")  # name: a member's division, by grouping
     DIVISION = ord("Y")  # replica: the division being filled; part = grouping, NUL, tier

@@ -14,6 +14,11 @@ it played in, and loses to any row of the current list. Every region derives the
 
 An administrator's change has the start of the current window as `since`, and a minor above every
 version. It therefore wins over earlier windows and their revisions, and loses to the current one.
+
+A tier that a user inherits from a merged guest has a hash of the guest as `list`, 2 as `is_listed`,
+and a `since` of 1 ms before the first window that it applies to. It therefore loses to the user's
+own result of the window before.
+
 The encodings are frozen.
 """
 
@@ -28,6 +33,7 @@ TIERS_WINDOW = "~tiers"
 HASH_PREFIX_BYTES = 8
 _ASSIGNED = 2**48  # plus the time in ms, which may precede 1970
 _ASSIGNED_MIN = 2**47
+_INHERITED = b"\2"
 _NAME_AT = HASH_PREFIX_BYTES + 1
 
 
@@ -57,6 +63,24 @@ def assigned(current: Value | None, start_ms: int, now_ms: int, tier: str) -> Va
     if current is not None and current[:2] >= order:
         order = current[0], max(current[1] + 1, order[1])
     return *order, bytes(_NAME_AT) + tier.encode()
+
+
+def inherited(current: Value | None, start_ms: int, source: bytes, tier: str) -> Value:
+    """The tier of a merged guest, whose hash is `source`, for the windows from `start_ms` on."""
+    order = start_ms - 1, 0
+    if current is not None and current[:2] >= order:
+        order = current[0], current[1] + 1
+    return *order, source[-HASH_PREFIX_BYTES:] + _INHERITED + tier.encode()
+
+
+def is_inherited(value: Value, source: bytes = b"") -> bool:
+    """Whether a tier comes from a merged guest; with `source`, from that guest."""
+    return value[2][:_NAME_AT].endswith(source[-HASH_PREFIX_BYTES:] + _INHERITED)
+
+
+def since_ms(value: Value) -> int:
+    """The time from which a member has its tier."""
+    return value[0] + is_inherited(value)
 
 
 def is_assigned(minor: int) -> bool:

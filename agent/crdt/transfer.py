@@ -11,19 +11,32 @@
 
 Every region computes the same slots, and cells merge by maximum, so nothing moves twice. A credit
 follows from its debit alone. ADJUSTED marks amounts from corrections and imports, which sliding
-windows ignore. Hashes of names are keyed by the window, and `explain` omits them. The encoding is
-frozen: tests/unit/test_transfers.py.
+windows ignore. Hashes of names are keyed by the window, and `explain` omits them.
+
+A closed day must not change, but a sliding window may still read it as a bucket. A merge then
+writes the same cells with the prefix `l`, which only sliding windows read. They take the maximum of
+both forms, so a score moves once even if the day was still open for a concurrent merge.
+
+Where a score stays with the guest, the window gets no cell. Instead, the board's space of tiers
+records the merge with the guest's TARGET and a CREDIT for it, so that moderators can be told.
+
+The encoding is frozen: tests/unit/test_transfers.py.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from hashlib import blake2b
 
+from agent.crdt.cell import Value, join
 from agent.crdt.slot import Kind
 
 DEBIT, CREDIT, ADJUSTED, TARGET = 1, 2, 4, 8
 OPPOSITE: dict[int, int] = {Kind.UP: Kind.DOWN, Kind.DOWN: Kind.UP, Kind.TRANSFER: Kind.TRANSFER}
+SLIDING_KINDS = frozenset({*OPPOSITE, Kind.BEST, Kind.LATEST})
+"""The kinds that a merge may write for sliding windows only."""
 _NO_INCARNATION = bytes(8)
+_SLIDING = int(Kind.SLIDING)
 
 
 def flags_of(slot: bytes) -> int:
@@ -44,6 +57,25 @@ def credit_slot(space: bytes, guest: bytes, debit: bytes) -> bytes:
 def target_slot(space: bytes, user: bytes) -> bytes:
     """The guest's slot that records into whom it was merged."""
     return _slot(Kind.TRANSFER, TARGET, space, user)
+
+
+def sliding_slot(slot: bytes) -> bytes:
+    """The form of a slot that only sliding windows read."""
+    return bytes([_SLIDING]) + slot
+
+
+def as_bucket(cells: Sequence[tuple[bytes, Value]]) -> Sequence[tuple[bytes, Value]]:
+    """A member's cells in one window as a sliding window reads them, with one form per slot."""
+    for slot, _ in cells:  # runs for every member of every bucket, and few have such a cell
+        if slot[0] == _SLIDING:
+            break
+    else:
+        return cells
+    joined: dict[bytes, Value] = {}
+    for slot, value in cells:
+        plain = slot[1:] if slot[0] == _SLIDING else slot
+        joined[plain] = join(joined.get(plain), value)
+    return sorted(joined.items())
 
 
 def _slot(kind: int, flags: int, space: bytes, text: bytes) -> bytes:

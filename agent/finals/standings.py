@@ -253,5 +253,5 @@ def entry_writers(snapshot: Snapshot, space: bytes, member: bytes) -> Iterator[i
     for row in snapshot.rows_of_member(space, member, WRITER_CELLS_MAX):
         if row.slot[0] in KINDS_OF_REPLICA:
             yield int.from_bytes(row.slot[1:9])  # an import changes the stamp, but not the slot
-        elif row.slot[0] not in (Kind.COMPENSATION, Kind.RETRACTION):
+        elif row.slot[0] not in (Kind.COMPENSATION, Kind.RETRACTION, Kind.SLIDING):
             yield row.inc

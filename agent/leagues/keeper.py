@@ -37,6 +37,7 @@ from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.windows.series import Window
 from agent.crdt import tier
 from agent.crdt.cell import Key, Row
+from agent.crdt.group import group_in
 from agent.crdt.slot import Kind
 from agent.crdt.space import board_name
 from agent.errors import TallyringError, Unavailable
@@ -124,7 +125,7 @@ class _Progress:
     applied: the progress keys of the lists that are fully applied.
     after: windows up to this one have expired, so their decisions are not requested.
     windows: the windows that have cells in this shard.
-    changed: members whose tier or score an administrator has set since the last turn.
+    changed: members whose tier or score an administrator or a merge has set since the last turn.
     searches: the last search of each window. To invalidate them, assign a new dict: a running
         search holds the old one, so its result is discarded too.
     due: the windows to search, each with its decision if it is certified.
@@ -210,7 +211,7 @@ class Keeper:
         progress.changed.update(
             row[1]
             for row in rows
-            if (row[2] == slot and tier.is_assigned(row[4]) and row[0] == progress.league.space)
+            if (row[2] == slot and row[0] == progress.league.space and _is_set_directly(row))
             or (row[2][0] in _CORRECTIONS and row[0].startswith(progress.league.prefix))
         )
         if progress.changed:
@@ -360,7 +361,8 @@ class Keeper:
     ) -> Unseated:
         """Those of `members` that play in a window and need a seat."""
         space, slot = league.counted.space_of(window), league.grouping.slot
-        seated = [key[1] for key in snapshot.values_of((space, each, slot) for each in members)]
+        seats = snapshot.values_of((space, each, slot) for each in members)
+        seated = [key[1] for key, seat in seats.items() if group_in(seat)]
         playing = sorted({*seated, *scored_among(snapshot, league, space, members)})
         return unseated(snapshot, league, window, playing, self._agents)
 
@@ -414,6 +416,11 @@ class Keeper:
         }
         if seated != self._host.state().seated:
             await self._host.submit(MarkSeated(seated))
+
+
+def _is_set_directly(row: Row) -> bool:
+    """Whether a tier comes from an administrator or a merge, so that no search follows it."""
+    return tier.is_assigned(row[4]) or tier.is_inherited(row[3:6])
 
 
 def _rows_applied(key: Key, snapshot: Snapshot) -> int:

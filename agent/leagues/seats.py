@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from agent.boards.leagues import BoardLeague
 from agent.boards.windows.series import Window
+from agent.crdt.group import group_in
 from agent.finals.standings import entry_writers
 from agent.store.reads import Snapshot
 
@@ -73,7 +74,7 @@ def unseated(
             continue
         owners: list[str] = []
         if len(agents) > 1:
-            seat = snapshot.cell(seat_key) if seat_key in values else None
+            seat = snapshot.cell(seat_key) if group_in(values.get(seat_key)) else None
             incs = [seat[0].inc] if seat else entry_writers(snapshot, space, member)
             owners = [name for inc in incs if (name := state.ring.agent_of.get(inc, "")) in agents]
         if min(owners or agents) == state.agent:

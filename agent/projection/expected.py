@@ -380,7 +380,10 @@ def _read_adjusted(
     values = snapshot.values_of((*owner, slot) for owner in owners for slot in slots)
     adjustments = ((owner, adjustment_in(values.get((*owner, OVERLAY_SLOT)))) for owner in owners)
     values |= snapshot.values_of(
-        (*owner, each.since_slot) for owner, each in adjustments if each and each.is_correction
+        (*owner, slot)
+        for owner, each in adjustments
+        if each and each.is_correction
+        for slot in each.entry_slots
     )
     cells: dict[MemberKey, dict[bytes, Value]] = {owner: {} for owner in owners}
     for key, value in values.items():

@@ -192,7 +192,7 @@ def _vacate_seat(batch: WriteBatch, row: Row) -> None:
     """Keep an erased member's seat in a league without its name, because moves count the seats."""
     board_window = batch.state.catalog.window_of(row.space)
     groupings = () if board_window is None else board_window.definition.groups or ()
-    if any(each.tiers and each.slot == row.slot for each in groupings):
+    if row.body and any(each.tiers and each.slot == row.slot for each in groupings):
         key, value = (
             (row.space, erasures.seat_pseudonym(row.member), row.slot),
             erased_seat(row.body),

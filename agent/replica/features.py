@@ -41,6 +41,7 @@ ITEMS = "items"  # the board option `members`
 TIMER = "timer"  # the window option `review`, and votes on the revision that ends a timed review
 DELETION = "deletion"  # the window option `keep_finals`, and deleted generations
 MOVED_ENDS = "moved_ends"  # a changed `end` of a single season
+SIGN_IN = "sign_in"  # merges release seats, move closed buckets, and hide only what has moved
 
 FEATURES = frozenset(
     {
@@ -78,5 +79,6 @@ FEATURES = frozenset(
         TIMER,
         DELETION,
         MOVED_ENDS,
+        SIGN_IN,
     }
 )

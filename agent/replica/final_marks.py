@@ -57,7 +57,7 @@ class SetFinalMark(Operation):
         """Write the mark, unless it exists or is outdated."""
         if self.lsn is not None:
             changed = changed_since(batch.state, self.space, self.lsn)
-            if changed or any(key[0] == self.space for key in batch.rows):
+            if changed or any(key[0] == self.space and _counts(key[2]) for key in batch.rows):
                 return False
         agent, is_temporary = batch.state.agent, self.kind in PASSING_KINDS
         if is_temporary:
@@ -205,6 +205,9 @@ def with_late_changes(outcome: Outcome, loaded: WorkingSet) -> Outcome:
         board_window = _closed_window(state, space)
         if board_window is not None:
             outcome = outcome.expanded()
+            slots = [row[2] for row in outcome.rows if row[0] == space]
+            if slots and space not in dropped and not any(map(_counts, slots)):
+                continue
             late[space] = (
                 None if space in dropped else _digest_change(board_window, space, outcome, loaded)
             )
@@ -214,6 +217,11 @@ def with_late_changes(outcome: Outcome, loaded: WorkingSet) -> Outcome:
     if len(touched) > TOUCHED_MAX:
         touched, floor = {}, state.lsn
     return replace(outcome, late=late, state=replace(state, touched=touched, touched_floor=floor))
+
+
+def _counts(slot: bytes) -> bool:
+    """Whether a cell can affect final standings. Merges must not restart a certification."""
+    return slot[0] != Kind.SLIDING
 
 
 def changed_since(state: State, space: bytes, lsn: int) -> bool:

@@ -112,13 +112,33 @@ class GroupWriter:
         """Seat a window's unseated members, in each league whose tiers for it are known."""
         value, new = self._cells.value, self.values
         for league in self._leagues:
-            counted, slot = league.counted, league.grouping.slot
             if not space.startswith(league.prefix):
                 continue
-            unseated = [m for m in members if not value(key := (space, m, slot)) and key not in new]
-            window = unseated and counted.series.window(space[len(counted.prefix) :].decode())
-            if window and league.can_seat(window, value(league.seating_key(self._writer.inc))):
+            slot = league.grouping.slot
+            unseated = [
+                member
+                for member in members
+                if not groups.group_in(value(key := (space, member, slot))) and key not in new
+            ]
+            if unseated and (window := self._seatable_window(league, space)):
                 self.seat(league, window, unseated)
+
+    def pass_seat(self, space: bytes, member: bytes, grouping: Grouping, division: bytes) -> None:
+        """Give a member the seat that a merged guest has released, if it needs one in that tier."""
+        league = next(each for each in self._leagues if each.grouping.name == grouping.name)
+        if window := self._seatable_window(league, space):
+            key = space, member, grouping.slot
+            current = self._cells.value(key)
+            due = league.due_tier(window, self._cells.value(league.tier_key(member)), current)
+            if due == groups.tier_of_division(division.decode()):
+                self.values[key] = groups.seat(division, self._writer.now_ms, current)
+
+    def _seatable_window(self, league: BoardLeague, space: bytes) -> Window | None:
+        """The league's window of a space, if this agent knows the members' tiers for it."""
+        counted = league.counted
+        window = counted.series.window(space[len(counted.prefix) :].decode())
+        seating = self._cells.value(league.seating_key(self._writer.inc))
+        return window if window and league.can_seat(window, seating) else None
 
     def seat(
         self,
@@ -138,10 +158,10 @@ class GroupWriter:
             cell = cells.value(tier_key)
             if (tier := league.due_tier(window, cell, current, is_certified=is_certified)) is None:
                 continue
-            if current is None and cell is not None and cell[0] > window.end_ms:
+            if not groups.group_in(current) and cell is not None and cell[0] > window.end_ms:
                 tier = self._next_seat_tier(league, window, member, cell[0]) or tier
             division = self._take_seat(space, grouping, tier.encode())
-            if is_certified:
+            if is_certified and (current is None or groups.is_provisional(current)):
                 self.values[key] = groups.provisional_seat(division, current)
             else:
                 self.values[key] = groups.seat(division, self._writer.now_ms, current)
@@ -153,8 +173,8 @@ class GroupWriter:
         later = league.counted.series.after(window)
         while later is not None and later.end_ms <= until_ms:
             key = league.counted.space_of(later), member, league.grouping.slot
-            if seat := self._cells.value(key):
-                tier = groups.tier_of_division(seat[2].decode(errors="replace"))
+            if division := groups.group_in(self._cells.value(key)):
+                tier = groups.tier_of_division(division.decode(errors="replace"))
                 return tier if tier in league.names else None
             later = league.counted.series.after(later)
         return None

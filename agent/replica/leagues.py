@@ -10,6 +10,7 @@ from agent.boards.rules.base import ReadSet
 from agent.boards.windows.series import Window
 from agent.crdt import tier
 from agent.crdt.cell import Key, Value
+from agent.crdt.group import group_in
 from agent.errors import EntryError, MemberErased
 from agent.replica.grouping import GroupWriter
 from agent.replica.operation import Imported, Operation
@@ -153,7 +154,7 @@ class SetTiers(Operation):
             outcome.imported += league.tier_in(current) != name
         if window is not None:
             space, slot = league.counted.space_of(window), league.grouping.slot
-            seated = [member for member in members if batch.value((space, member, slot))]
+            seated = [member for member in members if group_in(batch.value((space, member, slot)))]
             SeatMembers(league, window, seated).apply(batch)
         return outcome
 

@@ -1,8 +1,8 @@
-"""Plans and writes the merge of a guest into a user, who may be in different shards.
+"""Reads and writes the cells of a merge, whose guest and user may be in different shards.
 
-A merge never creates points: the guest's debits are durable before the user's credits, or in the
-same transaction. Plans come from snapshots, so a write in between has the same outcome as a
-concurrent one in another region.
+merge_plans.py decides what to write. A merge never creates points: the guest's debits are durable
+before the user's credits, or in the same transaction. Plans come from snapshots, so a write in
+between has the same outcome as a concurrent one in another region.
 """
 
 from __future__ import annotations
@@ -12,22 +12,18 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.boards.bans import window_scope
-from agent.boards.catalog import Board, BoardWindow
-from agent.boards.definition import COUNTERS
+from agent.boards.catalog import BoardWindow, SlidingWindow
+from agent.boards.leagues import leagues_of
 from agent.boards.rules.base import ReadSet
-from agent.boards.rules.merge import Cells, credited, debited
-from agent.boards.rules.sum import Sum
+from agent.boards.rules.merge import Cells
 from agent.boards.windows.routing import WindowRouting
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, MARKED, OVERLAY_SLOT, adjustment_in
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT, REMOVALS_MARKER, adjustment_in
 from agent.crdt.cell import Key, Row
-from agent.crdt.group import GROUP_KINDS, tier_of_division
-from agent.crdt.slot import COUNTER_KINDS
-from agent.crdt.space import PROFILES_SPACE
-from agent.crdt.total import score_of
-from agent.crdt.transfer import TARGET, flags_of, target_slot
-from agent.errors import Conflict, MemberErased, OutOfRange, Unavailable
-from agent.limits import COUNTER_SLOT_MAX
-from agent.replica.corrections import mark_board
+from agent.crdt.slot import COUNTER_KINDS, Kind
+from agent.crdt.space import PROFILES_SPACE, board_name
+from agent.crdt.tier import is_tiers_space
+from agent.errors import Conflict, MemberErased, Unavailable
+from agent.replica.corrections import mark_board, write_marker
 from agent.replica.features import MERGES
 from agent.replica.grouping import GroupWriter
 from agent.replica.join import Join
@@ -56,16 +52,6 @@ class Pair(NamedTuple):
                 hint = "a merge would evade the ban; repeat it after the ban has ended"
                 raise Conflict("member_banned", text, field="member", hint=hint)
 
-    def check_target(self, guest: dict[bytes, Cells], user: dict[bytes, Cells]) -> None:
-        """Unless the merge is a repeat, reject it if either member was already merged away."""
-        if any(target_slot(space, self.user) in cells for space, cells in guest.items()):
-            return
-        for field, by_space in (("member", guest), ("into", user)):
-            if any(flags_of(slot) == TARGET for cells in by_space.values() for slot in cells):
-                hint = "a merge is permanent; use the member that remained"
-                text = "was already merged into another member"
-                raise Conflict("already_merged", text, field=field, hint=hint)
-
 
 class Skip(NamedTuple):
     """Why a score does not move: a stable code, and a text."""
@@ -75,86 +61,109 @@ class Skip(NamedTuple):
 
 
 CLOSED = Skip("closed", "the window has closed")
-INTERRUPTED = Skip("interrupted", "the window closed after the score had left, before it arrived")
+EXPIRED = Skip("closed", "the window has expired")
 DISQUALIFIED = Skip("disqualified", "the member is disqualified")
 
 
+class Obstacles(NamedTuple):
+    """Why a space's own standings must not change, and why its sliding windows must not."""
+
+    window: Skip | None = None
+    sliding: Skip | None = None
+
+
+class Stored(NamedTuple):
+    """What a member's shard knows about one space.
+
+    undecided: in a space of tiers, the leagues that wait for an earlier window's result.
+    """
+
+    cells: Cells
+    obstacles: Obstacles
+    undecided: list[str]
+
+
 class Change(NamedTuple):
-    """The cells to write for one member. A group's cell only names the group or tier to assign."""
+    """The cells to write for one member in one space.
+
+    groups: pairs of a grouping and what the member gets in it: a group, the tier in which to take
+        a new seat, or in a league the division of the guest's seat.
+    """
 
     space: bytes
     member: bytes
     cells: Cells
+    groups: tuple[tuple[str, bytes], ...] = ()
+
+    @property
+    def is_sliding_only(self) -> bool:
+        """Whether only sliding windows read its cells."""
+        return not self.groups and all(slot[0] == Kind.SLIDING for slot in self.cells)
 
 
-def unsupported(board: Board) -> Skip | None:
-    """Why none of a board's scores can move."""
-    rule = board.scoring
-    if board.has_items or board.name == COUNTERS:
-        return Skip("unsupported", "items and counters are not merged")
-    if rule.register or rule.counts_by_agent:
-        return None
-    what = "kept results" if "results" in rule.options else f"scores of rule {rule.name!r}"
-    return Skip("unsupported", f"{what} are not merged")
+def slidings_over(window: BoardWindow) -> list[SlidingWindow]:
+    """The sliding windows that are computed from a window's series."""
+    return [each for each in window.board.slidings if each.counted == window.counted]
 
 
-def slidings_over(window: BoardWindow) -> list[str]:
-    """The names of the sliding windows that read a window."""
-    return [each.name for each in window.board.slidings if each.counted == window.counted]
-
-
-def obstacle(state: State, space: bytes, guest: bytes, at_ms: int) -> Skip | None:
-    """Why a window must not change at a time. A bucket has no final standings, so it can."""
-    if space == PROFILES_SPACE:
-        return None
+def obstacles(state: State, space: bytes, guest: bytes, at_ms: int) -> Obstacles:
+    """The obstacles at a time. A bucket that is not a window of the board never closes."""
+    if space == PROFILES_SPACE or is_tiers_space(space):
+        return Obstacles()
     if (window := state.catalog.window_of(space)) is None:
         raise Unavailable("busy", "a board's definition is changing", hint="retry shortly")
     if state.marks.collects(space):
-        return Skip("closed", "the window has expired")
+        return Obstacles(EXPIRED, EXPIRED)
+    board = window.board
+
+    def is_disqualified(window_id: str) -> bool:
+        return state.bans.hides(guest, window_scope(board.scope, board.generation, window_id))
+
+    is_barred = any(is_disqualified(each.name) for each in slidings_over(window))
+    sliding = DISQUALIFIED if is_barred else None
     routing = WindowRouting([window.counted], state.marks, state.agent, at_ms)
     if window.counted.shown and not routing.at(window.window.start_ms).open:
-        return CLOSED
-    board, ids = window.board, (window.window.id, *slidings_over(window))
-    scopes = (window_scope(board.scope, board.generation, each) for each in ids)
-    return DISQUALIFIED if any(state.bans.hides(guest, scope) for scope in scopes) else None
+        return Obstacles(CLOSED, sliding)
+    return Obstacles(DISQUALIFIED if is_disqualified(window.window.id) else sliding, sliding)
 
 
-def cells_of(
-    load: Callable[[ReadSet], WorkingSet], member: bytes, spaces: Iterable[bytes]
-) -> dict[bytes, Cells]:
-    """A member's verified cells, by space."""
-    groups = load(ReadSet(groups={(space, member, b"") for space in spaces})).groups
-    return {group[0]: {row.slot: row.value for row in rows} for group, rows in groups.items()}
+class MemberQuery(NamedTuple):
+    """The spaces in which to read one of a merge's members.
+
+    closing_ms: windows that close within this time count as closed.
+    """
+
+    pair: Pair
+    member: bytes
+    spaces: list[bytes]
+    closing_ms: int = 0
+
+    def read(
+        self, load: Callable[[ReadSet], WorkingSet], state: State, now_ms: int
+    ) -> dict[bytes, Stored]:
+        """The member's verified cells, by space."""
+        self.pair.check(state, ())
+        groups = load(ReadSet(groups={(space, self.member, b"") for space in self.spaces})).groups
+        return {
+            space: Stored(
+                {row.slot: row.value for row in groups[space, self.member, b""]},
+                obstacles(state, space, self.pair.guest, now_ms + self.closing_ms),
+                _undecided(load, state, space, now_ms) if is_tiers_space(space) else [],
+            )
+            for space in self.spaces
+        }
 
 
-def plan(
-    window: BoardWindow, pair: Pair, guest: Cells, user: Cells, skip: Skip | None
-) -> tuple[Change, Change] | Skip | None:
-    """The debit and the credit in a window whose obstacle is `skip`; None if nothing is left."""
-    rule, space = window.board.scoring, window.space
-    emptied = debited(rule, guest, is_shown=window.counted.shown)
-    debit = dict(sorted(emptied.items() - guest.items()))
-    credit = dict(sorted(credited(rule, space, pair.guest, emptied, user).items() - user.items()))
-    if skip and (debit or credit):
-        return INTERRUPTED if skip == CLOSED and not debit else skip
-    if debit and isinstance(rule, Sum):  # an amount that has already left must arrive
-        if any(s[0] in COUNTER_KINDS and v[0] > COUNTER_SLOT_MAX for s, v in debit.items()):
-            return Skip("out_of_range", "the amount is too large for a counter")
-        before = score_of(user.items())
-        try:
-            rule.check_merge(before, score_of((user | credit).items()) - before, window.window.id)
-        except OutOfRange as error:
-            return Skip("out_of_range", error.text)
-    has_score = bool(credit)
-    for grouping in () if skip else window.definition.groups or ():
-        value, is_allowed = guest.get(grouping.slot), has_score or grouping.size is None
-        if value and value[2] and is_allowed and grouping.slot not in user and not grouping.tiers:
-            group = tier_of_division(value[2].decode()).encode() if grouping.size else value[2]
-            credit[grouping.slot] = (0, 0, group)
-    if not (debit or credit):
-        return None
-    debit[target_slot(space, pair.user)] = MARKED
-    return Change(space, pair.guest, debit), Change(space, pair.user, credit)
+def _undecided(
+    load: Callable[[ReadSet], WorkingSet], state: State, space: bytes, now_ms: int
+) -> list[str]:
+    board, names = state.catalog.find(board_name(space)), []
+    for league in leagues_of(board) if board else ():
+        key, window = league.seating_key(state.inc), league.counted.series.upcoming(now_ms)
+        seating = load(ReadSet({key})).cells[key]
+        if window and not league.can_seat(window, seating and seating.value):
+            names.append(league.grouping.name)
+    return names
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,36 +184,53 @@ class WriteMerge(Operation):
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The cells to write, and whatever else decides their members' standings."""
         keys = set[Key]()
-        for space, member, cells in self.changes:
+        for space, member, cells, _ in self.changes:
             slots, window = [*cells], batch.state.catalog.window_of(space)
             if window and (register := window.board.scoring.register):
                 slots += OVERLAY_SLOT, register.to_bytes()
             if removal := adjustment_in(cells.get(OVERLAY_SLOT)):
-                slots.append(removal.since_slot)
+                slots += removal.entry_slots
             keys.update((space, member, slot) for slot in slots)
         return ReadSet(keys, {key[:2] for key in keys if key[2][0] in COUNTER_KINDS})
 
     def apply(self, batch: WriteBatch) -> bool:
         """Check every window again, then write."""
-        state, join = batch.state, Join(batch)
+        state, at_ms = batch.state, batch.now_ms + self.closing_ms
         self.pair.check(state, ())
-        for space in {change.space for change in self.changes}:
-            if skip := obstacle(state, space, self.pair.guest, batch.now_ms + self.closing_ms):
+        for change in self.changes:
+            current = obstacles(state, change.space, self.pair.guest, at_ms)
+            if skip := current.sliding if change.is_sliding_only else current.window:
                 raise Unavailable("busy", f"during the merge: {skip.detail}", hint="repeat it")
-        for space, member, cells in self.changes:
-            window = state.catalog.window_of(space)
-            if window and (ADJUSTMENT_SLOT in cells or OVERLAY_SLOT in cells):
-                mark_board(batch, window.board, removal=True)
-            scores = [slot for slot in cells if slot[0] not in GROUP_KINDS]
-            for slot in scores:
-                join.adopt(Row(space, member, slot, *cells[slot], 0, 0))
-            if window and window.definition.groups and member == self.pair.user:
-                groups = GroupWriter(window.board, batch, batch.writer())
-                for each in window.definition.groups:
-                    if value := cells.get(each.slot):
-                        groups.assign(
-                            space, member, (each, each.slot, value[2]), None, imports=True
-                        )
-                groups.seat_entrants(space, [member] if scores else [])
-                batch.write_all(groups.values)
+        for change in self.changes:
+            window = state.catalog.window_of(change.space)
+            if window:
+                _mark(batch, window, change)
+            for slot, value in change.cells.items():
+                Join(batch).adopt(Row(change.space, change.member, slot, *value, 0, 0))
+            if window and change.member == self.pair.user and not change.is_sliding_only:
+                _assign_groups(batch, window, change)
         return bool(self.changes)
+
+
+def _mark(batch: WriteBatch, window: BoardWindow, change: Change) -> None:
+    """Write the board's markers that must precede a change."""
+    if ADJUSTMENT_SLOT in change.cells or OVERLAY_SLOT in change.cells:
+        mark_board(batch, window.board, removal=True)
+    elif change.cells and change.is_sliding_only:  # as after a removal, cells imply no row
+        write_marker(batch, window.board, REMOVALS_MARKER)
+
+
+def _assign_groups(batch: WriteBatch, window: BoardWindow, credit: Change) -> None:
+    """Give the user the guest's groups, and a seat in each league if it has received a score."""
+    if not window.definition.groups:
+        return
+    space, user, groups = credit.space, credit.member, dict(credit.groups)
+    writer = GroupWriter(window.board, batch, batch.writer())
+    for grouping in window.definition.groups:
+        group = groups.get(grouping.name)
+        if group and grouping.tiers:
+            writer.pass_seat(space, user, grouping, group)
+        elif group:
+            writer.assign(space, user, (grouping, grouping.slot, group), None, imports=True)
+    writer.seat_entrants(space, [user] if credit.cells else [])
+    batch.write_all(writer.values)

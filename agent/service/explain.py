@@ -17,14 +17,14 @@ import msgspec
 from agent.boards.bans import Ban, board_in, scopes_over
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.rules.base import ExplainedCell, Standing
+from agent.boards.rules.merge import bucket_cells
 from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import Keyed, keyed_of, keys_series
 from agent.boards.windows.series import KEYS
-from agent.crdt.adjustment import ADJUSTMENT_KINDS
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import decode_space
-from agent.crdt.transfer import ADJUSTED, flags_of
+from agent.crdt.transfer import sliding_slot
 from agent.entry import Score, rfc3339
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
@@ -252,10 +252,8 @@ def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
     rule = board_window.board.scoring
     rows: list[Row] = []
     for space in cells.spaces:
-        rows += snapshot.rows_of_member(space, name, CELLS_MAX)
-    if board_window.slides:
-        rows = [row for row in rows if row.slot[0] not in ADJUSTMENT_KINDS]
-        rows = [row for row in rows if not flags_of(row.slot) & ADJUSTED]
+        stored = snapshot.rows_of_member(space, name, CELLS_MAX)
+        rows += _bucket_rows(stored) if board_window.slides else stored
     parts = rule.parts(rows)
     keys: list[Keyed] = []
     if rule.counts_by_agent:
@@ -270,6 +268,16 @@ def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
         if other.window.id != board_window.window.id
     ]
     return _Read(snapshot.newest_lsn, standing, parts, keys, windows, len(rows))
+
+
+def _bucket_rows(stored: Sequence[Row]) -> list[Row]:
+    """The rows of one bucket that a sliding window counts."""
+    writers = {row.slot.removeprefix(sliding_slot(b"")): row for row in stored}
+    cells = bucket_cells({row.slot: row.value for row in stored})
+    return [
+        writers[slot]._replace(slot=slot, major=major, minor=minor, body=body)
+        for slot, (major, minor, body) in cells.items()
+    ]
 
 
 def _facts(

@@ -47,7 +47,7 @@ class TierBatch(msgspec.Struct, forbid_unknown_fields=True):
 class TierAnswer(msgspec.Struct):
     """A member's tier.
 
-    source: `result` of a certified window, `administrator`, or `default` for the first tier.
+    source: `result` of a certified window or a merge, `administrator`, or `default` (first tier).
     since: the end of that window, or the start of the one in which it was set; null by default.
     pending: an earlier window is not certified or applied yet, and may still change the tier.
     """

@@ -1,27 +1,31 @@
-"""The action that merges one member into another. See agent/replica/member_merges.py."""
+"""The action that merges one member into another. See agent/replica/merge_plans.py."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, TypeAlias
 from weakref import WeakValueDictionary
 
 import msgspec
 
-from agent.boards.bans import EVERYWHERE
 from agent.boards.catalog import BoardWindow
-from agent.boards.rules.merge import Cells
-from agent.crdt import profile
-from agent.crdt.space import PROFILES_SPACE
 from agent.entry import Name, Score, check_in_path, name_bytes
 from agent.errors import Indefinite, Malformed, Refused
 from agent.limits import BOARDS_MAX
 from agent.pace import Pace
 from agent.region.consistency import AsOf
 from agent.region.shard_client import ShardCall
-from agent.replica import member_merges as merges
-from agent.replica.member_merges import Change, Pair, Skip, WriteMerge
+from agent.replica.member_merges import (
+    CLOSING_MS,
+    Change,
+    MemberQuery,
+    Pair,
+    Stored,
+    WriteMerge,
+    slidings_over,
+)
+from agent.replica.merge_plans import Plan, Planner, TierPlan, Transfer, unsearched
 from agent.service.dispatch import Context, ReadAfter, action
 from agent.service.services import Services
 
@@ -55,12 +59,36 @@ class SkippedScore(msgspec.Struct):
     """A window whose score did not move.
 
     reason: `closed`, `disqualified`, `out_of_range`, `unsupported` or `interrupted`.
+    sliding: the sliding windows in which this request has moved that score nevertheless.
     """
 
     board: str
     window: str
     reason: str
     detail: str
+    sliding: list[str]
+
+
+class UnsearchedBoard(msgspec.Struct):
+    """A board that does not store data by player, such as likes. The member's data there stays."""
+
+    board: str
+    detail: str
+
+
+class MergedTier(msgspec.Struct):
+    """A league in which the merged member has a tier, or is about to get one.
+
+    tier: the tier of `into` afterwards. It keeps one of its own.
+    copied: whether this request has given it the merged member's tier.
+    pending: the result of a closed window may still change that tier. Repeat the merge later.
+    """
+
+    board: str
+    grouping: str
+    tier: str
+    copied: bool
+    pending: bool
 
 
 class MergeAnswer(msgspec.Struct):
@@ -72,6 +100,8 @@ class MergeAnswer(msgspec.Struct):
     changed: bool
     moved: list[MovedScore]
     skipped: list[SkippedScore]
+    tiers: list[MergedTier]
+    unsearched: list[UnsearchedBoard]
     profile_copied: bool
     position: str
     as_of: AsOf
@@ -101,101 +131,107 @@ async def merge_member(context: Context, request: MergeMember) -> MergeAnswer:
     check_in_path(pair.user, "into")
     if pair.guest == pair.user:
         raise Malformed("must differ from the member that is merged", field="into")
+    is_chosen = _chosen_boards(context, request.merge)
+    copies_profile = request.merge.boards is None and context.caller.boards == "*"
     async with services.process_state(_Locks).setdefault(pair.guest, asyncio.Lock()):
         merge = _Merge(services, pair)
-        copies_profile = request.merge.boards is None and context.caller.boards == "*"
-        await merge.plan(await _windows(context, request, pair), copies_profile=copies_profile)
-        position = services.position(services.queue.state) if request.dry_run else await merge.run()
+        plan = await merge.plan(is_chosen, copies_profile=copies_profile)
+        if request.dry_run:
+            position = services.position(services.queue.state)
+        else:
+            position = await merge.run(plan.transfers())
     return MergeAnswer(
         member=request.member,
         into=request.merge.into,
         dry_run=request.dry_run,
-        changed=bool(merge.changes),
-        moved=merge.moved,
-        skipped=merge.skipped,
-        profile_copied=any(credit.space == PROFILES_SPACE for _, credit in merge.changes),
+        changed=bool(plan.moves()),
+        moved=[*merge.moved(plan)],
+        skipped=[*_skipped(plan)],
+        tiers=[*map(_tier, plan.tiers)],
+        unsearched=[
+            UnsearchedBoard(board.name, detail)
+            for board in services.queue.state.catalog
+            if (detail := unsearched(board)) and is_chosen(board.name)
+        ],
+        profile_copied=plan.profile is not None,
         position=position,
         **services.freshness.of(services.queue.state)._asdict(),
     )
 
 
-async def _windows(context: Context, request: MergeMember, pair: Pair) -> list[BoardWindow]:
-    """The windows of the chosen boards in which the guest has cells."""
-    services, names = context.services, {*(request.merge.boards or ())}
+def _chosen_boards(context: Context, request: MergeRequest) -> Callable[[str], bool]:
+    """Whether the merge covers a board. Rejects a named one that is unknown or forbidden."""
+    names = {*(request.boards or ())}
     for name in sorted(names):
         context.caller.check_board(name)
-        services.queue.state.catalog.board(name)
-    located = await services.async_store.read(lambda snapshot: snapshot.locate([pair.guest]))
-    state = services.queue.state
-    is_chosen = names.__contains__ if names else context.caller.allows
-    stored = (state.catalog.window_of(space) for space, _ in located)
-    windows = [each for each in stored if each and is_chosen(each.board.name)]
-    return sorted(windows, key=lambda each: (each.board.name, each.window.id))
+        context.services.queue.state.catalog.board(name)
+    return names.__contains__ if names else context.caller.allows
+
+
+def _sliding_names(window: BoardWindow) -> list[str]:
+    return [each.name for each in slidings_over(window)]
+
+
+def _skipped(plan: Plan) -> Iterator[SkippedScore]:
+    for window, _, sliding, skip in plan.windows:
+        if skip:
+            names = _sliding_names(window) if sliding else []
+            yield SkippedScore(window.board.name, window.window.id, *skip, names)
+
+
+def _tier(plan: TierPlan) -> MergedTier:
+    board, grouping = plan.league.board.name, plan.league.grouping.name
+    return MergedTier(board, grouping, plan.name, plan.transfer is not None, plan.is_pending)
 
 
 class _Merge:
-    """One request's plan, which the guest's shard makes and runs."""
+    """One request, which the guest's shard plans and runs."""
 
     def __init__(self, services: Services, pair: Pair) -> None:
         self._services, self._pair = services, pair
         self._shard = services.shards.of(pair.user.decode())
         self._is_local = self._shard == services.shards.own
-        self._closing_ms = 0 if self._is_local else merges.CLOSING_MS
-        self.changes: list[tuple[Change, Change]] = []
-        self.moved: list[MovedScore] = []
-        self.skipped: list[SkippedScore] = []
+        self._closing_ms = 0 if self._is_local else CLOSING_MS
+        self._guest: dict[bytes, Stored] = {}
+        self._user: dict[bytes, Stored] = {}
 
-    async def plan(self, windows: Sequence[BoardWindow], *, copies_profile: bool) -> None:
+    async def plan(self, is_chosen: Callable[[str], bool], *, copies_profile: bool) -> Plan:
         """Read both members, and plan every window before anything is written."""
-        services, pair, by_space = self._services, self._pair, dict[bytes, BoardWindow]()
-        for window in windows:
-            if (skip := merges.unsupported(window.board)) is None:
-                by_space[window.space] = window
-            else:
-                self.skipped.append(SkippedScore(window.board.name, window.window.id, *skip))
-        pair.check(services.queue.state, [EVERYWHERE, *(w.board.scope for w in by_space.values())])
-        spaces = [*by_space, PROFILES_SPACE]
-        guests, users = dict[bytes, Cells](), dict[bytes, Cells]()
-        for start in range(0, len(spaces), STEP_WINDOWS):
-            step = spaces[start : start + STEP_WINDOWS]
-            guest, skips = await _read(services, (pair, pair.guest, step, self._closing_ms))
-            user, others = await READ.run_in(services, self._shard, (pair, pair.user, step, 0))
-            guests |= guest
-            users |= user
-            for space, skip, other in zip(step, skips, others, strict=True):
-                if space in by_space:
-                    self._plan_window(by_space[space], guest[space], user[space], other or skip)
-        pair.check_target(guests, users)
-        value = guests[PROFILES_SPACE].get(profile.PROFILE_SLOT)
-        if copies_profile and value and value[2] and not users[PROFILES_SPACE]:
-            cells = {profile.PROFILE_SLOT: (0, 0, value[2])}  # loses to any profile of its own
-            debit = Change(PROFILES_SPACE, pair.guest, {})
-            self.changes.append((debit, Change(PROFILES_SPACE, pair.user, cells)))
-
-    def _plan_window(
-        self, window: BoardWindow, guest: Cells, user: Cells, skip: Skip | None
-    ) -> None:
-        planned, board = merges.plan(window, self._pair, guest, user, skip), window.board
-        if isinstance(planned, Skip):
-            self.skipped.append(SkippedScore(board.name, window.window.id, *planned))
-        elif planned:
-            self.changes.append(planned)
-            rule, sliding = board.scoring, merges.slidings_over(window)
-            standings = (
-                rule.standing_of(c.items()) for c in (guest, user, user | planned[1].cells)
+        services, pair = self._services, self._pair
+        located = await services.async_store.read(lambda snapshot: snapshot.locate([pair.guest]))
+        planner = Planner(services.queue.state, pair, [space for space, _ in located], is_chosen)
+        for start in range(0, len(planner.spaces), STEP_WINDOWS):
+            step = planner.spaces[start : start + STEP_WINDOWS]
+            of_guest = MemberQuery(pair, pair.guest, step, self._closing_ms)
+            self._guest |= await _read(services, of_guest)
+            self._user |= await READ.run_in(
+                services, self._shard, MemberQuery(pair, pair.user, step)
             )
-            amount, old, new = (each and rule.format.show(each.score) for each in standings)
-            self.moved.append(MovedScore(board.name, window.window.id, amount, old, new, sliding))
+        planner.check_target(self._guest, self._user)
+        now_ms = services.board_now_ms()
+        return planner.plan(self._guest, self._user, now_ms, copies_profile=copies_profile)
 
-    async def run(self) -> str:
+    def moved(self, plan: Plan) -> Iterator[MovedScore]:
+        """The windows that the plan changes, with the scores that were read for it."""
+        for window, transfer, _, _ in plan.windows:
+            if transfer:
+                rule, space = window.board.scoring, window.space
+                guest, user = self._guest[space].cells, self._user[space].cells
+                states = guest, user, user | transfer.credit.cells
+                standings = (rule.standing_of(cells.items()) for cells in states)
+                amount, old, new = (each and rule.format.show(each.score) for each in standings)
+                board, sliding = window.board.name, _sliding_names(window)
+                yield MovedScore(board, window.window.id, amount, old, new, sliding)
+
+    async def run(self, transfers: Sequence[Transfer]) -> str:
         """Write the plan. The position covers an earlier merge too, even if nothing is left."""
         services, pair, pace, positions = self._services, self._pair, Pace(), list[str]()
         try:
-            for start in range(0, len(self.changes) or 1, STEP_WINDOWS):
+            for start in range(0, len(transfers) or 1, STEP_WINDOWS):
                 if start:
                     await pace.rest()
-                step = self.changes[start : start + STEP_WINDOWS]
-                debits, owed = [each[0] for each in step], [each[1] for each in step]
+                step = transfers[start : start + STEP_WINDOWS]
+                debits, owed = [each.debit for each in step], [each.credit for each in step]
                 own = debits + owed if self._is_local else debits
                 positions = [await _write(services, (pair, own, self._closing_ms))]
                 if not self._is_local:
@@ -207,20 +243,16 @@ class _Merge:
         return ",".join(positions)
 
 
-_Read: TypeAlias = tuple[Pair, bytes, list[bytes], int]  # the member, its spaces, `closing_ms`
-_Stored: TypeAlias = tuple[dict[bytes, Cells], list[Skip | None]]
+_Spaces: TypeAlias = dict[bytes, Stored]
 _Write: TypeAlias = tuple[Pair, list[Change], int]
-READ: ShardCall[_Read, _Stored] = ShardCall("merge.read", _Read, _Stored)
-WRITE: ShardCall[_Write, str] = ShardCall("merge.write", _Write, str, writes=True)
+READ: ShardCall[MemberQuery, _Spaces] = ShardCall("merge.stored", MemberQuery, _Spaces)
+WRITE: ShardCall[_Write, str] = ShardCall("merge.changes", _Write, str, writes=True)
 
 
 @READ
-async def _read(services: Services, request: _Read) -> _Stored:
-    pair, member, spaces, closing_ms = request
-    cells = await services.async_store.read(lambda its: merges.cells_of(its.load, member, spaces))
-    state, at_ms = services.queue.state, services.board_now_ms() + closing_ms
-    pair.check(state, ())
-    return cells, [merges.obstacle(state, space, pair.guest, at_ms) for space in spaces]
+async def _read(services: Services, query: MemberQuery) -> _Spaces:
+    state, now_ms = services.queue.state, services.board_now_ms()
+    return await services.async_store.read(lambda its: query.read(its.load, state, now_ms))
 
 
 @WRITE

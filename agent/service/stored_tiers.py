@@ -106,7 +106,7 @@ def listed_tier(league: BoardLeague, member: bytes, cell: Value | None) -> Liste
     row = ListedTier(member.decode(errors="replace"), league.tier_in(cell), "default", None)
     if cell is not None and tier.name_in(cell) == row.tier:
         row.source = "administrator" if tier.is_assigned(cell[1]) else "result"
-        row.since = rfc3339(cell[0])
+        row.since = rfc3339(tier.since_ms(cell))
     return row
 
 

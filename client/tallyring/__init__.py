@@ -94,7 +94,14 @@ from tallyring.finals import (
 from tallyring.ids import Id
 from tallyring.importing import Result
 from tallyring.leagues import MemberTier, TierWritten
-from tallyring.merges import Merged, MergeStatus, MovedScore, SkippedScore
+from tallyring.merges import (
+    Merged,
+    MergedTier,
+    MergeStatus,
+    MovedScore,
+    SkippedScore,
+    UnsearchedBoard,
+)
 from tallyring.moderation import (
     ActiveBan,
     Ban,
@@ -179,6 +186,7 @@ __all__ = [
     "MemberTier",
     "MergeStatus",
     "Merged",
+    "MergedTier",
     "MovedScore",
     "NoKeys",
     "NotCertified",
@@ -228,6 +236,7 @@ __all__ = [
     "UnknownBoard",
     "UnknownWindow",
     "Unreachable",
+    "UnsearchedBoard",
     "Window",
     "WindowClosed",
     "WindowState",

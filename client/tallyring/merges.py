@@ -29,12 +29,39 @@ class MovedScore:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SkippedScore:
-    """A window whose score did not move. `reason` is a stable code, such as `closed`."""
+    """A window whose score did not move. `reason` is a stable code, such as `closed`.
+
+    sliding: the sliding windows in which that score has moved nevertheless.
+    """
 
     board: str
     window: str
     reason: str
     detail: str
+    sliding: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnsearchedBoard:
+    """A board on which a merged member's likes, visits or trend score stay, if it has any."""
+
+    board: str
+    detail: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MergedTier:
+    """The `tier` of the remaining member in a league that the merged one has played in.
+
+    copied: whether this call gave it the merged member's tier.
+    pending: a closed window's result may still change that tier, so repeat the merge later.
+    """
+
+    board: str
+    grouping: str
+    tier: str
+    copied: bool
+    pending: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,3 +77,5 @@ class Merged(Written):
     moved: Sequence[MovedScore]
     skipped: Sequence[SkippedScore]
     profile_copied: bool
+    tiers: Sequence[MergedTier] = ()
+    unsearched: Sequence[UnsearchedBoard] = ()

@@ -45,5 +45,17 @@ def _summary(answer: dict[str, Any]) -> str:
         window = row["window"] + "".join(f", part of {name}" for name in row["sliding"])
         lines.append(f"  {row['board']} {window}: {old} -> {new} ({member} had {amount})")
     lines += ["  profile: copied"] if answer["profile_copied"] else []
-    lines += [f"  {r['board']} {r['window']}: not moved; {r['detail']}" for r in answer["skipped"]]
+    lines += [_tier_line(row, member) for row in answer.get("tiers", ())]
+    for row in answer["skipped"]:
+        moved = "".join(f"; moved in {name}" for name in row.get("sliding", ()))
+        lines.append(f"  {row['board']} {row['window']}: not moved; {row['detail']}{moved}")
+    lines += [f"  {row['board']}: {row['detail']}" for row in answer.get("unsearched", ())]
     return "\n".join(lines)
+
+
+def _tier_line(row: dict[str, Any], member: str) -> str:
+    source = f"from {member}" if row["copied"] else "unchanged"
+    line = f"  {row['board']} {row['grouping']}: tier {safe(row['tier'])}, {source}"
+    if row["pending"]:
+        return f"{line}; a closed window has no result yet, so repeat the merge later"
+    return line

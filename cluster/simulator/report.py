@@ -19,7 +19,8 @@ from cluster.simulator.shard_events import has_deletions
 from cluster.simulator.shards.deletions import DeletionWorld
 from cluster.simulator.shards.items import ItemWorld, has_items
 from cluster.simulator.shards.leagues import LeagueWorld
-from cluster.simulator.shards.merges import MergeWorld, has_merges
+from cluster.simulator.shards.merges import has_merges
+from cluster.simulator.shards.sign_ins import SignInWorld
 from cluster.simulator.shards.world import ShardedWorld
 from cluster.simulator.sqlite_disk import sqlite_disks
 from cluster.simulator.world import World
@@ -119,7 +120,7 @@ def play(
             make_disk = stack.enter_context(sqlite_disks())
         sharded = LeagueWorld if has_groups(settings.seed) else ShardedWorld
         sharded = ItemWorld if has_items(settings.seed) else sharded
-        sharded = MergeWorld if has_merges(settings.seed) else sharded
+        sharded = SignInWorld if has_merges(settings.seed) else sharded
         sharded = DeletionWorld if has_deletions(settings.seed) else sharded
         world = (
             sharded(settings, make_disk, trace=trace)

@@ -14,9 +14,10 @@ from agent.replica.corrections import Correct
 from agent.replica.discounts import Discount
 from agent.replica.entries import Write
 from agent.replica.imports import ImportScores
-from agent.replica.member_merges import Pair, WriteMerge, plan
+from agent.replica.member_merges import Pair, WriteMerge
 from agent.replica.rewind import Rewind
 from agent.replica.ring_changes import Announce
+from cluster.simulator.shards.merges import planned
 from tests.property.three_regions import NAMES, NOW_MS, Regions
 
 
@@ -60,11 +61,13 @@ class Merging(Regions):
         self.run(region, Discount("board", member.encode(), agent, (self._window(region).space,)))
 
     def merge(self, region, guest="guest", user="user", steps=2):
-        pair, cells = Pair(guest.encode(), user.encode()), self.cells
-        planned = plan(self._window(region), pair, cells(region, guest), cells(region, user), None)
-        for change in (planned or ())[:steps]:
-            self.run(region, WriteMerge(pair, [change]))
-        return planned
+        pair = Pair(guest.encode(), user.encode())
+        store = self.agents[region].store
+        plan = planned(pair, "board", store, store, self.now_ms)
+        for transfer in plan.transfers():
+            for change in transfer[:steps]:
+                self.run(region, WriteMerge(pair, [change]))
+        return plan.moves()
 
     def save(self, region):
         kinds = self._window(region).board.scoring.kinds
@@ -128,7 +131,16 @@ TABLE = [
     ("mean", f"eu add guest 3 k, us add guest 3 k, {BOTH}", (None, 9_000), 11_000),
     ("best", BOTH, (None, 20), 20),
     ("best", f"eu add guest 30, us add guest 40, {BOTH}", (None, 40), 40),
-    ("best", "eu merge, us add guest 40", (None, 20), 40),
+    ("best", "eu merge, us add guest 40", (40, 20), 40),
+    ("best", "eu merge, us add guest 9", (None, 20), 20),
+    ("best", "eu merge, heal, eu add guest 1, eu merge, us add guest 40", (40, 20), 40),
+    ("best", "eu correct guest 5, heal, eu merge, us add guest 7", (7, 20), 20),
+    (
+        "best",
+        "eu correct guest 5, eu merge, heal, eu add guest 6, eu merge, us add guest 7",
+        (7, 20),
+        20,
+    ),
     ("best", "eu merge, eu add guest 40", (40, 20), 40),
     ("best", "eu imports guest 40, eu merge guest user 1", (None, 20), 40),
     ("best", "eu add guest 99, eu correct guest 25, eu merge", (None, 25), 25),
@@ -136,7 +148,7 @@ TABLE = [
     (
         "best",
         "eu add guest 99, eu correct guest 25, heal, eu merge, us add guest 26",
-        (None, 25),
+        (26, 25),
         26,
     ),
     ("best", "eu add guest 99, eu merge, eu correct user 25", (None, 25), 25),
@@ -163,7 +175,7 @@ def test_table_of_outcomes(rule, steps, scores, repeated):
     assert regions.scores("guest", "user") == scores
     regions.steps("ap merge, us merge")
     assert regions.scores("guest", "user") == (None, repeated)
-    assert regions.merge("eu") is None
+    assert regions.merge("eu") == []
 
 
 def test_partitioned_merges_into_two_users_credit_both():

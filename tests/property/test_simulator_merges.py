@@ -17,6 +17,8 @@ SITUATIONS = {
     "merge in an isolated region",
     "merge in one shard",
     "merge interrupted",
+    "merge of a closed bucket",
+    "merge of a tier",
 }
 
 
@@ -32,4 +34,6 @@ def test_seeds_pass_and_include_every_situation():
 def test_a_credit_that_counts_twice_is_detected(monkeypatch):
     slot, calls = merge.credit_slot, count()
     monkeypatch.setattr(merge, "credit_slot", lambda _, *rest: slot(bytes(next(calls) % 2), *rest))
-    assert "on sum, not" in str(simulate(SEEDS[0], theme="shards").problems)
+    problems = str(simulate(SEEDS[0], theme="shards").problems)
+    assert "on sum, not" in problems
+    assert "on recent-sum, not" in problems

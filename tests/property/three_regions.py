@@ -37,14 +37,14 @@ class MemoryAgent:
 
     def __init__(self, name):
         number = NAMES.index(name) + 1
-        self._store = MemoryStore(Identity("ring", name, name, number, 100 + number))
-        self.committer = Committer(self._store, lambda _now_ms, inc: (inc + 10, inc + 1_000))
+        self.store = MemoryStore(Identity("ring", name, name, number, 100 + number))
+        self.committer = Committer(self.store, lambda _now_ms, inc: (inc + 10, inc + 1_000))
 
     def run(self, *operations):
         return self.committer.run(operations, NOW_MS).answers
 
     def snapshot(self):
-        return nullcontext(self._store.snapshot())
+        return nullcontext(self.store.snapshot())
 
 
 class Regions:

@@ -2,10 +2,10 @@
 
 from agent.boards.definition import Definition, check
 from agent.boards.rules.merge import credited, debited
-from agent.crdt import max_register
-from agent.crdt.adjustment import Action, Adjustment
+from agent.crdt import group, max_register, tier
+from agent.crdt.adjustment import Action, Adjustment, MovedRecord, adjustment_in
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
-from agent.crdt.transfer import flags_of, target_slot
+from agent.crdt.transfer import flags_of, sliding_slot, target_slot
 
 GUESTS = {
     "sum": {
@@ -38,3 +38,13 @@ def test_slots_are_frozen():
         "6d000000000000000002508e8722b0ff3ac0": (61, -5),
     }
     assert target_slot(b"space", b"user").hex() == "6d000000000000000008be31a52cf81d1edd"
+
+
+def test_the_cells_of_a_sign_in_are_frozen():
+    assert sliding_slot(b"M") == b"lM"
+    assert group.released_seat(None) == group.released_seat(group.seat(b"a/1-1", 5)) == (1, 1, b"")
+    assert tier.inherited(None, 1_000, b"..12345678", "gold") == (999, 0, b"12345678\2gold")
+    guest = debited(check(Definition(rule="best")).scoring, GUESTS["best"], is_shown=True)
+    removal = adjustment_in(guest[b"P"])
+    assert removal.key == b"\xff800000000000003d7ffffffffffffffb"
+    assert removal.moved_record == MovedRecord(0, b"", (61, -5))

@@ -29,7 +29,7 @@ from agent.crdt.own_counter import (
 )
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
 from agent.crdt.total import REMOVED_FLAG, ResultTotal, Total, saturated, score_of, total_of
-from agent.crdt.transfer import ADJUSTED, DEBIT, flags_of
+from agent.crdt.transfer import ADJUSTED, DEBIT, as_bucket, flags_of
 from agent.entry import SECONDS, Entry, Score, check_in_path, given_time, load_time_ms, time_ms
 from agent.errors import (
     EntryError,
@@ -409,6 +409,7 @@ class ScoringRule:
     selective: whether a member's total alone says if it has a score, so that to know how many have
         one, all are read.
     adjustable: whether scores can be set, removed and imported.
+    has_actors: whether entries name an actor.
     keeps_actors: whether the actors behind a member's score are kept by name.
     unranked: why a member with entries may have no score; empty: it always has one.
     kept: the rule in its place on a board that keeps its results; None: it can't keep them.
@@ -428,6 +429,7 @@ class ScoringRule:
     rounded = False
     selective = False
     adjustable = False
+    has_actors = False
     keeps_actors = False
     unranked = ""
     kept: type[ScoringRule] | None = None
@@ -524,7 +526,7 @@ class ScoringRule:
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
         """One member's cells in the buckets of a sliding window, as one window's."""
         pool = []
-        for bucket in buckets:
+        for bucket in map(as_bucket, buckets):
             cells = discount.resolved([cell for cell in bucket if cell[0] != ADJUSTMENT_SLOT])
             if len(cells) > 1 or (cells and flags_of(cells[0][0])):  # skips most members
                 cells = [cell for cell in cells if not flags_of(cell[0]) & ADJUSTED]

@@ -27,7 +27,7 @@ from agent.crdt import body, hybrid_clock, max_register
 from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
-from agent.crdt.transfer import DEBIT, flags_of
+from agent.crdt.transfer import DEBIT, as_bucket, flags_of
 from agent.entry import Entry, given_time, key_bytes, name_bytes
 from agent.errors import Malformed
 from agent.limits import DATA_BYTES_MAX
@@ -107,9 +107,10 @@ class Register(ScoringRule):
         if known is None:
             return self.standing_in(counting.value(key) or own)
         if known.is_correction and (at_ms is None or (at_ms >= known.at_ms and not retry)):
-            since = value_of(known.since_slot)
-            if since is None or own > since:
-                counting.effect.values[key[0], key[1], known.since_slot] = own
+            for slot in known.entry_slots:
+                since = value_of(slot)
+                if since is None or own > since:
+                    counting.effect.values[key[0], key[1], slot] = own
         return self.adjusted(known, value_of)
 
     def standing_of(self, slots: Iterable[tuple[bytes, Value]]) -> Standing | None:
@@ -131,7 +132,7 @@ class Register(ScoringRule):
         """The greatest register in the buckets of a sliding window that no merge has moved."""
         cells = [
             (slot, value)
-            for bucket in buckets
+            for bucket in map(as_bucket, buckets)
             for slot, value in bucket
             if slot[0] == self.register
             if len(bucket) == 1 or not any(flags_of(s) == DEBIT and v >= value for s, v in bucket)
@@ -217,6 +218,10 @@ class Best(Register):
         value = value_of(
             adjustment.since_slot if adjustment.is_correction else Kind.BEST.to_bytes()
         )
+        if moved := adjustment.moved_record:
+            record = value_of(moved.slot)
+            if record is not None and record[:2] > moved.order:  # concurrent with the merge
+                value = join(value, record)
         base = standing_set_by(adjustment)
         if value is None or (base is not None and self.value_for(base)[:2] > value[:2]):
             return base

@@ -39,6 +39,7 @@ class Distinct(ScoringRule):
     timed = False
     many_cells = True
     rounded = True
+    has_actors = True
     keeps_actors = True
 
     def slots(self, entry: Entry, writer: Writer) -> Sequence[bytes]:  # noqa: ARG002 -- one for all

@@ -7,30 +7,61 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from agent.boards.rules.base import ScoringRule
+from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.rules.best_latest import Register
 from agent.crdt.adjustment import (
+    ADJUSTMENT_KINDS,
     ADJUSTMENT_SLOT,
     MERGE_KEY,
     OVERLAY_SLOT,
     Action,
     Adjustment,
+    MovedRecord,
     adjustment_in,
 )
 from agent.crdt.cell import Value, join
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.total import NEVER_MS, score_of
-from agent.crdt.transfer import ADJUSTED, DEBIT, OPPOSITE, credit_slot, debit_slot, flags_of
+from agent.crdt.transfer import (
+    ADJUSTED,
+    DEBIT,
+    OPPOSITE,
+    as_bucket,
+    credit_slot,
+    debit_slot,
+    flags_of,
+)
 
 Cells: TypeAlias = dict[bytes, Value]
 """One member's cells in one window, by slot."""
 
 
-def debited(rule: ScoringRule, guest: Cells, *, is_shown: bool) -> Cells:
-    """The guest's cells once its whole score has left. A sliding window's bucket is not shown."""
+def window_cells(cells: Cells) -> Cells:
+    """A member's cells without those that only sliding windows read."""
+    return {slot: value for slot, value in cells.items() if slot[0] != Kind.SLIDING}
+
+
+def bucket_cells(cells: Cells) -> Cells:
+    """A member's cells as sliding windows read them: without corrections and imports."""
+    return {
+        slot: value
+        for slot, value in as_bucket([*cells.items()])
+        if slot[0] not in ADJUSTMENT_KINDS and not flags_of(slot) & ADJUSTED
+    }
+
+
+def debited(rule: ScoringRule, guest: Cells, *, is_shown: bool, is_legacy: bool = False) -> Cells:
+    """The guest's cells once its whole score has left.
+
+    Args:
+        is_shown: false for the bucket of a sliding window, in which the debits hide the guest.
+        is_legacy: write only what version 0.8 can read.
+    """
     cells = dict(guest)
     if isinstance(rule, Register):
-        _debit_register(rule, cells, is_shown=is_shown)
+        _debit_register(rule, cells)
+        if is_shown and (standing := rule.standing_from(cells.get)):
+            cells[OVERLAY_SLOT] = _hiding(rule, cells, standing, is_legacy=is_legacy).pack()
     elif rule.standing_of(cells.items()) or score_of(cells.items()):
         _debit_counters(rule, cells)
         if is_shown and rule.standing_of(cells.items()):
@@ -62,14 +93,12 @@ def _debit_rest(cells: Cells, amount: int, at_ms: int, flags: int) -> None:
     cells[slot] = (cells.get(slot, (0,))[0] + abs(amount), at_ms, b"")
 
 
-def _debit_register(rule: Register, cells: Cells, *, is_shown: bool) -> None:
+def _debit_register(rule: Register, cells: Cells) -> None:
     """Record the score that counts, and each entry since the last real correction.
 
-    An earlier merge's removal may hide such entries. Its `offset` is that correction's time, or 0.
+    An earlier merge's removal may hide such entries.
     """
-    known, corrected_ms = adjustment_in(cells.get(OVERLAY_SLOT)), 0
-    if known and known.is_correction:
-        corrected_ms = known.offset if known.is_merge else known.at_ms
+    corrected_ms = _last_correction(adjustment_in(cells.get(OVERLAY_SLOT))).corrected_ms
     entries = {s: v for s, v in cells.items() if s[0] in rule.kinds and s != OVERLAY_SLOT}
     moved = [v for s, v in entries.items() if int.from_bytes(s[1:9], signed=True) >= corrected_ms]
     if standing := rule.standing_from(cells.get):
@@ -78,9 +107,28 @@ def _debit_register(rule: Register, cells: Cells, *, is_shown: bool) -> None:
         moved.append(max(equal, default=adjusted))
     for value in moved:
         _raise(cells, debit_slot(Kind.TRANSFER, b"%d %d %d" % (corrected_ms, *value[:2])), value)
-    if standing and is_shown:
-        removal = _removal(known, standing.reached_ms if rule.register is Kind.LATEST else 0)
-        cells[OVERLAY_SLOT] = removal._replace(offset=corrected_ms, baseline=None).pack()
+
+
+def _last_correction(known: Adjustment | None) -> MovedRecord:
+    """The correction that the guest had before any merge. A merge's `offset` keeps its time."""
+    if known is None or not known.is_correction:
+        return MovedRecord()
+    if known.is_merge:
+        return known.moved_record or MovedRecord(known.offset)
+    return MovedRecord(known.at_ms, known.key)
+
+
+def _hiding(rule: Register, cells: Cells, standing: Standing, *, is_legacy: bool) -> Adjustment:
+    """The removal that hides a guest's `standing`, but no entry that would replace it."""
+    known = adjustment_in(cells.get(OVERLAY_SLOT))
+    moved = _last_correction(known)
+    removal = _removal(known, standing.reached_ms if rule.register is Kind.LATEST else 0)
+    removal = removal._replace(offset=moved.corrected_ms, baseline=None)
+    if rule.register is Kind.LATEST or is_legacy:
+        return removal
+    if record := cells.get(moved.slot):
+        moved = moved._replace(order=record[:2])
+    return removal._replace(key=moved.merge_key(), reason="")  # both might not fit into a cell
 
 
 def _removal(known: Adjustment | None, from_ms: int = 0) -> Adjustment:
@@ -102,7 +150,8 @@ def credited(rule: ScoringRule, space: bytes, name: bytes, guest: Cells, user: C
         if rule.register is Kind.BEST or rule.standing_from(user.get) in (None, *received):
             _raise(cells, rule.register.to_bytes(), max(new))
             if (known := adjustment_in(user.get(OVERLAY_SLOT))) and known.is_correction:
-                _raise(cells, known.since_slot, max(new))
+                for slot in known.entry_slots:
+                    _raise(cells, slot, max(new))
     elif new and (known := adjustment_in(user.get(ADJUSTMENT_SLOT))) and known.target is None:
         cells[ADJUSTMENT_SLOT] = known._replace(action=Action.RETURNED).pack()
     return cells

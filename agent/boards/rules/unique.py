@@ -27,6 +27,7 @@ class Unique(ScoringRule):
     """About how many different actors were ever present."""
 
     name = "unique"
+    has_actors = True
     kinds = frozenset({Kind.HLL})
     timed = False
     many_cells = True

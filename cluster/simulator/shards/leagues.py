@@ -130,15 +130,31 @@ class _Process:
             return moves_in(reader, query, unpaced, {})
 
 
-class LeagueWorld(ShardedWorld):
-    """Adds the keeper to every shard's work, and tiers and countries to the requests."""
+class KeeperWorld(ShardedWorld):
+    """Adds the keeper of leagues to every shard's work."""
+
+    def __init__(self, settings: Settings, make_disk: MakeDisk, *, trace: bool = False) -> None:
+        super().__init__(settings, make_disk, trace=trace)
+        self._processes: dict[Node, _Process] = {}
+
+    def _tasks(self, node: Node, r: Random | None) -> Iterator[Callable[[], object]]:
+        yield from super()._tasks(node, r)
+        if node.agent is not None:
+            process = self._processes.get(node)
+            if process is None or process.agent is not node.agent:
+                process = _Process(self._ring, node, self.seen)
+                self._processes[node] = process
+            yield partial(process.work, MOVES_MAX if r is None else r.choice((1, 4, MOVES_MAX)))
+
+
+class LeagueWorld(KeeperWorld):
+    """Adds tiers and countries to the requests."""
 
     def __init__(self, settings: Settings, make_disk: MakeDisk, *, trace: bool = False) -> None:
         super().__init__(settings, make_disk, trace=trace)
         definition = self._layout.definition
         self._rules = msgspec.to_builtins(LEAGUE)
         self._options = {"shared": definition.ties == "shared", "low": definition.low}
-        self._processes: dict[Node, _Process] = {}
         self._assigned: defaultdict[bytes, list[tuple[str, str]]] = defaultdict(list)
         self._countries: dict[tuple[bytes, str], str] = {}
 
@@ -171,15 +187,6 @@ class LeagueWorld(ShardedWorld):
                 agent.run([Write((BoardEntries(BOARD, [entry], [0]),))], event.at)[0], Written
             ):
                 self._countries.setdefault((self._open_space(), event.member), f"c{event.number}")
-
-    def _tasks(self, node: Node, r: Random | None) -> Iterator[Callable[[], object]]:
-        yield from super()._tasks(node, r)
-        if node.agent is not None:
-            process = self._processes.get(node)
-            if process is None or process.agent is not node.agent:
-                process = _Process(self._ring, node, self.seen)
-                self._processes[node] = process
-            yield partial(process.work, MOVES_MAX if r is None else r.choice((1, 4, MOVES_MAX)))
 
     def _end(self) -> None:
         """Check the open window after healing, and the tiers again once all are certified."""

@@ -10,17 +10,20 @@ from random import Random
 from agent.boards.definition import Definition, check
 from agent.entry import Entry
 from agent.replica.board_changes import Define
-from agent.replica.member_merges import Pair, Skip, WriteMerge, plan
+from agent.replica.member_merges import MemberQuery, Pair, WriteMerge
+from agent.replica.merge_plans import Plan, Planner
 from cluster.simulator import plain
 from cluster.simulator.events import ShardStep
 from cluster.simulator.faults import MakeDisk
+from cluster.simulator.memory_store import MemoryStore
 from cluster.simulator.script import Settings
 from cluster.simulator.shard_events import REGIONS
-from cluster.simulator.shards.world import ShardedWorld
+from cluster.simulator.shards.leagues import KeeperWorld
 
 RULES = ("sum", "best", "mean")  # also the names of the boards
 USER = "m7"
 TARGETS = {"m3": "m4", "m4": USER, "m5": USER, "m6": USER}  # in the order of the chain
+PAIRS = [Pair(guest.encode(), user.encode()) for guest, user in TARGETS.items()]
 
 
 def has_merges(seed: int) -> bool:
@@ -28,7 +31,18 @@ def has_merges(seed: int) -> bool:
     return 400 <= seed % 1000 < 500
 
 
-class MergeWorld(ShardedWorld):
+def planned(pair: Pair, board: str, guest: MemoryStore, user: MemoryStore, now_ms: int) -> Plan:
+    """The product's plan for one board, from the stores of the two members' shards."""
+    located = [space for space, _ in guest.snapshot().locate([pair.guest])]
+    planner = Planner(guest.state(), pair, located, board.__eq__)
+    of_guest, of_user = (
+        MemberQuery(pair, member, planner.spaces).read(store.load, store.state(), now_ms)
+        for member, store in zip(pair, (guest, user), strict=True)
+    )
+    return planner.plan(of_guest, of_user, now_ms, copies_profile=False)
+
+
+class MergeWorld(KeeperWorld):
     """After healing and one more merge of each guest, the user must have every entry once."""
 
     def __init__(self, settings: Settings, make_disk: MakeDisk, *, trace: bool = False) -> None:
@@ -50,25 +64,21 @@ class MergeWorld(ShardedWorld):
             if sum(self._submit(node, rule, entry) for node in nodes):
                 self._numbers[rule].append(number)
             for region in r.sample(REGIONS, 2):
-                self._merge(region, rule, r.choice([*TARGETS]), is_interrupted=r.random() < 0.3)
+                self._merge(region, rule, r.choice(PAIRS), is_interrupted=r.random() < 0.3)
 
-    def _merge(self, region: str, rule: str, guest: str, *, is_interrupted: bool = False) -> None:
-        pair, now_ms = Pair(guest.encode(), TARGETS[guest].encode()), self._ring.now_ms
-        nodes = [self._node(region, name.decode()) for name in pair]
-        board = nodes[0].disk.state().catalog.board(rule)
-        source, target = (
-            dict(node.disk.snapshot().slots_of(board.space, name))
-            for node, name in zip(nodes, pair, strict=True)
-        )
-        planned = plan(board.place(board.resolve(None, now_ms)), pair, source, target, None)
-        if planned is None or isinstance(planned, Skip):
+    def _merge(self, region: str, board: str, pair: Pair, *, is_interrupted: bool = False) -> None:
+        nodes, now_ms = [self._node(region, name.decode()) for name in pair], self._ring.now_ms
+        plan = planned(pair, board, nodes[0].disk, nodes[1].disk, now_ms)
+        if not (transfers := plan.transfers()):
             return
-        for node, change in zip(nodes, planned, strict=True):
-            if not node.agent or node.agent.run([WriteMerge(pair, [change])], now_ms) != [True]:
+        for node, changes in zip(nodes, zip(*transfers, strict=True), strict=True):
+            if not node.agent or node.agent.run([WriteMerge(pair, changes)], now_ms) != [True]:
                 return
             if is_interrupted:
                 self.seen["merge interrupted"] += 1
                 return
+        self.seen["merge of a closed bucket"] += any(each.sliding for each in plan.windows)
+        self.seen["merge of a tier"] += any(each.transfer for each in plan.tiers)
         self.seen["merge between shards" if nodes[0] != nodes[1] else "merge in one shard"] += 1
         self.seen["merge in an isolated region"] += self._ring.has("isolate", nodes[0])
         self.seen["merge during a split"] += self._ring.is_splitting
@@ -76,8 +86,8 @@ class MergeWorld(ShardedWorld):
     def _heal(self) -> None:
         super()._heal()
         self._converge()
-        for region, rule, guest in product(REGIONS, RULES, TARGETS):
-            self._merge(region, rule, guest)
+        for region, rule, pair in product(REGIONS, RULES, PAIRS):
+            self._merge(region, rule, pair)
 
     def _unfinished(self) -> Iterator[str]:
         yield from super()._unfinished()

@@ -136,6 +136,100 @@ async def test_sliding_windows_have_one_row(api, rule, field, score):
     assert await scores(api, "golf") == {"user": score}
 
 
+@pytest.mark.parametrize(
+    ("rule", "field", "score"),
+    [("sum", "add", 110), ("best", "score", 100), ("mean", "add", 55_000), ("latest", "score", 10)],
+)
+async def test_a_closed_day_moves_only_in_its_sliding_window(api, rule, field, score):
+    await api.define("xp", rule=rule, windows=named("day", "last:7d"))
+    await play(api, "xp", "guest", **{field: 100})
+    await send(api, "POST", "clock", now=TUESDAY)
+    await play(api, "xp", "guest", **{field: 10})
+    monday = await scores(api, "xp", "window=previous:day")
+    merged = await merge(api)
+    assert [each["window"] for each in merged["moved"]] == ["day:2025-12-02"]
+    assert [(each["reason"], each["sliding"]) for each in merged["skipped"]] == [
+        ("closed", ["last:7d"])
+    ]
+    assert await scores(api, "xp", "window=last:7d") == {"user": score}
+    assert await scores(api, "xp", "window=previous:day") == monday
+    assert [*monday] == ["guest"]
+    assert not (await merge(api))["changed"]
+    for window, kinds in (("last:7d", ["merged in"]), ("previous:day", [])):
+        explained = await send(api, "GET", f"explain/xp/user?window={window}")
+        assert sorted({each["kind"] for each in explained["parts"]} - {"entries", rule}) == kinds
+
+    await send(api, "POST", "clock", now="2025-12-08T12:00:00Z")  # Monday has left the window
+    await play(api, "xp", "user", **{field: 0})
+    remaining = {"sum": 10, "best": 10, "mean": 5_000, "latest": 0}[rule]
+    assert await scores(api, "xp", "window=last:7d") == {"user": remaining}
+
+
+async def test_likes_are_reported_as_staying(api):
+    await weekly(api)
+    assert (await merge(api, "?dry_run=true"))["unsearched"] == []
+    for board, rule in (("likes", "distinct"), ("visits", "unique")):
+        await api.define(board, rule=rule, members="items")
+        await play(api, board, "post", actor="guest")
+    await api.define("hot", rule="trend", windows=named("day"))
+    for boards, expected in ((["xp", "likes"], ["likes"]), (None, ["hot", "likes", "visits"])):
+        merged = await merge(api, boards=boards)
+        assert [each["board"] for each in merged["unsearched"]] == expected
+
+
+async def division(api, member):
+    after = api.services.position(api.queue.state)
+    return await page(api, "ladder", f"group=league&group_of={member}&after={after}")
+
+
+async def set_tier(api, member, tier):
+    await send(api, "PUT", f"boards/ladder/groups/league/tiers/{member}", tier=tier)
+
+
+@pytest.mark.parametrize(
+    ("own", "has_played", "tier"),
+    [(None, False, "silver"), (None, True, "silver"), ("bronze", True, "bronze")],
+)
+async def test_a_user_without_a_tier_gets_the_guests_tier_and_seat(api, own, has_played, tier):
+    await api.define("ladder", rule="sum", windows=named("week"), groups=[LEAGUE])
+    for member in ("guest", "rival"):
+        await set_tier(api, member, "silver")
+        await play(api, "ladder", member, add=500)
+    if own:
+        await set_tier(api, "user", own)
+    if has_played:
+        await play(api, "ladder", "user", add=1)
+    (merged,) = (await merge(api))["tiers"]
+    assert (merged["tier"], merged["copied"], merged["pending"]) == (tier, not own, False)
+    listed = await division(api, "user")
+    assert listed["group"].startswith(f"league:{tier}/")
+    assert {row["member"] for row in listed["entries"]} == {"user"} | (
+        {"rival"} if not own else set()
+    )
+    shown = await send(api, "GET", "boards/ladder/groups/league/tiers/user")
+    assert (shown["tier"], shown["since"][:19]) == (tier, "2025-12-01T00:00:00")
+    assert not (await merge(api))["changed"]
+
+    await set_tier(api, "second", "bronze")
+    assert not (await merge(api, guest="second"))["changed"]
+
+
+async def test_only_one_seat_per_player_counts(api):
+    await api.define("ladder", rule="sum", windows=named("week"), groups=[LEAGUE])
+    for number in range(20):
+        await play(api, "ladder", f"guest{number}", add=number + 1)
+        if number >= 10:  # these have two seats, in two divisions of five players each
+            await play(api, "ladder", f"user{number}", add=0)
+    for number in range(20):
+        await merge(api, guest=f"guest{number}", into=f"user{number}")
+    await division(api, "user0")
+    groups = (await send(api, "GET", "boards/ladder/groups/league"))["groups"]
+    assert [(each["size"], each["up"]) for each in groups] == [(10, 2), (5, 1), (5, 1)]
+
+    await play(api, "ladder", "guest0", add=1)  # a queued entry takes a new seat
+    assert [row["member"] for row in (await division(api, "guest0"))["entries"]] == ["guest0"]
+
+
 async def test_a_moved_correction_stays_out_of_sliding_windows(api):
     await api.define("xp", rule="sum", windows=named("day", "last:7d"))
     await play(api, "xp", "guest", add=3)

@@ -1,22 +1,28 @@
 """Merges in two regions: crashes between the steps, closing windows and races."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from agent.boards.definition import Definition, check
 from agent.boards.rules.base import BoardEntries
+from agent.crdt.adjustment import MERGE_KEY, OVERLAY_SLOT, adjustment_in
+from agent.crdt.group import group_in
+from agent.crdt.slot import Kind
 from agent.entry import Entry
 from agent.errors import Indefinite, Refused, Unavailable
+from agent.gossip import peers
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
-from agent.replica.features import FEATURES, MERGES
+from agent.replica.features import FEATURES, MERGES, SIGN_IN
 from agent.replica.ring_changes import Announce
 from agent.service import member_merges
 from agent.service.finals.standings import show_final
+from agent.service.leagues import show_tier
 from agent.service.member_merges import MergeRequest, merge_member
 from agent.shards import shard_of
-from tests.integration.fixtures.deletion_rig import NAMES, two_regions
+from tests.integration.fixtures.deletion_rig import LEAGUE, NAMES, two_regions
 from tests.integration.fixtures.finals_rig import scores
 
 pytestmark = pytest.mark.virtual_time
@@ -41,8 +47,8 @@ async def regions(request, tmp_path):
         yield regions
 
 
-def merge(regions, at="a", into="bob"):
-    return regions.call(merge_member, at, member="guest", merge=MergeRequest(into))
+def merge(regions, at="a", into="bob", boards=None):
+    return regions.call(merge_member, at, member="guest", merge=MergeRequest(into, boards))
 
 
 async def certified(regions):
@@ -140,6 +146,97 @@ async def test_an_older_agent_prevents_merges(regions):
     with pytest.raises(Refused) as error:
         await merge(regions)
     assert error.value.code == "feature_unsupported"
+
+
+async def play(regions, board, member, at="a", **fields):
+    write = Write((BoardEntries(board, [Entry(member, **fields)], [0]),))
+    await regions.rings[shard_of(member.encode(), len(regions.rings))].agents[at].do(write)
+
+
+async def final_rows(regions, board, day=DAY):
+    return (await regions.call(show_final, board=board, window=day)).page.entries
+
+
+async def tier_of(regions, member):
+    fields = {"board": "ladder", "grouping": "league", "member": member}
+    return (await regions.call(show_tier, **fields)).tier
+
+
+async def test_a_record_from_another_region_stays_visible_under_the_guest(regions):
+    await regions.stop("b")
+    await merge(regions)
+    await regions.stop("a")
+    await regions.start("b")
+    await play(regions, "best", "guest", "b", score=99)
+    await regions.start("a")
+    assert (await certified(regions))["best"] == {"guest": 99, "bob": 30}
+
+
+async def test_a_pending_result_is_reported_and_a_repeat_copies_it(regions):
+    await regions.define("ladder", {"name": "day", "grace": "0s"}, rule="sum", groups=[LEAGUE])
+    await play(regions, "ladder", "guest", add=5)
+    await regions.stop("b")  # nothing is certified without it
+    await regions.wait(days=1)
+    (tier,) = (await merge(regions)).tiers
+    assert (tier.tier, tier.copied, tier.pending) == ("bronze", False, True)
+    await play(regions, "ladder", "bob", add=1)
+    await regions.start("b")
+    await regions.wait()
+    (tier,) = (await merge(regions)).tiers
+    assert (tier.tier, tier.copied, tier.pending) == ("silver", True, False)
+    await regions.wait(days=1)
+    (row,) = await final_rows(regions, "ladder", "day:2026-12-02")
+    assert (row.member, row.groups["league"].tier) == ("bob", "silver")
+    assert await tier_of(regions, "bob") == "silver"
+
+
+async def test_a_merge_does_not_disturb_a_certified_day_of_a_sliding_window(regions):
+    windows = {"name": "day", "grace": "0s"}, {"name": "last:7d"}
+    await regions.define("recent", *windows, rule="sum")
+    await play(regions, "recent", "guest", add=5)
+    await regions.wait(days=1)
+    agents = [agent for ring in regions.rings for agent in ring.agents.values()]
+    touched = [agent.queue.state.touched for agent in agents]
+    assert (await merge(regions)).changed
+    await regions.wait()
+    regions.assert_healthy()
+    assert [agent.queue.state.touched for agent in agents] == touched
+    assert [(row.member, row.score) for row in await final_rows(regions, "recent")] == [
+        ("guest", 5)
+    ]
+
+
+async def test_beside_an_older_agent_a_merge_writes_only_what_it_can_read(regions, monkeypatch):
+    windows = {"name": "day", "grace": "0s"}, {"name": "last:7d"}
+    await regions.define("recent", *windows, rule="sum")
+    await play(regions, "recent", "guest", add=5)
+    await regions.wait(days=1)
+    await regions.define("ladder", {"name": "day"}, rule="best", groups=[LEAGUE])
+    await play(regions, "ladder", "guest", score=5)
+
+    async def announce(features):
+        monkeypatch.setattr(peers, "Announce", partial(Announce, features=features))
+        await regions.wait()
+
+    async def merged():
+        skipped = (await merge(regions, boards=["ladder", "recent"])).skipped
+        return [(each.board, each.reason, each.sliding) for each in skipped]
+
+    await announce(FEATURES - {SIGN_IN})
+    assert await merged() == [("ladder", "unsupported", []), ("recent", "closed", [])]
+    store = regions.rings[shard_of(b"guest", 2)].agents["a"].services.async_store
+
+    def read(snapshot):
+        return [cell for key in snapshot.locate([b"guest"]) for cell in snapshot.slots_of(*key)]
+
+    cells = await store.read(read)
+    assert [adjustment_in(value).key for slot, value in cells if slot == OVERLAY_SLOT] == [
+        MERGE_KEY
+    ]
+    assert all(group_in(value) for slot, value in cells if slot[0] == Kind.SEAT)
+    await announce(FEATURES)
+    assert await merged() == [("recent", "closed", ["last:7d"])]
+    assert not any(group_in(v) for slot, v in await store.read(read) if slot[0] == Kind.SEAT)
 
 
 async def test_a_board_that_one_shard_lacks_is_not_reported_as_closed(regions):

@@ -1,0 +1,333 @@
+"""Decides what a merge does with each kind of a guest's state. Pure.
+
+Everything that belongs to the guest either moves, or is reported as staying.
+docs/guides/merge-accounts.md has the table, and tests/unit/test_merge_table.py checks that it is
+complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import NamedTuple
+
+from agent.boards.bans import EVERYWHERE
+from agent.boards.catalog import Board, BoardWindow
+from agent.boards.definition import COUNTERS
+from agent.boards.leagues import BoardLeague, leagues_of
+from agent.boards.rules.base import ScoringRule
+from agent.boards.rules.merge import Cells, bucket_cells, credited, debited, window_cells
+from agent.boards.rules.sum import Sum
+from agent.crdt import tier
+from agent.crdt.adjustment import MARKED
+from agent.crdt.group import group_in, released_seat, tier_of_division
+from agent.crdt.profile import PROFILE_SLOT
+from agent.crdt.slot import COUNTER_KINDS
+from agent.crdt.space import PROFILES_SPACE, board_name
+from agent.crdt.total import score_of
+from agent.crdt.transfer import ADJUSTED, TARGET, credit_slot, flags_of, sliding_slot, target_slot
+from agent.errors import Conflict, OutOfRange
+from agent.limits import COUNTER_SLOT_MAX
+from agent.replica.features import SIGN_IN
+from agent.replica.member_merges import CLOSED, Change, Pair, Skip, Stored, slidings_over
+from agent.replica.state import State
+
+INTERRUPTED = Skip("interrupted", "the window closed after the score had left, before it arrived")
+SEAT_STAYS = Skip("unsupported", "the league seat stays until every agent is upgraded")
+
+
+class Transfer(NamedTuple):
+    """A change of the guest, and the change of the user that must not precede it."""
+
+    debit: Change
+    credit: Change
+
+
+class WindowPlan(NamedTuple):
+    """What happens in one window.
+
+    transfer: what changes the window itself.
+    sliding: what changes only the sliding windows that read it.
+    skip: why something stays with the guest.
+    """
+
+    window: BoardWindow
+    transfer: Transfer | None = None
+    sliding: Transfer | None = None
+    skip: Skip | None = None
+
+
+class TierPlan(NamedTuple):
+    """What happens in one league.
+
+    name: the user's tier afterwards.
+    is_pending: the guest has played a closed window, whose result the user would still inherit.
+    """
+
+    league: BoardLeague
+    name: str
+    transfer: Transfer | None
+    is_pending: bool
+
+
+class Plan(NamedTuple):
+    """A whole merge. `records` note it on the boards where a score stays with the guest."""
+
+    windows: list[WindowPlan]
+    tiers: list[TierPlan]
+    profile: Transfer | None
+    records: list[Transfer]
+
+    def moves(self) -> list[Transfer]:
+        """The transfers that users can see. Tiers come first, because they decide the seats."""
+        in_windows = (each for plan in self.windows for each in (plan.transfer, plan.sliding))
+        in_leagues = (plan.transfer for plan in self.tiers)
+        return [each for each in (*in_leagues, *in_windows, self.profile) if each]
+
+    def transfers(self) -> list[Transfer]:
+        """Everything to write, in order."""
+        return self.moves() + self.records
+
+
+def unsupported(board: Board) -> Skip | None:
+    """Why none of a board's scores can move."""
+    rule = board.scoring
+    if not _has_players(board):
+        return Skip("unsupported", "items and counters are not merged")
+    if rule.register or rule.counts_by_agent:
+        return None
+    what = "kept results" if "results" in rule.options else f"scores of rule {rule.name!r}"
+    return Skip("unsupported", f"{what} are not merged")
+
+
+def unsearched(board: Board) -> str | None:
+    """What may stay on a board although the guest has no cells of its own there."""
+    rule = board.scoring
+    if rule.has_actors:
+        what = "likes" if rule.keeps_actors else "visits"
+        return f"any {what} by the member stay under its name"
+    if rule.sketched and _has_players(board):
+        return "any trend score of the member stays under its name"
+    return None
+
+
+def _has_players(board: Board) -> bool:
+    return not board.has_items and board.name != COUNTERS
+
+
+class Planner:
+    """Plans one merge, once the caller has read `spaces` for both members.
+
+    Args:
+        located: the spaces in which the guest has cells.
+        is_chosen: whether the merge covers a board.
+    """
+
+    def __init__(
+        self, state: State, pair: Pair, located: Collection[bytes], is_chosen: Callable[[str], bool]
+    ) -> None:
+        self._state, self._pair = state, pair
+        self._is_legacy = bool(state.ring.agents_lacking(SIGN_IN))
+        chosen = [space for space in located if is_chosen(board_name(space))]
+        windows = filter(None, map(state.catalog.window_of, chosen))
+        self._windows = sorted(windows, key=lambda each: (each.board.name, each.window.id))
+        movable = [each for each in self._windows if not unsupported(each.board)]
+        pair.check(state, [EVERYWHERE, *(each.board.scope for each in movable)])
+        boards = filter(None, map(state.catalog.find, sorted({*map(board_name, chosen)})))
+        self._leagues = [
+            league
+            for board in boards
+            for league in leagues_of(board)
+            if _has_players(board) and not state.bans.hides(pair.guest, board.scope)
+        ]
+        spaces = [each.space for each in movable] + [each.space for each in self._leagues]
+        self.spaces = [*dict.fromkeys(spaces), PROFILES_SPACE]
+
+    def plan(
+        self,
+        guest: Mapping[bytes, Stored],
+        user: Mapping[bytes, Stored],
+        now_ms: int,
+        *,
+        copies_profile: bool,
+    ) -> Plan:
+        """The plan, which is safe to write even if `check_target` would reject it."""
+        windows = [
+            WindowPlan(each, skip=skip)
+            if (skip := unsupported(each.board))
+            else self._plan_window(each, guest[each.space], user[each.space], now_ms)
+            for each in self._windows
+        ]
+        tiers = (
+            self._plan_tier(each, guest[each.space], user[each.space].cells, windows, now_ms)
+            for each in self._leagues
+        )
+        profile = self._plan_profile(guest[PROFILES_SPACE].cells, user[PROFILES_SPACE].cells)
+        return Plan(
+            windows,
+            [each for each in tiers if each],
+            profile if copies_profile else None,
+            [*self._records(windows)],
+        )
+
+    def check_target(self, guest: Mapping[bytes, Stored], user: Mapping[bytes, Stored]) -> None:
+        """Unless the merge is a repeat, reject it if a score of either member was merged away."""
+        spaces = [each.space for each in self._windows if each.space in guest]
+        if any(target_slot(space, self._pair.user) in guest[space].cells for space in spaces):
+            return
+        for field, stored in (("member", guest), ("into", user)):
+            if any(flags_of(slot) == TARGET for space in spaces for slot in stored[space].cells):
+                hint = "a merge is permanent; use the member that remained"
+                text = "was already merged into another member"
+                raise Conflict("already_merged", text, field=field, hint=hint)
+
+    def _transfer(self, space: bytes, debit: Cells, credit: Cells) -> Transfer:
+        guest, user = self._pair
+        return Transfer(Change(space, guest, debit), Change(space, user, credit))
+
+    def _plan_window(
+        self, window: BoardWindow, guest: Stored, user: Stored, now_ms: int
+    ) -> WindowPlan:
+        obstacle = user.obstacles.window or guest.obstacles.window
+        plan = self._plan_standings(window, guest.cells, user.cells, obstacle)
+        start_ms = window.window.start_ms
+        is_read = any(each.window(now_ms).start_ms <= start_ms for each in slidings_over(window))
+        if self._is_legacy or not is_read or user.obstacles.sliding or guest.obstacles.sliding:
+            return plan
+        debit, credit = plan.transfer or self._transfer(window.space, {}, {})
+        sliding = self._plan_bucket(window, guest.cells | debit.cells, user.cells | credit.cells)
+        return plan._replace(sliding=sliding)
+
+    def _plan_standings(
+        self, window: BoardWindow, guest: Cells, user: Cells, obstacle: Skip | None
+    ) -> WindowPlan:
+        """Move the score, the groups and the seats in the window itself."""
+        guest, user = window_cells(guest), window_cells(user)
+        debit, credit = self._scores(window, guest, user, is_shown=window.counted.shown)
+        if obstacle and not (debit or credit):
+            return WindowPlan(window)
+        if obstacle:
+            has_left = obstacle == CLOSED and not debit
+            return WindowPlan(window, skip=INTERRUPTED if has_left else obstacle)
+        if skip := _beyond_range(window, user, debit, credit):
+            return WindowPlan(window, skip=skip)
+        released, skip = _released_seats(window, guest, has_score=bool(debit)), None
+        if released and self._is_legacy:
+            released, skip = {}, SEAT_STAYS
+        groups = tuple(_groups(window, guest, user, released, has_score=bool(credit)))
+        if not (debit or credit or released or groups):
+            return WindowPlan(window, skip=skip)
+        space, pair = window.space, self._pair
+        debit |= released | {target_slot(space, pair.user): MARKED}
+        changes = Change(space, pair.guest, debit), Change(space, pair.user, credit, groups)
+        return WindowPlan(window, Transfer(*changes), skip=skip)
+
+    def _plan_bucket(self, window: BoardWindow, guest: Cells, user: Cells) -> Transfer | None:
+        """Move whatever sliding windows would still count for the guest."""
+        user = bucket_cells(user)
+        debit, credit = self._scores(window, bucket_cells(guest), user, is_shown=False)
+        if _beyond_range(window, user, debit, credit):
+            return None
+        debit, credit = (
+            {sliding_slot(slot): value for slot, value in cells if not flags_of(slot) & ADJUSTED}
+            for cells in (debit.items(), credit.items())
+        )
+        return self._transfer(window.space, debit, credit) if debit or credit else None
+
+    def _scores(
+        self, window: BoardWindow, guest: Cells, user: Cells, *, is_shown: bool
+    ) -> tuple[Cells, Cells]:
+        """The cells of the guest and of the user that change when the whole score moves."""
+        rule = window.board.scoring
+        emptied = debited(rule, guest, is_shown=is_shown, is_legacy=self._is_legacy)
+        filled = credited(rule, window.space, self._pair.guest, emptied, user)
+        debit, credit = emptied.items() - guest.items(), filled.items() - user.items()
+        return dict(sorted(debit)), dict(sorted(credit))
+
+    def _plan_tier(
+        self,
+        league: BoardLeague,
+        guest: Stored,
+        user: Cells,
+        windows: list[WindowPlan],
+        now_ms: int,
+    ) -> TierPlan | None:
+        """Copy the guest's tier, unless the user has one of its own or from another guest."""
+        slot, series = league.tier_slot, league.counted.series
+        theirs, own, source = guest.cells.get(slot), user.get(slot), self._receipt(league.space)
+        is_pending = league.grouping.name in guest.undecided and any(
+            plan.skip == CLOSED and (theirs is None or theirs[0] < plan.window.window.end_ms)
+            for plan in windows
+            if plan.window.counted == league.counted
+        )
+        if theirs is None and not is_pending:
+            return None
+        if own is not None and not tier.is_inherited(own, source):
+            return TierPlan(league, league.tier_in(own), None, is_pending=False)
+        if theirs is None or (own is not None and tier.name_in(own) == tier.name_in(theirs)):
+            return TierPlan(league, league.tier_in(own), None, is_pending)
+        oldest_open = series.upcoming(now_ms - series.grace_ms)
+        start_ms = max(tier.since_ms(theirs), oldest_open.start_ms if oldest_open else now_ms)
+        value = tier.inherited(own, start_ms, source, tier.name_in(theirs))
+        transfer = self._transfer(league.space, {}, {slot: value})
+        return TierPlan(league, league.tier_in(value), transfer, is_pending)
+
+    def _plan_profile(self, guest: Cells, user: Cells) -> Transfer | None:
+        _, _, profile = guest.get(PROFILE_SLOT, (0, 0, b""))
+        if user or not profile:
+            return None
+        oldest = (0, 0, profile)  # loses to any profile of the user's own
+        return self._transfer(PROFILES_SPACE, {}, {PROFILE_SLOT: oldest})
+
+    def _records(self, windows: list[WindowPlan]) -> Iterator[Transfer]:
+        boards = {plan.window.board.name: plan.window.board for plan in windows if plan.skip}
+        for board in filter(_has_players, boards.values()):
+            space = tier.tiers_space(board.name, board.generation)
+            target = target_slot(space, self._pair.user)
+            yield self._transfer(space, {target: MARKED}, {self._receipt(space): MARKED})
+
+    def _receipt(self, space: bytes) -> bytes:
+        """The user's slot that records the merge. It ends in a hash of both members."""
+        return credit_slot(space, self._pair.guest, target_slot(space, self._pair.user))
+
+
+def _beyond_range(window: BoardWindow, user: Cells, debit: Cells, credit: Cells) -> Skip | None:
+    """Why a sum cannot move. An amount that has already left the guest must arrive."""
+    rule: ScoringRule = window.board.scoring
+    if not debit or not isinstance(rule, Sum):
+        return None
+    amounts = (amount for slot, (amount, _, _) in debit.items() if slot[0] in COUNTER_KINDS)
+    if max(amounts, default=0) > COUNTER_SLOT_MAX:
+        return Skip("out_of_range", "the amount is too large for a counter")
+    before = score_of(user.items())
+    try:
+        rule.check_merge(before, score_of((user | credit).items()) - before, window.window.id)
+    except OutOfRange as error:
+        return Skip("out_of_range", error.text)
+    return None
+
+
+def _released_seats(window: BoardWindow, guest: Cells, *, has_score: bool) -> Cells:
+    """The cells by which the guest leaves the window's leagues.
+
+    A guest that still waits for a seat releases it too, because another agent may be seating it.
+    """
+    released: Cells = {}
+    for league in leagues_of(window.board):
+        seat = guest.get(league.grouping.slot)
+        if league.counted == window.counted and (group_in(seat) or (has_score and seat is None)):
+            released[league.grouping.slot] = released_seat(seat)
+    return released
+
+
+def _groups(
+    window: BoardWindow, guest: Cells, user: Cells, released: Cells, *, has_score: bool
+) -> Iterator[tuple[str, bytes]]:
+    """The `Change.groups` of the user. It takes a seat only together with a score."""
+    for grouping in window.definition.groups or ():
+        group, is_lacking = group_in(guest.get(grouping.slot)), grouping.slot not in user
+        if not group or (grouping.size is not None and not has_score):
+            continue
+        if grouping.slot in released or (is_lacking and grouping.size is None):
+            yield grouping.name, group
+        elif is_lacking and not grouping.tiers:
+            yield grouping.name, tier_of_division(group.decode()).encode()
