@@ -51,7 +51,8 @@ def home(message: str = "", after: str | None = None) -> Response:
 @app.before_request
 def identify() -> Response | None:
     """Find the player, who starts as a guest, and the date in the player's time zone."""
-    if "player" not in session:
+    # A browser that missed the response to its sign-in still has the merged guest's ID.
+    if "player" not in session or sql("SELECT 1 FROM merges WHERE guest = ?", session["player"]):
         session["player"], session.permanent = uuid4().hex, True
     offset_min = min(max(request.cookies.get("utc_offset", 0, type=int), -12 * 60), 14 * 60)
     g.player = session["player"]
@@ -111,11 +112,19 @@ def sign_in() -> Response:
     return home()
 
 
+@app.post("/sign-out")
+def sign_out() -> Response:
+    """Continue as a new guest. With the earlier ID, a repeated merge would take its results."""
+    session.clear()
+    return home()
+
+
 @app.get("/standings")
 def standings() -> str:
     """Show the standings. A guest's result may arrive late, so merges repeat for three days."""
     after = request.args.get("after")
-    for guest, day in sql("SELECT guest, day FROM merges WHERE player = ?", g.player):
+    pending = sql("SELECT guest, day FROM merges WHERE player = ? AND day NOT NULL", g.player)
+    for guest, day in pending:
         signed_in = date.fromisoformat(day)
         try:
             merged = scores.merge_guest(guest, g.player, session["name"], signed_in)
@@ -124,7 +133,7 @@ def standings() -> str:
             continue
         after = request.args.get("after", merged)
         if (g.day - signed_in).days >= 3:
-            sql("DELETE FROM merges WHERE guest = ?", guest)
+            sql("UPDATE merges SET day = NULL WHERE guest = ?", guest)
     return render_template("standings.html", **scores.standings(g.player, g.day, after))
 
 

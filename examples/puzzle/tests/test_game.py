@@ -73,14 +73,26 @@ def test_rank_and_neighbors(ring):
     assert "You are 48th, top 3% 46 Guest 45.5 s 47 Guest 46.5 s 48 Guest 47.0 s" in ann.standings()
 
 
-def test_a_guest_keeps_the_score_and_the_like():
-    Player().sign_in("Ann")
+def test_a_guest_keeps_the_score_and_the_like(ring):
+    laptop = Player()
+    laptop.sign_in("Ann")
     phone = Player()
+    guest_cookie = phone.browser.get_cookie("session").value
     phone.solve()
     phone.post("/like", liked="yes")
     assert "another password" in phone.sign_in("Ann", "a wrong one")
     assert "Solved!" in phone.sign_in("ann")
     phone.wait_for("1 solved, 1 liked ♥ Unlike You are 1st, top 100% 1 Ann 10.0 s")
+
+    # The next people on this phone are new guests, even if it still has the first guest's cookie.
+    assert "Solved!" not in phone.post("/sign-out")
+    phone.solve()
+    phone.browser.set_cookie("session", guest_cookie)
+    phone.solve()
+    ring.converge()
+    laptop.standings()  # repeats the merge
+    ring.converge()
+    assert "3 solved" in laptop.standings()
 
 
 def test_each_time_zone_plays_its_own_date(ring):
