@@ -54,6 +54,10 @@ def test_level_select(ring, game, guide):
     ring.converge()
     assert guide.level_select(game, "ann", "ice", "week") == dict.fromkeys(LEVELS)
     assert guide.level_select(game, "ann", "ice", "previous:week") == expected
+    game.score(LEVELS[0], "user", 40)
+    merged = game.merge_member("ann", into="user")
+    assert guide.level_select(game, "user", "ice", after=merged) == expected | {LEVELS[0]: (40, 1)}
+    assert guide.level_select(game, "ann", "ice", "previous:week") == expected
     assert guide.level_select(game, "ann", "fire") == {}
     with pytest.raises(UnknownWindow):
         guide.level_select(game, "ann", "ice", "weekly")
@@ -70,11 +74,12 @@ def test_command_lists_all_pages_of_a_prefix(ring):
 def test_tournaments(ring, game, guide):
     for name, days in (("friday", 1), ("winter", 90)):
         guide.create_tournament(game, name, ring.now, ring.now + timedelta(days=days))
-        game.add(f"cup.{name}", "ann", 3)
+        game.add(f"cup.{name}", "guest", 3)
+    game.merge_member("guest", into="bob")
     assert guide.tournaments(game) == ["cup.friday", "cup.winter"]
     ring.advance(days=9)
     ring.converge()
-    expired, running = game.member_ranks("ann", prefix="cup.").boards
+    expired, running = game.member_ranks("bob", prefix="cup.").boards
     assert (expired.window, expired.entry, running.entry.score) == (None, None, 3)
     for command in COMMANDS.splitlines():
         assert "cup.friday" in tallyring(ring, *command.split()[1:])

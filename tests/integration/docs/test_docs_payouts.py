@@ -84,6 +84,7 @@ async def test_revision_is_paid_at_the_first_prices(finals, game, tmp_path):
     day = await certified_day(finals, "prices")
     await job.run()
     job.edit('"winner": 100', '"winner": 500')
+    await game.merge_member("ann", into="user", boards=["prices"])  # her payment stays under "ann"
     await game.disqualify("prices", day, "ann")
     await revise(finals, game, "prices", day)
     await job.run()

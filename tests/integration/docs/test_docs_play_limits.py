@@ -100,6 +100,41 @@ def test_concurrent_matches_both_change_a_rating_once(ring, clients, guide):
     assert [guide.active_players(game, ring.now)["cy"] for game in clients] == [1230] * 2
 
 
+def test_one_attempt_counts_across_a_sign_in(ring, clients, guide):
+    eu, us = clients
+    users = ("new", "returning", "delayed")
+    ring.partition("us")
+    guide.submit_puzzle(eu, "returning", 60, ring.now)
+    for user, game in zip(users, (eu, eu, us), strict=True):
+        guide.submit_puzzle(game, f"guest-{user}", 70, ring.now)
+        guide.sign_in(eu, f"guest-{user}", user, ring.now)
+        guide.submit_puzzle(eu, user, 50, ring.now)
+    guide.submit_puzzle(eu, "bot", 100, ring.now)
+    eu.disqualify("puzzle", "day", "bot")
+    guide.sign_in(eu, "bot", "cheater", ring.now)
+    ring.heal()
+    ring.converge()
+    for user in users:
+        for game in clients:
+            guide.sign_in(game, f"guest-{user}", user, ring.now)
+    expected = {"new": 70, "returning": 60, "delayed": 50}
+    assert scores(ring, clients, lambda game: game.top("puzzle")) == [expected] * 2
+
+
+def test_xp_and_activity_follow_a_sign_in(ring, clients, guide):
+    eu, _ = clients
+    guide.report_match(eu, "dee", "m7", 100, ring.now)
+    ring.advance(days=31)
+    guide.report_match(eu, "guest-dee", "m8", 16, ring.now)
+    guide.award_xp(eu, "guest-dee", 10, ring.now)
+    guide.sign_in(eu, "guest-dee", "dee", ring.now)
+    for points in (5, 7):
+        guide.award_xp(eu, "dee", points, ring.now)
+    ring.converge()
+    assert guide.active_players(eu, ring.now) == {"dee": 1316}
+    assert eu.rank("xp", "dee").score == 15
+
+
 def test_rate_is_per_agent(ring, clients):
     for game in clients:
         game.add("rated", "ann")

@@ -64,20 +64,28 @@ async def test_undo_a_reset(ring, game, tmp_path):
     restore, start, copy = (script.replace("7901", port) for script in recipe)
     await game.define("cup", rule="sum")
     await game.add("cup", "ann", 40)
+    await game.add("cup", "guest", 7)
     await terminal.run(f"tallyring backup eu.backup --config {ring['eu'].config}")
     await game.request("POST", "/v1/boards/cup/reset")
     assert (await game.add("cup", "ann", 2)).score == {"all": 2}
+    await game.add("cup", "guest", 1)
+    await game.merge_member("guest", into="user")
+    export, import_ = copy.splitlines()
 
     await terminal.run(restore)
     agent = await terminal.start(f"exec {start}")
     try:
         async with AsyncClient(f"http://127.0.0.1:{port}") as rescue:
             await eventually(lambda: score(rescue, "cup"), equals=40)
-        await terminal.run(copy)
+        await terminal.run(export)
     finally:
         agent.terminate()
         await agent.wait()
+    file = tmp_path / "cup.csv"
+    file.write_text(file.read_text().replace("guest", "user"))
+    await terminal.run(import_)
     await eventually(lambda: score(game, "cup"), equals=42)
+    assert (await game.explain("cup", "user")).score == 8
 
 
 async def test_widen_the_score_range(ring, game, tmp_path):
@@ -108,11 +116,16 @@ async def test_opening_examples(ring, game, tmp_path):
     await terminal.run(correct)
     await eventually(lambda: score(game, "trophies"), equals=120)
 
+    await game.rank("trophies", "guest-2", after=await game.add("trophies", "guest-2", 5))
     await terminal.run(export)
+    await game.merge_member("guest-2", into="bob")
     file = tmp_path / "trophies.csv"
-    file.write_text(file.read_text().replace("ann,3", "ann,75"))
+    file.write_text(file.read_text().replace("ann,3", "ann,75").replace("guest-2", "bob"))
     await terminal.run(*scripts("docs/guides/export.md", "Import it again"))
     await eventually(lambda: score(game, "trophies", "day"), equals=75)
+    await game.merge_member("guest-2", into="bob")
+    days = [await game.explain("trophies", member, window="day") for member in ("guest-2", "bob")]
+    assert [each.score for each in days] == [None, 5]
     await terminal.run(*scripts("docs/guides/boards.md", "Change a board"))
 
 

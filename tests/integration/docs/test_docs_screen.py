@@ -172,10 +172,19 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
 
         await eventually(screen_differences, equals=[], poll_s=0.1)
 
+        # The winner signs in. Last week and its payment keep her first ID.
+        merged = await eu.merge_member("ann", into="user")
+        as_user = SCREEN.replace('"ann"', '"user"').replace("won", repr(merged.position))
+        shown = await run_script(ring, monkeypatch, MONDAY, DEFINE, as_user)
+        assert shown.partition("Division")[0] == SCREEN_OUTPUT.partition("Division")[0]
+        assert shown.endswith("Rank 2 of 3; 1 of 2 in country:DE\nLast week: not_ranked\n")
+        assert (await eu.final_rank("xp", "previous:week", "ann")).band == "winner"
+
         # The winner is disqualified, and the job's region fails before it has seen the revision.
         cli = Cli(ring["eu"])
         commands = REMOVAL.replace(" eve ", " ann ").splitlines()
         outputs = [await cli.says(*shlex.split(command)[1:]) for command in commands]
+        assert "was merged into another member" in outputs[0]
         assert "1 leave" in outputs[1]
         await listed(us, 1)
         ring.kill("eu")
