@@ -36,7 +36,6 @@ async def test_only_a_flagged_winner_without_a_hash_needs_a_reply():
 
         await close_week(guest=40)
         await close_week(guest=40)  # neither new nor a jump
-        await finals.play("eu", "xp", {"guest": 1})
         await check_notices_after_a_merge(ring, command)
 
         await close_week(ann=50, eve=60)
@@ -47,7 +46,7 @@ async def test_only_a_flagged_winner_without_a_hash_needs_a_reply():
 
 
 async def check_notices_after_a_merge(ring, approve):
-    """The guest, who has won the held week, signs in."""
+    """The guest, who has won the held week and not played since, signs in."""
     cli = Cli(ring["eu"])
     await cli.says("merge", "guest", "--into=user")
     code, shown = await in_terminal(ring, "n", *approve)

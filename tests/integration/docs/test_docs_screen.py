@@ -176,8 +176,7 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         merged = await eu.merge_member("ann", into="user")
         as_user = SCREEN.replace('"ann"', '"user"').replace("won", repr(merged.position))
         shown = await run_script(ring, monkeypatch, MONDAY, DEFINE, as_user)
-        assert shown.partition("Division")[0] == SCREEN_OUTPUT.partition("Division")[0]
-        assert shown.endswith("Rank 2 of 3; 1 of 2 in country:DE\nLast week: not_ranked\n")
+        assert shown == SCREEN_OUTPUT.replace("Last week: winner", "Last week: not_ranked")
         assert (await eu.final_rank("xp", "previous:week", "ann")).band == "winner"
 
         # The winner is disqualified, and the job's region fails before it has seen the revision.

@@ -32,8 +32,8 @@ async def regions(tmp_path):
         yield regions
 
 
-async def merge(regions, guest, user):
-    await regions.call(merge_member, member=guest, merge=MergeRequest(user))
+async def merge(regions, guest, user, boards=None):
+    await regions.call(merge_member, member=guest, merge=MergeRequest(user, boards))
     await regions.wait()
 
 
@@ -42,13 +42,13 @@ async def review(regions, at="b"):
     return [row.merged for row in page.entries]
 
 
-async def test_the_status_of_winners_who_merge_on_another_board(regions, monkeypatch):
+async def test_the_status_of_winners_who_merge_after_the_close(regions, monkeypatch):
     await check_incomplete_searches(regions, monkeypatch)
-    await regions.play("laps", {"guest": 5})
     assert await review(regions) == [None] * 4
-    await merge(regions, "guest", "bob")
+    await merge(regions, "guest", "bob")  # moves no score
     assert await review(regions) == ["out", "in", None, None]
-    await merge(regions, "bob", "ann")
+    await regions.play("laps", {"bob": 5})
+    await merge(regions, "bob", "ann", boards=["laps"])
     assert await review(regions) == ["out", "both", "in", None]
 
     for member, status in (("guest", "out"), ("ann", "in"), ("dee", None)):
