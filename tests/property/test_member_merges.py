@@ -13,6 +13,7 @@ from agent.errors import Refused
 from agent.replica.corrections import Correct
 from agent.replica.discounts import Discount
 from agent.replica.entries import Write
+from agent.replica.features import FEATURES, SIGN_IN
 from agent.replica.imports import ImportScores
 from agent.replica.member_merges import Pair, WriteMerge
 from agent.replica.rewind import Rewind
@@ -68,6 +69,12 @@ class Merging(Regions):
             for change in transfer[:steps]:
                 self.run(region, WriteMerge(pair, [change]))
         return plan.moves()
+
+    def legacy(self, region):
+        """Merge as version 0.8 did."""
+        self.run(region, Announce(region, f"sim://{region}", features=FEATURES - {SIGN_IN}))
+        self.merge(region)
+        self.run(region, Announce(region, f"sim://{region}"))
 
     def save(self, region):
         kinds = self._window(region).board.scoring.kinds
@@ -132,6 +139,9 @@ TABLE = [
     ("best", BOTH, (None, 20), 20),
     ("best", f"eu add guest 30, us add guest 40, {BOTH}", (None, 40), 40),
     ("best", "eu merge, us add guest 40", (40, 20), 40),
+    ("best", "eu legacy, us add guest 40", (None, 20), 40),
+    ("best", "eu legacy, heal, eu add guest 25, eu merge, us add guest 40", (40, 25), 40),
+    ("best", "eu add guest 99, eu correct guest 5, eu legacy, eu add guest 6", (6, 20), 20),
     ("best", "eu merge, us add guest 9", (None, 20), 20),
     ("best", "eu merge, heal, eu add guest 1, eu merge, us add guest 40", (40, 20), 40),
     ("best", "eu correct guest 5, heal, eu merge, us add guest 7", (7, 20), 20),
@@ -206,3 +216,22 @@ def test_sums_are_conserved_along_a_chain(seed):
             regions._deliver(*regions._send(*r.choice([*permutations(NAMES, 2)])))
     regions.steps("heal, eu merge a b, eu merge b c")
     assert regions.scores(*chain) == (None, None, expected)
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_the_best_score_is_never_hidden(seed):
+    r, regions, best = Random(seed), Merging("best"), 0
+    regions.steps(f"eu add guest 999, eu correct guest {best}, heal" if seed % 2 else "heal")
+    for step in range(40):
+        region, number = r.choice(NAMES), r.randint(0, 20 + 5 * step)
+        if (chance := r.random()) < 0.4 or not step:
+            regions.add(region, "guest", number)
+            best = max(best, number)
+        elif chance < 0.7:
+            regions.merge(region)
+        elif chance < 0.8:
+            assert max(each or 0 for each in regions.scores("guest", "user")) == best
+        else:
+            regions._deliver(*regions._send(*r.choice([*permutations(NAMES, 2)])))
+    regions.steps("heal, eu merge")
+    assert regions.scores("guest", "user") == (None, best)
