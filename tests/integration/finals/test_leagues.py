@@ -160,3 +160,29 @@ def test_tiers_outlive_empty_and_expired_windows_and_end_with_erasure(ring, game
         game.tier("daily", "league", "zoe")
     until(lambda: game.erasure("zoe").complete)
     assert not game.request("DELETE", "/v1/members/zoe", None, {"dry_run": "true"})["cells"]
+
+
+def test_guests_that_sign_in_keep_their_tiers_and_count_once(ring, game, cli):
+    game.define("climb", rule="sum", windows=["week"], groups=[LEAGUE | {"size": 4}])
+    guests = [f"guest-{number}" for number in range(24)]
+    game.set_tier("climb", "league", "guest-0", "high")
+    game.write(*(Entry("climb", guest, add=500 - index) for index, guest in enumerate(guests)))
+    ring.converge()
+    divisions = {guest: game.rank("climb", guest, group="league").group for guest in guests}
+    assert "climb league: tier high, from guest-0" in cli("merge guest-0 --into user-guest-0")
+    for guest in guests[1:]:
+        game.merge_member(guest, into=f"user-{guest}")
+    ring.converge()
+    users = {guest: game.rank("climb", f"user-{guest}", group="league") for guest in guests}
+    assert {guest: row.group for guest, row in users.items()} == divisions
+    ring.advance(days=8)
+    until(lambda: game.finals(board="climb").finals)
+    finals = [
+        game.final_rank("climb", "previous:week", f"user-{guest}", group="league")
+        for guest in guests
+    ]
+    assert [row.move for row in finals] == [row.move for row in users.values()]
+    assert sum(row.move == "up" for row in finals) == len({*divisions.values()}) - 1
+    assert until(lambda: game.tier("climb", "league", "user-guest-1").tier == "high")
+    assert game.tier("climb", "league", "user-guest-0").tier == "high"
+    cli("audit")
