@@ -175,7 +175,7 @@ class Planner:
         if any(target_slot(space, self._pair.user) in guest[space].cells for space in spaces):
             return
         for field, stored in (("member", guest), ("into", user)):
-            if any(flags_of(slot) == TARGET for space in spaces for slot in stored[space].cells):
+            if any(_was_merged_away(stored[space].cells) for space in spaces):
                 hint = "a merge is permanent; use the member that remained"
                 text = "was already merged into another member"
                 raise Conflict("already_merged", text, field=field, hint=hint)
@@ -290,6 +290,10 @@ class Planner:
         return credit_slot(space, self._pair.guest, target_slot(space, self._pair.user))
 
 
+def _was_merged_away(cells: Cells) -> bool:
+    return any(flags_of(slot) == TARGET for slot in cells)
+
+
 def _beyond_range(window: BoardWindow, user: Cells, debit: Cells, credit: Cells) -> Skip | None:
     """Why a sum cannot move. An amount that has already left the guest must arrive."""
     rule: ScoringRule = window.board.scoring
@@ -298,6 +302,8 @@ def _beyond_range(window: BoardWindow, user: Cells, debit: Cells, credit: Cells)
     amounts = (amount for slot, (amount, _, _) in debit.items() if slot[0] in COUNTER_KINDS)
     if max(amounts, default=0) > COUNTER_SLOT_MAX:
         return Skip("out_of_range", "the amount is too large for a counter")
+    if _was_merged_away(user):  # it only passes the amount on, which may be a negative one
+        return None
     before = score_of(user.items())
     try:
         rule.check_merge(before, score_of((user | credit).items()) - before, window.window.id)

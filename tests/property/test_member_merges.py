@@ -194,6 +194,13 @@ def test_partitioned_merges_into_two_users_credit_both():
     assert regions.scores("guest", "user", "other") == (None, 10, 10)
 
 
+def test_a_duplicate_of_a_mean_is_taken_back_along_a_chain():
+    regions = Merging("mean")
+    regions.steps("eu add c 1, eu add a 3 k, us add a 3 k, eu merge a b, us merge a b, heal")
+    regions.steps("eu merge b c, eu merge a b, eu merge b c")
+    assert regions.scores("a", "b", "c") == (None, None, 2_000)
+
+
 @pytest.mark.parametrize("seed", range(15))
 def test_sums_are_conserved_along_a_chain(seed):
     r, regions, expected, chain = Random(seed), Merging("sum"), 0, ("a", "b", "c")
