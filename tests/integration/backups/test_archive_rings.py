@@ -169,9 +169,23 @@ async def test_the_guides_find_results_and_resend_the_good_ones(tmp_path, monkey
         now_s = time_ms(game.now, TIME_MS_MAX) / 1_000
         script = script.replace("token=", f"clock=lambda: {now_s}, token=")
         for _ in range(2):
-            resend = await asyncio.create_subprocess_exec(sys.executable, "-c", script)
-            assert await resend.wait() == 0
+            await run_script(script)
             await shows({"ann": 60, cy: 9, bob: 7})
+        await resend_after_a_sign_in(game, cli, script, shows, {cy: 9, bob: 7})
+
+
+async def run_script(script):
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", script)
+    assert await process.wait() == 0
+
+
+async def resend_after_a_sign_in(game, cli, script, shows, others):
+    await cli.says("merge", "ann", "--into=amy")
+    assert await game.find("arcade", "amy") == []  # the archive keeps the guest's ID
+    await run_script(script)
+    await shows({"ann": 60, "amy": 60} | others)
+    await cli.says("merge", "ann", "--into=amy")
+    await shows({"amy": 60} | others)
 
 
 @pytest.mark.parametrize("shards", [1, 2])

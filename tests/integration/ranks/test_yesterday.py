@@ -236,6 +236,14 @@ async def test_the_guide_and_the_command_line(region, tmp_path):
         rows = [" ".join(line.split()[:-1]) for line in output.splitlines()[-4:]]
         assert rows == ["1 ann 100", "2 ▲1 cy 70", "3 ▼1 bob 50", "4 new zoe 5"], output
 
+    async def top():
+        lines = (await cli.says("top", "weekly")).splitlines()[-3:]
+        return [" ".join(line.split()[:-1]) for line in lines]
+
+    await cli.says("merge", "cy", "--into=dee")  # a new account
+    await cli.says("merge", "zoe", "--into=bob")
+    await eventually(top, equals=["1 ann 100", "2 new dee 70", "3 ▼1 bob 55"])
+
 
 async def test_an_estimated_rank_is_not_compared(tmp_path):
     async with running_history(tmp_path, 2) as region:
