@@ -9,6 +9,7 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 
 from agent.boards.leagues import find_league
+from agent.crdt.tier import is_inherited
 from agent.entry import Name, check_in_path, name_bytes
 from agent.errors import Indefinite, MemberErased, Refused
 from agent.leagues.loop import SHARD_DECISIONS, SHARD_MOVES
@@ -47,9 +48,11 @@ class TierBatch(msgspec.Struct, forbid_unknown_fields=True):
 class TierAnswer(msgspec.Struct):
     """A member's tier.
 
-    source: `result` of a certified window or a merge, `administrator`, or `default` (first tier).
+    source: `result` of a certified window, `administrator`, or `default` for the first tier.
     since: the end of that window, or the start of the one in which it was set; null by default.
     pending: an earlier window is not certified or applied yet, and may still change the tier.
+    inherited: the tier comes from a member that was merged into this one, and applies from the
+        window that starts at `since`. Its `source` is `result`.
     """
 
     board: str
@@ -61,6 +64,7 @@ class TierAnswer(msgspec.Struct):
     pending: bool
     as_of: AsOf
     max_lag_ms: int | None
+    inherited: bool = False
 
 
 class TierReceipt(msgspec.Struct):
@@ -114,6 +118,7 @@ async def show_tier(context: Context, request: ShowTier) -> TierAnswer:
     answer = TierAnswer(
         request.board, request.grouping, row.member, row.tier, row.source, row.since, False, *fresh
     )
+    answer.inherited = cell is not None and row.source == "result" and is_inherited(cell)
     if window is not None and (cell is None or cell[0] < window.start_ms):
         answer.pending = not league.can_seat(window, seating)
     return answer

@@ -15,6 +15,7 @@ class MemberTier:
 
     since: the end of the window that decided it, or the start of the one in which it was set.
     pending: an earlier window is not certified or applied yet, and may still change it.
+    inherited: it comes from a guest that was merged into the member.
     """
 
     member: str
@@ -22,6 +23,7 @@ class MemberTier:
     source: Literal["result", "administrator", "default"]
     since: datetime | None
     pending: bool
+    inherited: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,6 +20,7 @@ from cluster.commands.terminal import CommandError, dry_run_option, plural, safe
 BATCH_ROWS = 5_000
 _SOURCES = {
     "result": "by the window that ended at {since}",
+    "inherited": "from a member that was merged into it",
     "administrator": "set by an administrator",
     "default": "the first tier",
 }
@@ -38,7 +39,9 @@ def tier() -> None:
 def show(api: Api, board: str, league: str, member: str) -> None:
     """Show MEMBER's tier in the grouping LEAGUE of BOARD."""
     answer = api.get(f"{_path(board, league)}/{segment(member)}")
-    source = _SOURCES[answer["source"]].format_map(answer)
+    source = _SOURCES["inherited" if answer.get("inherited") else answer["source"]].format_map(
+        answer
+    )
     pending = "; an earlier window may still change it" if answer["pending"] else ""
     api.show(answer, lambda: f"{safe(member)}: {safe(answer['tier'])} ({source}){pending}")
 

@@ -208,6 +208,7 @@ async def test_a_user_without_a_tier_gets_the_guests_tier_and_seat(api, own, has
     )
     shown = await send(api, "GET", "boards/ladder/groups/league/tiers/user")
     assert (shown["tier"], shown["since"][:19]) == (tier, "2025-12-01T00:00:00")
+    assert shown["inherited"] == (not own)
     assert not (await merge(api))["changed"]
 
     await set_tier(api, "second", "bronze")

@@ -131,6 +131,10 @@ def test_groups_guide(game, cli):
     assert (own.group, [row.member for row in own]) == ("country:DE", ["bob", "ann"])
     assert [error.code for error in errors] == ["not_ranked", "malformed", "malformed"]
 
+    after = game.merge_member("ann", into="amy")
+    for board, group, name in (("medals", "country", "DE"), ("duels", "skill", "expert/")):
+        assert game.rank(board, "amy", group=group, after=after).group.startswith(f"{group}:{name}")
+
 
 def test_tiers_outlive_empty_and_expired_windows_and_end_with_erasure(ring, game):
     windows = ["all", {"name": "day", "grace": "3d", "keep": "1d"}]
@@ -170,11 +174,16 @@ def test_guests_that_sign_in_keep_their_tiers_and_count_once(ring, game, cli):
     ring.converge()
     divisions = {guest: game.rank("climb", guest, group="league").group for guest in guests}
     assert "climb league: tier high, from guest-0" in cli("merge guest-0 --into user-guest-0")
+    assert "merged into it" in cli("tier show climb league user-guest-0")
     for guest in guests[1:]:
         game.merge_member(guest, into=f"user-{guest}")
     ring.converge()
     users = {guest: game.rank("climb", f"user-{guest}", group="league") for guest in guests}
     assert {guest: row.group for guest, row in users.items()} == divisions
+    with Reader(ring.redis_url("eu"), clock=ring.clock) as direct:
+        assert {row.member for row in direct.top("climb", limit=100)} == {
+            row.member for row in users.values()
+        }
     ring.advance(days=8)
     until(lambda: game.finals(board="climb").finals)
     finals = [
