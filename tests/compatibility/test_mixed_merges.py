@@ -28,6 +28,12 @@ def tiers(agent):
 
 def test_a_repeat_after_the_upgrade_moves_what_older_merges_left(tmp_path):
     with released_ring(tmp_path, "0fbbfb56", 1) as (old, new):
+        for agent in (old, new):
+            with agent.config.open("a") as config:
+                config.write("[projection]\nsliding_s = 0.2\n")
+        old.stop()
+        old.start()
+        old.set_clock(noon(MONDAY))
         upgrade(new, MONDAY)
         for board, definition in BOARDS.items():
             new.api.send("PUT", f"/v1/boards/{board}", definition)
