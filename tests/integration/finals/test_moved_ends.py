@@ -124,7 +124,10 @@ async def test_later_of_two_moves_wins_with_the_entries_of_both(regions):
 
 
 async def test_ties_are_resolved_by_the_new_length(regions):
-    assert not (await end_after(regions, 0.25)).warnings
+    shortened = await end_after(regions, 0.25)
+    (warning,) = shortened.warnings  # none about ties, which become finer
+    assert shortened.shortened == ["season:s1"]
+    assert "ends earlier" in warning
     answer = await end_after(regions, 4)
     assert (answer.windows[0].tick_ms, len(answer.warnings)) == (1_000, 1)
     assert await code_of(end_after(regions, 30_000)) == "tie_budget"
