@@ -155,7 +155,7 @@ class Reset(BoardChange):
 
 @dataclass(frozen=True, slots=True)
 class Retire(BoardChange):
-    """Retire a board: it accepts no entries and has no ranks until it is defined again."""
+    """Retire a board: it accepts no entries and has no ranks. A new definition starts it empty."""
 
     board: str
     expected: frozenset[str] | None = None

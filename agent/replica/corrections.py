@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from agent.boards.catalog import Board
 from agent.boards.rules.adjusted import standing_set_by
 from agent.boards.rules.base import Standing
-from agent.boards.rules.best_latest import Register
+from agent.boards.rules.best_latest import Register, best_entry
 from agent.boards.windows.routing import Route
 from agent.crdt import discount
 from agent.crdt.adjustment import (
@@ -206,8 +206,8 @@ def _later_best(
     """The best score that is dated after a delayed correction, and therefore kept."""
     rule, stored = board.scoring, _stored_adjustment(batch, board, owner)
     if rule.register is Kind.BEST:
-        slot = stored.since_slot if stored and stored.is_correction else bytes([Kind.BEST])
-        value, key = batch.value((*owner, slot)), (*owner, correction.since_slot)
+        value = best_entry(stored, lambda slot: batch.value((*owner, slot)))
+        key = (*owner, correction.since_slot)
         if value is not None and rule.standing_in(value).reached_ms > correction.at_ms:
             return max(value, batch.value(key) or value)
     return None

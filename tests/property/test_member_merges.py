@@ -242,3 +242,12 @@ def test_the_best_score_is_never_hidden(seed):
             regions._deliver(*regions._send(*r.choice([*permutations(NAMES, 2)])))
     regions.steps("heal, eu merge")
     assert regions.scores("guest", "user") == (None, best)
+
+
+def test_a_delayed_correction_keeps_a_later_record_that_was_concurrent_with_the_merge():
+    regions = Merging("best")
+    regions.steps("eu add guest 10, heal, eu merge")
+    corrected_ms = regions.now_ms
+    regions.steps("us add guest 40, heal")
+    regions.run("eu", Correct("board", b"guest", 5, at_ms=corrected_ms))
+    assert regions.scores("guest", "user") == (40, 10)

@@ -215,14 +215,7 @@ class Best(Register):
 
     def adjusted(self, adjustment: Adjustment, value_of: ValueOf) -> Standing | None:
         """The better of the adjustment and the entries that it does not override."""
-        value = value_of(
-            adjustment.since_slot if adjustment.is_correction else Kind.BEST.to_bytes()
-        )
-        if moved := adjustment.moved_record:
-            record = value_of(moved.slot)
-            if record is not None and record[:2] > moved.order:  # concurrent with the merge
-                value = join(value, record)
-        base = standing_set_by(adjustment)
+        value, base = best_entry(adjustment, value_of), standing_set_by(adjustment)
         if value is None or (base is not None and self.value_for(base)[:2] > value[:2]):
             return base
         return self.standing_in(value)
@@ -268,6 +261,18 @@ class Latest(Register):
         ):
             value = value_of(adjustment.since_slot)
         return standing_set_by(adjustment) if value is None else self.standing_in(value)
+
+
+def best_entry(adjustment: Adjustment | None, value_of: ValueOf) -> Value | None:
+    """A member's best entry on a `best` board that its adjustment does not override."""
+    if adjustment is None or not adjustment.is_correction:
+        return value_of(Kind.BEST.to_bytes())
+    value = value_of(adjustment.since_slot)
+    if moved := adjustment.moved_record:
+        record = value_of(moved.slot)
+        if record is not None and record[:2] > moved.order:  # concurrent with the merge
+            return join(value, record)
+    return value
 
 
 def score_in(entry: Entry, rule: ScoringRule) -> int:
