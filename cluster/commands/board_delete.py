@@ -56,6 +56,7 @@ def _text(answer: dict[str, Any]) -> str:
     lines = [f"{answer['board']}: {verb} {which}, with {scores} and {finals}"]
     lines += list_lines(answer["finals"])
     lines += [f"  held for review, and never released: {each}" for each in answer["held"]]
+    lines.append("Its bans and unexpired idempotency keys still apply to any board of this name.")
     return "\n".join(lines)
 
 

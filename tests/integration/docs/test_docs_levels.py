@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 import pytest
-from tallyring import Malformed, UnknownWindow
+from tallyring import Malformed, UnknownBoard, UnknownWindow
 
 from cluster.testing.ring import Ring
 from tests.integration.fixtures.command_rig import Cli
@@ -84,3 +84,61 @@ def test_tournaments(ring, game, guide):
     for command in COMMANDS.splitlines():
         assert "cup.friday" in tallyring(ring, *command.split()[1:])
     assert guide.tournaments(game) == ["cup.winter"]
+
+
+def test_retried_lap_stays_with_its_version_of_the_level(ring, game, guide):
+    def laps():
+        ring.converge()
+        rows = game.member_ranks("cy", prefix="track.canyon.").boards
+        return {row.board: row.entry.score for row in rows}
+
+    old_lap = (game, "cy", "canyon", 1, 40_000, ring.now)
+    guide.publish_track(game, "canyon", 1)
+    guide.report_lap(*old_lap)
+    ring.advance(minutes=1)
+    guide.publish_track(game, "canyon", 2)
+    guide.report_lap(game, "cy", "canyon", 2, 55_000, ring.now)
+    guide.report_lap(*old_lap)
+    assert laps() == {"track.canyon.v001": 40_000, "track.canyon.v002": 55_000}
+    game.ban("cy", board="track.canyon.v001")
+    tallyring(ring, "board", "retire", "track.canyon.v001", "--yes")
+    with pytest.raises(UnknownBoard):
+        guide.report_lap(*old_lap)
+    assert laps() == {"track.canyon.v002": 55_000}
+
+
+@pytest.mark.parametrize("commands", [["reset"], ["retire", "delete"]], ids=" ".join)
+def test_retried_lap_leads_a_board_whose_name_is_reused(ring, game, commands):
+    board, ended = f"reused.{commands[-1]}", ring.now
+    game.create(board, rule="best", order="low")
+    game.score(board, "old", 40_000, key="lap", at=ended)
+    ring.advance(minutes=1)
+    for command in commands:
+        tallyring(ring, "board", command, board, "--yes")
+    game.create(board, rule="best", order="low")
+    game.score(board, "new", 55_000)
+    ring.converge()
+    assert [row.member for row in game.top(board)] == ["new"]
+    retried = game.score(board, "old", 40_000, key="lap", at=ended)
+    assert [row.member for row in game.top(board, after=retried)] == ["old", "new"]
+
+
+@pytest.mark.parametrize(
+    ("board", "definition", "ranked"),
+    [
+        ("deleted.sum", {"rule": "sum"}, {"new"}),
+        ("deleted.mean", {"rule": "mean"}, {"new"}),
+        ("deleted.kept", {"rule": "sum", "results": "keep", "windows": ["day"]}, {"new", "old"}),
+    ],
+)
+def test_keys_and_bans_outlive_a_deleted_board(ring, game, board, definition, ranked):
+    game.create(board, **definition)
+    game.add(board, "old", 5, key="match", at=ring.now)
+    game.ban("cheater", board=board)
+    tallyring(ring, "board", "retire", board, "--yes")
+    assert "idempotency keys" in tallyring(ring, "board", "delete", board, "--yes")
+    game.create(board, **definition)
+    for member in ("old", "new", "cheater"):
+        game.add(board, member, 5, key="match", at=ring.now)
+    ring.converge()
+    assert {row.member for row in game.top(board)} == ranked
