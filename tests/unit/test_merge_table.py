@@ -24,7 +24,7 @@ KINDS = {
     "Groups and divisions": {Kind.GROUP},
     "League tier": {Kind.TIER},
     "League seat": {Kind.SEAT},
-    "Idempotency keys and play limits": {Kind.RECORD, Kind.RECENT_KEYS},
+    "Idempotency keys, and limits that use them": {Kind.RECORD, Kind.RECENT_KEYS},
     "Erasure": {Kind.ERASURE},
 }
 KINDS_OF_NO_MEMBER = {
