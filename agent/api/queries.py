@@ -92,6 +92,12 @@ RANK = Query(
 )
 TARGET = Query("window", "string", "Name or ID of the window that receives the scores.", "all")
 REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and corrections.", False)
+REPLACE_PAST = Query(
+    "replace",
+    "boolean",
+    "Overwrite what earlier imports counted from each member's first row to its last.",
+    False,
+)
 KEEP_DATA = Query("keep_data", "boolean", "A profile without `data` keeps its stored data.", False)
 CURSOR = Query(
     "cursor",

@@ -24,6 +24,7 @@ from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, ov
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, fits_counters
 from agent.boards.rules.base import CountedBoard, ScoringRule
 from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of
+from agent.boards.windows.past import past_ranges
 from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import PREVIOUS, Window
 from agent.boards.windows.spec import buckets_of, name_of_id, series_of
@@ -278,7 +279,7 @@ def board_of(name: str, cells: BoardCells) -> Board:
     if definition is not None:
         try:
             check_budget(definition)
-            counted = _counted(name, generation, definition, content)
+            counted = _counted(name, generation, definition, content, cells)
         except (OutOfRange, Malformed):  # a generation beyond 32 bits has no space
             definition = None
     retired = content.readable and content.definition is None and bool(written)
@@ -311,7 +312,7 @@ def with_definition(board: Board, generation: int, content: definitions.Definiti
     """A board as if a definition were in force in a generation, to read the scores stored there."""
     definition = content.definition
     assert definition is not None
-    counted = _counted(board.name, generation, definition, content)
+    counted = _counted(board.name, generation, definition, content, board.cells)
     return replace(
         board,
         generation=generation,
@@ -324,7 +325,11 @@ def with_definition(board: Board, generation: int, content: definitions.Definiti
 
 
 def _counted(
-    name: str, generation: int, definition: Definition, content: definitions.DefinitionBody
+    name: str,
+    generation: int,
+    definition: Definition,
+    content: definitions.DefinitionBody,
+    cells: BoardCells,
 ) -> tuple[CountedSeries, ...]:
     shape_of = partial(definitions.shape_of, definition, first_ends=content.first_ends)
     buckets = [series_of(buckets_of(spec)[0]) for spec in definition.windows if spec.slides]
@@ -335,6 +340,7 @@ def _counted(
             content.opens.get(series.name, TIME_MS_MIN),
             shown,
             is_pooled=any(map(series.counts_as, buckets)),
+            past=past_ranges(cells, generation, series.name),
         )
         for series, shown in definition.counted()
     )

@@ -44,6 +44,7 @@ OFFSETS_MARKER = ADJUSTMENT_SLOT + b"offsets"
 REGISTERS_MARKER = ADJUSTMENT_SLOT + b"registers"
 REMOVALS_MARKER = ADJUSTMENT_SLOT + b"removals"
 DISCOUNTS_MARKER = ADJUSTMENT_SLOT + b"discounts"
+PAST_MARKER = ADJUSTMENT_SLOT + b"past"
 MARKED: Value = (1, 0, b"")
 
 _BEFORE_AUTHOR = b"\xff"  # never part of UTF-8

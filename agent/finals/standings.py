@@ -18,6 +18,7 @@ from agent.boards.finals.rows import NO_SCORE_MS, SUM_MODULUS, FinalRow, Ranked,
 from agent.boards.groupings import Grouping, groups_in
 from agent.boards.rules.base import Standing
 from agent.crdt.cell import MemberKey, Value
+from agent.crdt.past_sums import is_past_sum
 from agent.crdt.slot import KINDS_OF_REPLICA, Kind
 from agent.projection.groups import erased_seat_holders
 from agent.replica.state import State
@@ -251,7 +252,7 @@ def differences(
 def entry_writers(snapshot: Snapshot, space: bytes, member: bytes) -> Iterator[int]:
     """Yield the incarnations that wrote a member's entries; later adjustments are not entries."""
     for row in snapshot.rows_of_member(space, member, WRITER_CELLS_MAX):
-        if row.slot[0] in KINDS_OF_REPLICA:
+        if row.slot[0] in KINDS_OF_REPLICA and not is_past_sum(row.slot):
             yield int.from_bytes(row.slot[1:9])  # an import changes the stamp, but not the slot
         elif row.slot[0] not in (Kind.COMPENSATION, Kind.RETRACTION, Kind.SLIDING):
             yield row.inc

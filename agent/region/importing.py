@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from typing import NamedTuple, cast
+from collections.abc import Iterator
+from typing import NamedTuple, Protocol, Self, TypeVar, cast
 
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
@@ -15,9 +16,37 @@ from agent.region.region import Region
 from agent.region.shard_client import ShardCall
 from agent.region.writing import refused_with
 from agent.replica.imports import ImportResults, ImportScores
-from agent.replica.operation import Imported
+from agent.replica.operation import Imported, Operation
 
 COMMIT_ROWS_MAX = 1_000  # live writes wait behind at most this many rows of a request
+
+
+class Rows(Protocol):
+    """The rows of one kind of import, as a named tuple."""
+
+    @property
+    def entries(self) -> list[Entry]:
+        """The rows."""
+
+    @property
+    def indexes(self) -> list[int]:
+        """Their positions in the request."""
+
+    @property
+    def media(self) -> str:
+        """The encoding of their `data`."""
+
+    @property
+    def dry_run(self) -> bool:
+        """Whether nothing is written."""
+
+    def _replace(self, *, entries: list[Entry], indexes: list[int]) -> Self: ...
+
+    def operations(self) -> Iterator[Operation]:
+        """The commits that import the rows of one shard."""
+
+
+SomeRows = TypeVar("SomeRows", bound=Rows)
 
 
 class ImportRows(NamedTuple):
@@ -35,6 +64,16 @@ class ImportRows(NamedTuple):
     replace: bool = False
     by: str = ""
 
+    def operations(self) -> Iterator[Operation]:
+        """Split the rows into commits."""
+        for start in range(0, len(self.entries), COMMIT_ROWS_MAX):
+            end = start + COMMIT_ROWS_MAX
+            part = BoardEntries(self.board, self.entries[start:end], self.indexes[start:end])
+            if self.window is None:
+                yield ImportResults(part, self.dry_run)
+            else:
+                yield ImportScores(part, self.dry_run, self.window, self.replace, self.by)
+
 
 class ImportReceipt(NamedTuple):
     """The outcome of an import in one shard, or in all."""
@@ -48,18 +87,20 @@ SHARD_IMPORT: ShardCall[ImportRows, ImportReceipt]
 SHARD_IMPORT = ShardCall("import_rows", ImportRows, ImportReceipt, writes=True)
 
 
-async def import_rows(region: Region, rows: ImportRows) -> ImportReceipt:
+async def import_rows(
+    region: Region, call: ShardCall[SomeRows, ImportReceipt], rows: SomeRows
+) -> ImportReceipt:
     """Import rows. Those of a failed shard are listed as refused, unless every shard fails."""
     shards = region.shards
     if shards.count == 1:
         return await _import_here(region, rows)
-    parts = defaultdict[int, ImportRows](lambda: rows._replace(entries=[], indexes=[]))
+    parts = defaultdict[int, SomeRows](lambda: rows._replace(entries=[], indexes=[]))
     for index, entry in zip(rows.indexes, rows.entries, strict=True):
         shard = shards.of(entry.member)
         parts[shard].entries.append(entry if shard == shards.own else sendable(entry))
         parts[shard].indexes.append(index)
     calls = (
-        _import_here(region, part) if shard == shards.own else SHARD_IMPORT.ask(shards, shard, part)
+        _import_here(region, part) if shard == shards.own else call.ask(shards, shard, part)
         for shard, part in sorted(parts.items())
     )
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
@@ -79,25 +120,22 @@ async def import_rows(region: Region, rows: ImportRows) -> ImportReceipt:
     return ImportReceipt(summary, position, least_fresh([receipt.fresh for receipt in receipts]))
 
 
-@SHARD_IMPORT
-async def _import_for_shard(region: Region, rows: ImportRows) -> ImportReceipt:
+async def import_for_shard(region: Region, rows: Rows) -> ImportReceipt:
+    """Import the rows that another shard has forwarded."""
     restore_data(rows.entries, rows.media)
     return await _import_here(region, rows)
 
 
-async def _import_here(region: Region, rows: ImportRows) -> ImportReceipt:
+SHARD_IMPORT(import_for_shard)
+
+
+async def _import_here(region: Region, rows: Rows) -> ImportReceipt:
     summary, state = Imported(), region.queue.state
-    for start in range(0, len(rows.entries), COMMIT_ROWS_MAX):
-        end = start + COMMIT_ROWS_MAX
-        board_entries = BoardEntries(rows.board, rows.entries[start:end], rows.indexes[start:end])
+    for committed, operation in enumerate(rows.operations()):
         try:
-            receipt = await region.queue.submit(
-                ImportResults(board_entries, rows.dry_run)
-                if rows.window is None
-                else ImportScores(board_entries, rows.dry_run, rows.window, rows.replace, rows.by)
-            )
+            receipt = await region.queue.submit(operation)
         except Refused as error:
-            if not start or rows.dry_run:
+            if not committed or rows.dry_run:
                 raise
             detail = f"only some rows were imported: {error.detail}"
             raise Indefinite(detail, hint="repeat the request") from None

@@ -42,6 +42,7 @@ TIMER = "timer"  # the window option `review`, and votes on the revision that en
 DELETION = "deletion"  # the window option `keep_finals`, and deleted generations
 MOVED_ENDS = "moved_ends"  # a changed `end` of a single season
 SIGN_IN = "sign_in"  # merges release seats, move closed buckets, and hide only what has moved
+PAST = "past"  # imported results in ended windows, which then get no final standings
 
 FEATURES = frozenset(
     {
@@ -80,5 +81,6 @@ FEATURES = frozenset(
         DELETION,
         MOVED_ENDS,
         SIGN_IN,
+        PAST,
     }
 )

@@ -241,7 +241,7 @@ def is_seated(state: State, space: bytes, total: int) -> bool:
 
 
 def _closed_window(state: State, space: bytes) -> BoardWindow | None:
-    """The window of a space, if it is ranked, not collected, and closed by any agent.
+    """The window of a space, if it is ranked, closed by any agent, and not collected or past.
 
     A peer's close mark counts, because a new agent may receive the final standings before it closes
     the window itself.
@@ -254,7 +254,9 @@ def _closed_window(state: State, space: bytes) -> BoardWindow | None:
     if state.marks.collects(space):
         return None
     board_window = state.catalog.window_of(space)
-    return board_window if board_window is not None and board_window.counted.shown else None
+    if board_window is None or board_window.counted.is_past(board_window.window):
+        return None
+    return board_window if board_window.counted.shown else None
 
 
 def _digest_change(

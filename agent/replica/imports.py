@@ -9,18 +9,19 @@ from itertools import product
 from agent.boards.catalog import Board
 from agent.boards.rules.base import BoardEntries, Note, ReadSet, Standing, errors_of
 from agent.boards.rules.best_latest import Register
-from agent.crdt import body
+from agent.crdt import body, past_sums
 from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
     IMPORT_DATA_BYTES_MAX,
     OVERLAY_SLOT,
+    PAST_MARKER,
     Action,
     Adjustment,
     adjustment_in,
 )
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import Kind
-from agent.crdt.total import NEVER_MS
+from agent.crdt.total import NEVER_MS, score_of
 from agent.entry import Entry, Score, name_bytes, time_ms
 from agent.errors import Malformed, Refused
 from agent.replica.corrections import (
@@ -33,9 +34,9 @@ from agent.replica.corrections import (
     stored_score,
     write_adjustment,
 )
-from agent.replica.entries import Write, write_effect
+from agent.replica.entries import write_effect
 from agent.replica.features import IMPORTED_DATA
-from agent.replica.grouping import EntryGroup, GroupWriter, count_entries
+from agent.replica.grouping import EntryGroup, GroupWriter, count_entries, entry_reads
 from agent.replica.join import Join
 from agent.replica.operation import Imported, Operation
 from agent.replica.state import State
@@ -77,7 +78,7 @@ class ImportScores(_Import):
         return board, open_route(batch, board, self.window, batch.now_ms).space
 
     def reads(self, batch: WriteBatch) -> ReadSet:
-        """Each member's adjustment, its total or register, and its groups."""
+        """Each member's adjustment, its total or register, its groups and its past sums."""
         try:
             board, space = self._target(batch)
         except Refused:  # `apply` reports it
@@ -90,7 +91,8 @@ class ImportScores(_Import):
         slots = [ADJUSTMENT_SLOT] if register is None else [OVERLAY_SLOT, register.to_bytes()]
         slots += [grouping.slot for grouping in board.definition.groups or ()]
         cells = {(*owner, slot) for owner in owners for slot in slots}
-        return ReadSet(cells, owners if register is None else set())
+        sums = {(*owner, prefix) for owner in owners for prefix in _past_prefixes(board)}
+        return ReadSet(cells, owners if register is None else set(), sums)
 
     def apply(self, batch: WriteBatch) -> Imported:
         """Import every valid row."""
@@ -114,7 +116,7 @@ class ImportScores(_Import):
             for each in named:
                 moved |= assigner.assign(space, member, each, None, imports=not self.replace)
             cells = (((space, member, each[1]), each) for each in named)
-            if not all(_is_in_group(assigner.values.get(k) or batch.value(k), g) for k, g in cells):
+            if not all(is_in_group(assigner.values.get(k) or batch.value(k), g) for k, g in cells):
                 summary.groups_kept.append(index)
             if moved and summary.unchanged > unchanged:
                 summary.unchanged -= 1
@@ -159,7 +161,8 @@ class ImportScores(_Import):
             if live[:2] == (score, reached_ms):
                 summary.repeats_live.append(index)
         at_ms = batch.now_ms if stored is None else max(batch.now_ms, stored.at_ms + 1)
-        offset = 0 if rule.register else score
+        past_sum = _past_sum(batch, board, (space, member))  # a current score includes its history
+        offset = 0 if rule.register else score - past_sum
         new = Adjustment(Action.IMPORTED, at_ms, score, offset, reached_ms, data=data)
         if not self.dry_run:  # even an unchanged row must replace imports not yet received
             write_adjustment(join, key, new)
@@ -169,6 +172,8 @@ class ImportScores(_Import):
             winner = score if standing is None else standing.score
         if stored and stored.score != score and (rule.register is None or winner != previous):
             summary.replaced[index] = show(stored.score)
+        elif stored is None and past_sum not in (0, score):
+            summary.replaced[index] = show(past_sum)
         if winner != score:
             summary.superseded += 1
         elif stored is not None and stored._replace(at_ms=at_ms) == new:
@@ -188,7 +193,7 @@ class ImportScores(_Import):
             batch.write((*owner, stored.since_slot), value)
 
 
-def _is_in_group(cell: Value | None, named: EntryGroup) -> bool:
+def is_in_group(cell: Value | None, named: EntryGroup) -> bool:
     """Whether a member's cell holds the named group, or a division of the named tier."""
     grouping, _, group = named
     current = b"" if cell is None else cell[2]
@@ -198,16 +203,29 @@ def _is_in_group(cell: Value | None, named: EntryGroup) -> bool:
 def _live_standing(
     batch: WriteBatch, board: Board, owner: MemberKey, stored: Adjustment | None
 ) -> Standing | None:
-    """The member's standing, unless an import alone accounts for it."""
+    """The member's standing, unless imports alone account for it."""
     rule, is_corrected = board.scoring, stored is not None and stored.is_correction
     if isinstance(rule, Register):
         if is_corrected or batch.row((*owner, rule.register.to_bytes())):
             return rule.standing_from(lambda slot: batch.value((*owner, slot)))
         return None
     total = batch.total(owner)
-    if total is not None and (is_corrected or total.score != (stored.offset if stored else 0)):
+    imported = _past_sum(batch, board, owner) + (stored.offset if stored else 0)
+    if total is not None and (is_corrected or total.score != imported):
         return rule.standing(total)
     return None
+
+
+def _past_prefixes(board: Board) -> tuple[bytes, ...]:
+    has_sums = PAST_MARKER in board.cells and board.scoring.register is None
+    return past_sums.SLOT_PREFIXES if has_sums else ()
+
+
+def _past_sum(batch: WriteBatch, board: Board, owner: MemberKey) -> int:
+    """What imports of past results have added to a member's score."""
+    rows = [row for prefix in _past_prefixes(board) for row in batch.rows_of((*owner, prefix))]
+    cells = [(row.slot, row.value) for row in rows if past_sums.is_past_sum(row.slot)]
+    return score_of(cells) if cells else 0
 
 
 def _packed_data(state: State, board: Board, entry: Entry) -> bytes:
@@ -223,14 +241,21 @@ def _packed_data(state: State, board: Board, entry: Entry) -> bytes:
 class ImportResults(_Import):
     """Count dated entries on a board whose entries are idempotent without expiring keys."""
 
+    def _board(self, state: State) -> Board:
+        return results_board(state, self.board_entries.board)
+
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The same data as for a write of these entries."""
-        return Write((self.board_entries,)).reads(batch)
+        try:
+            board = self._board(batch.state)
+        except Refused:  # `apply` reports it
+            return ReadSet()
+        return entry_reads(board, self.board_entries.entries, batch.writer())
 
     def apply(self, batch: WriteBatch) -> Imported:
         """Count each valid result in those of its windows that are open."""
         board_entries, writer = self.board_entries, batch.writer()
-        board = results_board(batch.state, board_entries.board)
+        board = self._board(batch.state)
         effect = count_entries(board, board_entries, batch, writer, batch.state.hlc)
         summary, closed = Imported(refused=[*errors_of(effect.refused)]), Counter[str]()
         codes = {error.index: error.code for error in summary.refused}
@@ -251,8 +276,8 @@ class ImportResults(_Import):
             ):
                 key = (route.space, member, named[1])
                 before = batch.value(key)
-                is_applied = _is_in_group(effect.values.get(key, before), named)
-                is_moved |= is_applied and not _is_in_group(before, named)
+                is_applied = is_in_group(effect.values.get(key, before), named)
+                is_moved |= is_applied and not is_in_group(before, named)
                 is_kept |= not is_applied
             if is_kept:
                 summary.groups_kept.append(board_entries.indexes[position])
@@ -273,9 +298,12 @@ def results_board(state: State, name: str) -> Board:
     """Return a board into which results can be imported, or reject it."""
     board = state.catalog.board(name)
     if board.scoring.register is None and Kind.RESULT not in board.scoring.kinds:
+        hint = 'define the board with "results": "keep"'
+        if board.scoring.adjustable:
+            hint = f"import them as past results (--past), import current scores, or {hint}"
         raise Malformed(
             f"{name!r} does not store results, so a repeated import would count twice",
             field="board",
-            hint='import current scores, or define the board with "results": "keep"',
+            hint=hint,
         )
     return board

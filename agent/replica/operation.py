@@ -79,6 +79,7 @@ class Imported:
     corrected: list[int] = field(default_factory=list)
     replaced: dict[int, Score] = field(default_factory=dict)  # the previous score by row index
     added_to: dict[int, Score] = field(default_factory=dict)  # likewise
+    scores_kept: dict[str, int] = field(default_factory=dict)  # members by window
 
     def add(self, other: Imported) -> None:
         """Include the outcome of further rows."""
@@ -93,6 +94,8 @@ class Imported:
         self.added_to |= other.added_to
         for window, rows in other.closed.items():
             self.closed[window] = self.closed.get(window, 0) + rows
+        for window, members in other.scores_kept.items():
+            self.scores_kept[window] = self.scores_kept.get(window, 0) + members
 
 
 @dataclass(frozen=True, slots=True)

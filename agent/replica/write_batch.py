@@ -115,7 +115,7 @@ class WriteBatch(msgspec.Struct):
         except KeyError:
             if (key[0], key[1], key[2][:-8]) in self.loaded.groups:
                 return None  # a loaded group lists all of its cells
-            return self._load_more(ReadSet({key})).cells[key]
+            return self.load_more(ReadSet({key})).cells[key]
 
     def value(self, key: Key) -> Value | None:
         """The newest value of a cell."""
@@ -127,14 +127,14 @@ class WriteBatch(msgspec.Struct):
         try:
             return self.totals[key] if key in self.totals else self.loaded.totals[key]
         except KeyError:
-            return self._load_more(ReadSet(totals={key})).totals[key]
+            return self.load_more(ReadSet(totals={key})).totals[key]
 
     def rows_of(self, group: SlotGroup) -> Sequence[Row]:
         """The newest rows of a group of slots."""
         try:
             loaded = self.loaded.groups[group]
         except KeyError:
-            loaded = self._load_more(ReadSet(groups={group})).groups[group]
+            loaded = self.load_more(ReadSet(groups={group})).groups[group]
         changed = self.grouped.get(group)
         if not changed and not self.deleted:
             return loaded
@@ -163,7 +163,7 @@ class WriteBatch(msgspec.Struct):
         try:
             stored = self.loaded.keys[buckets][key]
         except KeyError:
-            stored = self._load_more(ReadSet(keys={buckets: {key}})).keys[buckets][key]
+            stored = self.load_more(ReadSet(keys={buckets: {key}})).keys[buckets][key]
         if key not in self._key_records:
             return stored
         return [*stored, *(row for row in self._key_records[key] if row.space in buckets)]
@@ -181,9 +181,9 @@ class WriteBatch(msgspec.Struct):
     def prefetch(self, keys: Iterable[Key]) -> None:
         """Load, in one call, any of these cells that are not loaded yet."""
         if missing := {key for key in keys if key not in self.loaded.cells}:
-            self._load_more(ReadSet(missing))
+            self.load_more(ReadSet(missing))
 
-    def _load_more(self, reads: ReadSet) -> WorkingSet:
+    def load_more(self, reads: ReadSet) -> WorkingSet:
         """Load data that was not prefetched."""
         more = self.load(reads)
         self.loaded.update(more)

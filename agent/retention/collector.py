@@ -160,6 +160,10 @@ class Collector:
             self._loop.error or self.eraser.vacuum.error,
         )
 
+    def heard_ms(self, state: State, now_ms: int) -> int:
+        """The time on the boards' clock up to which a state has all agents' writes."""
+        return self._heard.at(state, self._wall_ms(), now_ms)
+
     def dropping(self) -> bool:
         """Whether cells of collected spaces or of erased names may still be here."""
         is_unknown = self._is_looking or self._expiry.agenda
@@ -215,7 +219,7 @@ class Collector:
         """Set the due marks of the next boards on the agenda, and find their collected spaces."""
         expiry, now_ms, heard_ms = self._expiry, self._confirmed_ms(), 0
         if not self._queue.is_revising:
-            heard_ms = self._heard.at(state, self._wall_ms(), now_ms or 0)
+            heard_ms = self.heard_ms(state, now_ms or 0)
         expiry.note_conditions(awaits_seeds := bool(self._awaited_seeds()), self._is_converted())
         if is_tick:
             expiry.tick(now_ms, heard_ms)

@@ -53,7 +53,7 @@ class WriterPart(msgspec.Struct):
     with no contribution of their own, such as sketch registers and retracted results. The kinds
     `set`, `removed` and `imported` are adjustments; a correction may have a `reason`, and `by`, the
     name of the token that made it. A merge shows as `merged in` or `merged out`, and the merged
-    member's earlier adjustment as `adjusted`.
+    member's earlier adjustment as `adjusted`. `imported history` is a sum of past results.
     """
 
     kind: str

@@ -7,11 +7,12 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from agent.boards.catalog import Board
 from agent.crdt.incarnation import began_ms
 from agent.entry import Data, Entry, EntryGroups, KeyText, Name, Score, Time, rfc3339
 from agent.limits import BATCH_ENTRIES_MAX
 from agent.region.consistency import AsOf
-from agent.region.importing import ImportRows, import_rows
+from agent.region.importing import SHARD_IMPORT, ImportReceipt, ImportRows, import_rows
 from agent.replica.corrections import adjustable_board
 from agent.replica.imports import results_board
 from agent.service.answers import EntryProblem, Origin, entry_problems
@@ -157,14 +158,19 @@ async def import_results(context: Context, request: ImportResultBatch) -> Import
     region at any time.
     """
     board = results_board(context.services.queue.state, request.board)
+    return await _import(context, request, None, result_entries(board, request.batch))
+
+
+def result_entries(board: Board, batch: ResultImport) -> list[Entry]:
+    """Convert dated results to the entries that the board's rule expects."""
     entries = [
         Entry(row.member, score=row.score, at=row.at, key=row.key, data=row.data, groups=row.groups)
-        for row in request.batch.entries
+        for row in batch.entries
     ]
     if board.scoring.name in ("sum", "mean"):
         for entry in entries:
             entry.add, entry.score = entry.score, None
-    return await _import(context, request, None, entries)
+    return entries
 
 
 async def _import(
@@ -181,7 +187,16 @@ async def _import(
     rows = ImportRows(
         board, window, entries, indexes, data_format, dry_run, replace, context.caller.name
     )
-    summary, position, fresh = await import_rows(context.services, rows)
+    receipt = await import_rows(context.services, SHARD_IMPORT, rows)
+    return summary_of(context, request, window, receipt)
+
+
+def summary_of(
+    context: Context, request: ImportRequest, window: str | None, receipt: ImportReceipt
+) -> ImportSummary:
+    """The response to an import."""
+    board, dry_run = request.board, request.dry_run
+    summary, position, fresh = receipt
     state, secrets = context.services.queue.state, context.services.secrets
     is_rotating = len(secrets.current()) > 1
     return ImportSummary(

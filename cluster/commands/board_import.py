@@ -32,7 +32,21 @@ from cluster.commands.terminal import dry_run_option
 @click.option("--window", help="Name or ID of the window that receives the scores. Default: all.")
 @click.option("--results", is_flag=True, help="Rows are dated results, not current scores.")
 @click.option(
-    "--replace", is_flag=True, help="Set each member's score, overriding entries and corrections."
+    "--past",
+    is_flag=True,
+    help="Count dated results in ended windows too, which then get no final standings."
+    " Implies --results.",
+)
+@click.option(
+    "--partial",
+    is_flag=True,
+    help="With --past: continue although rows miss windows that are certified or expired.",
+)
+@click.option(
+    "--replace",
+    is_flag=True,
+    help="Set each member's score, overriding entries and corrections."
+    " With --past, overwrite only earlier imports of the same dates.",
 )
 @click.option("--sum-rows", is_flag=True, help="On a sum board, add up the rows of each member.")
 @click.option("--pages", is_flag=True, help="Files are pages of a list: a member's last row wins.")
@@ -90,6 +104,9 @@ def import_board(api: Api, **options: Any) -> None:
     Several sources are combined by the board's rule, whereas a separate import replaces the scores
     of earlier ones. Everything is validated first. Repeating an import, in any region, counts once;
     run an interrupted import again to finish it.
+
+    To fill the charts and past windows of a board from rows such as `date,page,views`, pass
+    --results --past.
     """
     from cluster.commands.board_import_run import run_import
 

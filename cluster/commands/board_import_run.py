@@ -26,6 +26,7 @@ from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say, typed
 from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.importing import Import, Summary
+from cluster.commands.transfer.past_import import PastImport
 from cluster.commands.transfer.places import PLACE, PLACE_FIELD, Places
 from cluster.commands.transfer.redis_access import database_id, is_redis_url, masked
 from cluster.commands.transfer.redis_source import RedisSource, Selection
@@ -43,6 +44,8 @@ COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "cou
 
 @dataclass(frozen=True, slots=True)
 class _FileOptions:
+    past: bool
+    partial: bool
     results: bool
     member_column: str | None
     score_column: tuple[str, ...]
@@ -86,29 +89,28 @@ def run_import(  # noqa: PLR0913 -- one per option
     **file_options: Any,
 ) -> None:
     """Run `board import` or `counters import`."""
+    file_options["results"] |= file_options["past"]
     options = _FileOptions(**file_options)
     selection = Selection(bool(redis_pattern), skip_invalid, names_url=len(source) > 1)
     locations = _with_keys(source, redis_key, redis_pattern)
     in_redis = [key is not None for _, key in locations]
-    _check_usage(in_redis, window, options)
-    if skip_invalid and not any(in_redis):
-        raise click.UsageError("--skip-invalid requires a Redis URL")
-    if replace and options.results:
-        raise click.UsageError("--replace cannot be combined with --results")
+    _check_usage(in_redis, window, options, skip_invalid=skip_invalid, replace=replace)
     definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
     validator = Validator(
         definition,
         results=options.results,
         rounding=rounding,
+        past=options.past,
         counters=board == COUNTERS,
         prefixes=(strip_prefix, prefix),
     )
     if any(in_redis) and validator.format.columns:
         raise CommandError(f"board {board!r} has columns, but Redis has one score per member")
-    if options.sum_rows and (definition.rule != "sum" or options.results):
+    adds_rows = validator.adds_results or (definition.rule == "sum" and not options.results)
+    if options.sum_rows and not adds_rows:
         raise click.UsageError("--sum-rows requires a board with the rule sum, and no --results")
     target = None if options.results else window or "all"
-    content_keys = options.results and not options.id_column
+    content_keys = options.results and not (options.id_column or validator.adds_results)
     shown: set[str] = set()
 
     def warn(warnings: Iterable[str]) -> None:
@@ -134,8 +136,13 @@ def run_import(  # noqa: PLR0913 -- one per option
             closing(Spool(content_keys=content_keys)) as spool,
             progress_bar() as progress,
         ):
-            flags = replace, options.sum_rows, options.pages
-            job = Import(api, board, target, definition, progress, warn, *flags)
+            arguments = api, board, target, definition, progress, warn, replace, options.sum_rows
+            if options.past:
+                job: Import = PastImport(
+                    *arguments, is_partial=options.partial, has_ids=bool(options.id_column)
+                )
+            else:
+                job = Import(*arguments, options.pages)
             summary = job.run(sources, spool, dry_run=dry_run)
     except InputError as error:
         raise CommandError(safe(str(error))) from None
@@ -151,7 +158,7 @@ def run_import(  # noqa: PLR0913 -- one per option
             f" should also count, import all in one command: {_combined_command(summary.window)}"
         )
     warn(summary.warnings)
-    api.show(asdict(summary), lambda: _report(summary))
+    api.show(asdict(summary), lambda: _report(summary, is_past=options.past))
 
 
 def _with_keys(
@@ -243,7 +250,14 @@ def _file_source(
     )
 
 
-def _check_usage(in_redis: list[bool], window: str | None, options: _FileOptions) -> None:
+def _check_usage(
+    in_redis: list[bool],
+    window: str | None,
+    options: _FileOptions,
+    *,
+    skip_invalid: bool,
+    replace: bool,
+) -> None:
     for name, value in asdict(options).items():
         if value and (any(in_redis) if name == "results" else all(in_redis)):
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
@@ -251,6 +265,8 @@ def _check_usage(in_redis: list[bool], window: str | None, options: _FileOptions
         raise click.UsageError("--window cannot be combined with --results: dates select windows")
     if options.pages and (options.results or options.sum_rows or any(in_redis)):
         raise click.UsageError("--pages cannot be combined with --results, --sum-rows or Redis")
+    if options.partial and not options.past:
+        raise click.UsageError("--partial requires --past")
     if options.id_column and not options.results:
         raise click.UsageError("--id-column requires --results")
     if options.time_of_day and not options.results:
@@ -259,6 +275,10 @@ def _check_usage(in_redis: list[bool], window: str | None, options: _FileOptions
         raise click.UsageError("--group-column cannot be combined with --no-groups")
     if options.data_column and options.no_data:
         raise click.UsageError("--data-column cannot be combined with --no-data")
+    if skip_invalid and not any(in_redis):
+        raise click.UsageError("--skip-invalid requires a Redis URL")
+    if replace and options.results and not options.past:
+        raise click.UsageError("--replace cannot be combined with --results")
 
 
 def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
@@ -317,15 +337,18 @@ def _zone(options: _FileOptions, definition: Definition) -> tzinfo | None:
         ) from None
 
 
-def _report(summary: Summary) -> str:
+def _report(summary: Summary, *, is_past: bool) -> str:
     target = f"{summary.board} {summary.window or 'results'}"
     verb = "would import" if summary.dry_run else "imported"
     lines = [f"{target}: {verb} {summary.imported:,} of {plural(summary.rows, 'row')}"]
     superseded = summary.superseded - summary.corrected
+    combined = (
+        "added to a row of the same time" if is_past else "combined with another source's row"
+    )
     counts = {
         "already imported": summary.unchanged,
         "repeated in the source": summary.duplicates,
-        "combined with another source's row": summary.combined,
+        combined: summary.combined,
         "superseded by a correction, or by a better or newer score": superseded,
         CORRECTED: summary.corrected,
         "with a group or tier that was not applied": summary.groups_kept,
@@ -334,8 +357,11 @@ def _report(summary: Summary) -> str:
         "skipped: the member was erased": summary.erased,
         "skipped: no open window contains the date": summary.too_late,
     }
-    for window in sorted(summary.closed)[-CLOSED_SHOWN_MAX:]:
-        counts[f"not counted in closed window {window}"] = summary.closed[window]
-    counts["more closed windows; --json lists all"] = len(summary.closed) - CLOSED_SHOWN_MAX
+    closed = {} if is_past else summary.closed  # the warnings of --past have the causes
+    for window in sorted(closed)[-CLOSED_SHOWN_MAX:]:
+        counts[f"not counted in closed window {window}"] = closed[window]
+    counts["more closed windows; --json lists all"] = len(closed) - CLOSED_SHOWN_MAX
     lines += [f"  {count:,} {label}" for label, count in counts.items() if count > 0]
+    if closed:
+        lines.append("With --past, rows also count in closed windows without final standings.")
     return "\n".join([*lines, "Nothing was changed."] if summary.dry_run else lines)

@@ -39,6 +39,7 @@ _BY_STATUS = {
     409: (
         "board_conflict",
         "key_conflict",
+        "import_conflict",
         "already_merged",
         "member_banned",
         "fork",

@@ -51,12 +51,13 @@ from typing import Literal, NamedTuple
 import msgpack
 import msgspec
 
-from agent.boards.catalog import BoardWindow, Catalog
+from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.definition import Definition
 from agent.boards.finals.rewards import Rewards
 from agent.boards.finals.rows import SUM_MODULUS, Order
 from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.score_format import INTEGERS, ScoreFormat
+from agent.boards.windows.routing import CountedSeries
 from agent.crdt import body
 from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind, slot_of_name
@@ -616,9 +617,14 @@ def _format_in(fields: object = None) -> ScoreFormat:
 
 
 def certifiable(board_window: BoardWindow) -> bool:
-    """Whether a window gets final standings: it ends, and its members have standings."""
-    counted = board_window.counted
-    if board_window.definition.rule_type.sketched or not counted.shown:
+    """Whether a window gets final standings: its series does, and it is no imported history."""
+    board, counted = board_window.board, board_window.counted
+    return certifies(board, counted) and not counted.is_past(board_window.window)
+
+
+def certifies(board: Board, counted: CountedSeries) -> bool:
+    """Whether a series gets final standings: its windows end, and their members have standings."""
+    if board.scoring.sketched or not counted.shown:
         return False
     return not counted.series.endless and counted.series.certify
 

@@ -45,6 +45,7 @@ from agent.crdt.own_counter import (
     slot_part,
     total_part,
 )
+from agent.crdt.past_sums import is_past_sum
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, prefix_of_key, slot_of_replica
 from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated, score_of
 from agent.crdt.transfer import CREDIT, DEBIT, flags_of
@@ -82,7 +83,7 @@ class KeptSum(KeptResults):
         refuse_fields(entry, self.name, "score", "actor", "present")
         amount = added(entry, self.name, self.settings.entry_format)
         if amount < 0 and self.settings.grow_only:
-            _only_grows(self.format.show(amount), counting.board.name)
+            only_grows(self.format.show(amount), counting.board.name)
         return amount
 
     def check_total(self, number: int, total: Total | None, window: str) -> None:
@@ -188,6 +189,9 @@ class Sum(ScoringRule):
         slot, (major, minor, _) = row.slot, row.value
         if slot[0] == Kind.ADJUSTMENT:
             return adjustment_parts(row, additive=True)
+        if is_past_sum(slot):
+            amount = major if slot[0] == Kind.UP else -major
+            return [ExplainedCell("imported history", row.inc, amount, minor)]
         if slot[0] != Kind.COMPENSATION:
             up = slot[0] == Kind.UP
             word, amount = ("added", major) if up else ("taken away", -major)
@@ -358,7 +362,7 @@ class SumCounting:
     ) -> dict[str, int]:
         """As `_add`, for the `-` slot, which is written as a cell of its own."""
         if self._settings.grow_only:
-            _only_grows(self._rule.format.show(-amount), self._board.name)
+            only_grows(self._rule.format.show(-amount), self._board.name)
         scores, updates, effect = {}, [], self._effect
         for window, space, shape, shown, changed, before in self._windows:
             score, reached_ms, rose, slots, up, up_ms, status = (
@@ -574,7 +578,8 @@ class SumCounting:
         return scores
 
 
-def _only_grows(amount: Score, board: str) -> NoReturn:
+def only_grows(amount: Score, board: str) -> NoReturn:
+    """Reject a negative amount on a `grow_only` board."""
     raise OutOfRange(
         "grow_only", f"{amount} is negative, but board {board!r} only grows", field="add"
     )

@@ -4,6 +4,8 @@ A window takes entries until its grace is over by this agent's clock. It takes n
 has closed it (peers rely on the close mark: retention_marks.py) or once it is collected. A window
 that was added to a running board takes none before it opens. The routes of the last entry are
 reused for all times between the nearest bounds, and by later batches until a window closes.
+
+For an import of the past, an ended window is open only if it is in a past range: see past.py.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from agent.boards.windows.past import PastRange
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.series import NEVER_MS, Series, Window
 from agent.limits import TIME_MS_MAX, TIME_MS_MIN
@@ -26,6 +29,8 @@ class CountedSeries(NamedTuple):
     opens_ms: no window that began before this takes entries: the series was added later.
     shown: whether it is a window of the board; else it is only the buckets of a sliding one.
     is_pooled: whether a sliding window reads it.
+    past: its ended windows that accept imported results instead of getting final standings.
+    imports_past: whether this is an import's copy of the series, which routes to those windows.
     """
 
     series: Series
@@ -33,6 +38,17 @@ class CountedSeries(NamedTuple):
     opens_ms: int
     shown: bool
     is_pooled: bool = False
+    past: tuple[PastRange, ...] = ()
+    imports_past: bool = False
+
+    def is_past(self, window: Window) -> bool:
+        """Whether a window is in one of its past ranges."""
+        return any(each.covers(window) for each in self.past)
+
+    def has_expired(self, window: Window, now_ms: int) -> bool:
+        """Whether a window's `keep` has ended by a time."""
+        keep_ms = self.series.keep_ms
+        return keep_ms is not None and self.series.closes_ms(window) + keep_ms <= now_ms
 
     def space_of(self, window: Window) -> bytes:
         """The space of a window.
@@ -138,11 +154,15 @@ class WindowRouting(msgspec.Struct):
             closes_ms = counted.series.closes_ms(window)
             if closes_ms > self.now_ms:
                 until_ms = min(until_ms, closes_ms)
-            over = (
-                closes_ms <= self.now_ms
-                or self.marks.closed_by(self.agent, counted.marks, window.id)
-                or window.id <= self.marks.collected(counted.marks)
-            )
+            if window.id <= self.marks.collected(counted.marks):
+                over = True
+            elif (
+                counted.imports_past and not counted.series.endless and window.end_ms <= self.now_ms
+            ):
+                over = not counted.is_past(window) or counted.has_expired(window, self.now_ms)
+            else:
+                is_marked = self.marks.closed_by(self.agent, counted.marks, window.id)
+                over = is_marked or closes_ms <= self.now_ms
             shape = counted.prefix[-8:]
             route = Route(window.id, counted.space_of(window), shape, counted.shown)
             (closed if over else taking).append(route)

@@ -34,7 +34,7 @@ _SLIDING = re.compile(r"last:([1-9][0-9]?)([dh])")
 _SLIDING_MAX = {"d": 92, "h": 72}
 _WHOLE_MS = re.compile(r"[^.]*(\.[0-9]{1,3}0*)?[^.0-9][^.]*")
 # Frozen, as are those of `keep`: definitions are stored without what equals a default.
-_GRACE_MS, _GRACE_MS_MAX = 600_000, 7 * DAY_MS
+_GRACE_MS, GRACE_MS_MAX = 600_000, 7 * DAY_MS
 _KEEP_MS_MIN, _KEEP_MS_MAX = 1_000, 3_660 * DAY_MS
 _CERTIFY_AFTER_MS_MAX = 366 * DAY_MS
 _EVERY_MS_MIN, _EVERY_MS_MAX = 1_000, 366 * DAY_MS
@@ -152,7 +152,7 @@ def check(spec: WindowSpec, field: str) -> WindowSpec:
         if not is_on and kind in ("all", "last"):
             hint = "it never closes"
             raise Malformed(f"{field}.{name}: not allowed for {spec.name!r}", hint=hint)
-    grace = _duration(spec.grace, _GRACE_MS, 0, _GRACE_MS_MAX, f"{field}.grace")
+    grace = _duration(spec.grace, _GRACE_MS, 0, GRACE_MS_MAX, f"{field}.grace")
     keep = _duration(spec.keep, _default_keep_ms(spec), _KEEP_MS_MIN, _KEEP_MS_MAX, f"{field}.keep")
     start, end = _bounds(spec, field, kind == "season")
     normal = WindowSpec(

@@ -14,7 +14,7 @@ from typing import NamedTuple, cast
 from cachetools import LRUCache
 
 from agent.boards.catalog import Board, BoardWindow
-from agent.boards.finals.protocol import certifiable
+from agent.boards.finals.protocol import certifies
 from agent.errors import Gone, Malformed, Unavailable
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
@@ -66,7 +66,7 @@ SHARD_PAST = ShardCall[_Lookup, PastResults | None](
 
 def check_history(board_window: BoardWindow, field: str) -> None:
     """Raise Malformed if windows of this kind are never certified."""
-    if board_window.slides or not certifiable(board_window):
+    if board_window.slides or not certifies(board_window.board, board_window.counted):
         detail = f"{board_window.window.name!r} of board {board_window.board.name!r} has no history"
         raise Malformed(detail, field=field, hint=HISTORY_HINT)
 

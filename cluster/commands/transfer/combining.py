@@ -16,9 +16,9 @@ from cluster.tables.records import InputError
 class Combiner:
     """Chooses the sum, the better or the later of two rows."""
 
-    def __init__(self, definition: Definition) -> None:
+    def __init__(self, definition: Definition, *, results: bool = False) -> None:
         self._definition = definition
-        self._totals = Validator(definition, results=False, rounding=True)
+        self._totals = Validator(definition, results=results, rounding=True)
 
     def combine(self, first: Row, second: Row) -> Row:
         """Return the row that replaces both. Raises InputError if they contradict each other."""

@@ -31,8 +31,8 @@ IF_SAVED_HERE = f"if it was saved from this window, its scores count twice, and 
 NOTHING_WRITTEN = "nothing was imported"
 PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
 NOTHING_COUNTS = (
-    "NO ROW COUNTS: no open window contains any of the dates. Check the dates, or import into a"
-    " board whose window, such as a season, covers them"
+    "NO ROW COUNTS: no open window contains any of the dates. Check the dates, pass --past, or"
+    " import into a board whose window, such as a season, covers them"
 )
 _PROBE_DATA = '"tallyring import probe"'
 
@@ -46,6 +46,7 @@ class Summary:
     another group than they name, and `skipped` those without a score.
     `combined` counts the rows merged into another source's, `replaced` those that overwrite
     a different score, and `corrected` those of `superseded` whose score was set or removed.
+    With `--past`, `missed` says why rows are missing from windows, as the API does.
     """
 
     board: str
@@ -65,6 +66,7 @@ class Summary:
     groups_kept: int = 0
     replaced: int = 0
     corrected: int = 0
+    missed: list[dict[str, Any]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
 
@@ -89,8 +91,9 @@ class Import:
     def __post_init__(self) -> None:
         """Start without errors."""
         self._path = f"/v1/boards/{segment(self.board)}"
+        self._kind = "results" if self.window is None else "scores"
         self._format = self.definition.entry_format
-        self._combiner = Combiner(self.definition)
+        self._combiner = Combiner(self.definition, results=self.window is None)
         self._sources: list[Source] = []
         self._errors: list[str] = []
         self._warnings: list[str] = []
@@ -170,9 +173,7 @@ class Import:
                 row = read._replace(source=index) if index else read
                 self._rows += 1
                 digest += hash(f"{row.member} {row.score} {row.at_ms} {row.key}")
-                # A Redis scan may repeat a member, even with --sum-rows.
-                if earlier := spool.add(row, may_repeat=not (self.sum_rows and row.line)):
-                    self._resolve(spool, earlier, row)
+                self._add(spool, row)
                 if number % BATCH_ROWS == 0:
                     self.progress("Reading", *source.progress())
         except InputError as error:
@@ -188,6 +189,11 @@ class Import:
         self._name_by_digest[digest] = source.name
         if self.window is not None and not self._errors:
             self._check_scores(source, spool)
+
+    def _add(self, spool: Spool, row: Row) -> None:
+        # A Redis scan may repeat a member, even with --sum-rows.
+        if earlier := spool.add(row, may_repeat=not (self.sum_rows and row.line)):
+            self._resolve(spool, earlier, row)
 
     def _check_scores(self, source: Source, spool: Spool) -> None:
         """Check one source by itself, because a sum with others would hide that it is an export."""
@@ -275,6 +281,8 @@ class Import:
                 self._combine(spool, earlier, row)
                 return
             cause = f"{conflict}; keep one row per member, or {SUM_ROWS}; {PAGES}"
+            if is_dated:
+                cause += "; to count each row in the windows of its date, pass --results --past"
         elif is_dated and rule in ("best", "latest"):
             others = " without --window" * (self.window != "all")
             cause = f"{conflict}; keep one row per member, or pass --results{others}"
@@ -297,7 +305,7 @@ class Import:
         positions: deque[str] = deque(maxlen=IN_FLIGHT)
         send = partial(self._import, dry_run=dry_run)
         try:
-            for batch, response in pipelined(_batches(rows), send):
+            for batch, response in pipelined(self._batches(rows), send):
                 if may_be_export:
                     self._check_export(batch, response)
                 self._count(summary, batch, response)
@@ -311,6 +319,18 @@ class Import:
         if not dry_run:
             wait_for_ranks(self.api, self.board, self.window, positions)
         return summary
+
+    def _batches(self, rows: Iterable[Row]) -> Iterator[list[Row]]:
+        batch: list[Row] = []
+        data_bytes = 0
+        for row in rows:
+            batch.append(row)
+            data_bytes += len(row.data or "")
+            if len(batch) == BATCH_ROWS or data_bytes > DATA_TOTAL_BYTES_MAX // 2:
+                yield batch
+                batch, data_bytes = [], 0
+        if batch:
+            yield batch
 
     def _import(self, batch: list[Row], *, dry_run: bool) -> dict[str, Any]:
         if self.definition.results is not None:
@@ -340,7 +360,7 @@ class Import:
         return {indexes[each["index"]] for each in refused if each["code"] == "key_conflict"}
 
     def _post(self, batch: list[Row], *, dry_run: bool) -> dict[str, Any]:
-        path = f"{self._path}/import/{'results' if self.window is None else 'scores'}"
+        path = f"{self._path}/import/{self._kind}"
         query = {"window": self.window, "dry_run": "true" if dry_run else None}
         query["replace"] = "true" if self.replace else None
         response = self.api.send("POST", path, {"entries": [*map(self._entry, batch)]}, query)
@@ -445,16 +465,3 @@ def _is_from_another_ring(origin: Origin, pages: Pages, response: dict[str, Any]
 
 def _precedes_ring(pages: Pages, response: dict[str, Any]) -> bool:
     return "" < pages.saved_at < str(response["ring_created_at"])
-
-
-def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
-    batch: list[Row] = []
-    data_bytes = 0
-    for row in rows:
-        batch.append(row)
-        data_bytes += len(row.data or "")
-        if len(batch) == BATCH_ROWS or data_bytes > DATA_TOTAL_BYTES_MAX // 2:
-            yield batch
-            batch, data_bytes = [], 0
-    if batch:
-        yield batch

@@ -79,7 +79,8 @@ class FileSource:
             if grouping.tiers
         }
         self._no_groups = no_groups
-        self._keeps_data = validator.definition.rule in ("best", "latest") or validator.results
+        keeps_results = validator.results and not validator.adds_results
+        self._keeps_data = keeps_results or validator.definition.rule in ("best", "latest")
         self._sums = ColumnSums(len(validator.decimals))
         self._data_ignored = 0
 
@@ -157,6 +158,8 @@ class FileSource:
         key, data = "", self._data(record)
         if "key" in table.records.fields:
             key = key_bytes(table.text(record, "key")).decode()
+        elif validator.adds_results:
+            key = str(at_ms)  # a member's rows of one time are added up
         named_data = data if data and table.records.fields["data"].required else None
         groups = self._groups(record)
         return Row(

@@ -17,7 +17,11 @@ DRIFT_UNITS_MIN, DRIFT_UNITS_MAX = 1e-6, 5e-4
 
 
 class Validator:
-    """Converts rows for one board. `rounded` counts the values that `rounding` changed."""
+    """Converts rows for one board.
+
+    `rounded` counts the values that `rounding` changed. `adds_results` is whether the rows are
+    past results of which the board stores only the sums.
+    """
 
     def __init__(
         self,
@@ -25,6 +29,7 @@ class Validator:
         *,
         results: bool,
         rounding: bool,
+        past: bool = False,
         counters: bool = False,
         prefixes: tuple[str, str] = ("", ""),
     ) -> None:
@@ -36,6 +41,7 @@ class Validator:
         self._rounding = rounding
         self.definition = definition
         self.results = results
+        self.adds_results = past and definition.rule == "sum" and definition.results is None
         self.format = definition.entry_format
         self.decimals = {column.name: column.decimals for column in self.format.columns} or {
             "score": self.format.decimals

@@ -177,6 +177,7 @@ async def use_actors_and_results(call):
     await define(call, "runs", DAILY | {"rule": "best", "results": "keep"})
     rows = [{"member": FAR, "score": 3, "at": NOON, "key": "run"}]
     await call("import_results", board="runs", batch={"entries": rows})
+    assert (await call("import_past", board="runs", batch={"entries": rows})).unchanged == 1
     assert (await call("retract_result", board="runs", member=FAR, key="run")).changed
     assert (await call("list_results", board="runs", member=FAR)).results[0].retracted
     assert (await call("retire_board", board="runs")).retired

@@ -1,0 +1,172 @@
+"""Runs `board import --past`, which stops before writing if rows would miss a window."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import Any
+
+from agent.boards.windows.zones import DAY_MS
+from agent.limits import BATCH_ENTRIES_MAX
+from cluster.commands.terminal import CommandError, plural, typed
+from cluster.commands.transfer.importing import NOTHING_COUNTS, NOTHING_WRITTEN, Import, Summary
+from cluster.commands.transfer.sources import Source
+from cluster.commands.transfer.spool import Row, Spool
+
+SUM_BATCH_ROWS = 4_000
+KEEP_DAYS_MAX = 3_660
+KEEP_SPARE_DAYS = 30  # in a suggested `keep`, so that the oldest rows do not expire at once
+PARTIAL = "pass --partial to import the rows into their other windows"
+_CAUSES = {
+    "certified": "they have final standings or are about to, and an import never changes those",
+    "closing": "they are in their grace period; import again when it has ended",
+    "unconfirmed": "a region has not been heard from since they closed, and may have entries to"
+    " certify; import again when it is reachable",
+    "added_later": "they began before the window was added to the board; only a new board can"
+    " take these rows",
+    "league": "the ended windows of a league take no imports",
+}
+
+
+@dataclass
+class PastImport(Import):
+    """An import of dated results that includes ended windows.
+
+    is_partial: continue although some windows cannot take their rows.
+    has_ids: the rows have IDs, so a repeated row is a duplicate and is not added up.
+    """
+
+    is_partial: bool = False
+    has_ids: bool = False
+
+    def __post_init__(self) -> None:
+        """Select the route."""
+        super().__post_init__()
+        self._kind = "past"
+        self._stores_sums = self.definition.rule == "sum" and self.definition.results is None
+        self._scores_kept = Counter[str]()
+        self._running: set[str] = set()
+
+    def run(self, sources: Iterable[Source], spool: Spool, *, dry_run: bool) -> Summary:
+        """As for any import, but without the advice to pass --past."""
+        summary = super().run(sources, spool, dry_run=dry_run)
+        if NOTHING_COUNTS in summary.warnings:
+            summary.warnings.remove(NOTHING_COUNTS)
+            summary.warnings.append("NO ROW COUNTS: no window accepts any of the dates")
+        return summary
+
+    def _add(self, spool: Spool, row: Row) -> None:
+        if not self._stores_sums or self.has_ids:
+            if earlier := spool.add(row):
+                self._resolve(spool, earlier, row)
+        elif earlier := spool.add(row, may_repeat=False):
+            if not self._combined and not self.sum_rows:
+                self._warnings.append(
+                    f"rows with the same member and time are added up, such as those of"
+                    f" {row.member!r:.60} in {self._place(earlier)} and {self._place(row)}; remove"
+                    " them if they are copies, or else pass --sum-rows"
+                )
+            self._combined += 1
+            self._combine(spool, earlier, row)
+
+    def _batches(self, rows: Iterable[Row]) -> Iterator[list[Row]]:
+        """On a board that stores sums, one request has all rows of a member."""
+        if not self._stores_sums:
+            yield from super()._batches(rows)
+            return
+        batch: list[Row] = []
+        for member, group in groupby(rows, attrgetter("member")):
+            own = [row._replace(key="") for row in islice(group, BATCH_ENTRIES_MAX + 1)]
+            if len(own) > BATCH_ENTRIES_MAX:
+                self._reject(
+                    f"{self._place(own[0])}: {member!r:.60} has more than the limit of"
+                    f" {BATCH_ENTRIES_MAX:,} results per member; replace their times with dates,"
+                    " or import one period after another"
+                )
+                continue
+            if batch and len(batch) + len(own) > SUM_BATCH_ROWS:
+                yield batch
+                batch = []
+            batch += own
+        if batch:
+            yield batch
+
+    def _send(
+        self, rows: Iterable[Row], total: int, *, dry_run: bool, may_be_export: bool = False
+    ) -> Summary:
+        self._scores_kept.clear()
+        summary = super()._send(rows, total, dry_run=dry_run, may_be_export=may_be_export)
+        missed = [*map(self._describe, summary.missed)]
+        if missed and not self.is_partial:
+            outcome = NOTHING_WRITTEN if dry_run else "the other windows have them"
+            detail = f"some windows cannot take their rows; {outcome}"
+            document = {"detail": detail, "hint": PARTIAL, "errors": missed}
+            message = "\n  ".join([detail, *missed])
+            raise CommandError(message, PARTIAL, document | {"missed": summary.missed})
+        summary.warnings += missed
+        summary.warnings += [
+            f"{window} keeps the imported or corrected score of {plural(members, 'member')},"
+            " which is taken to include these rows"
+            for window, members in sorted(self._scores_kept.items())
+        ]
+        if self._running:
+            summary.warnings.append(
+                "rows of running windows will be part of their final standings and prizes:"
+                f" {', '.join(sorted(self._running))}"
+            )
+        self.warn(summary.warnings)
+        return summary
+
+    def _count(self, summary: Summary, batch: list[Row], response: dict[str, Any]) -> None:
+        refused = response["refused"]
+        if self._stores_sums:
+            refused = [*_once_per_member(batch, refused)]
+        super()._count(summary, batch, response | {"refused": refused})
+        self._scores_kept.update(response["scores_kept"])
+        self._running.update(response["running"])
+        known = {(each["name"], each["cause"]): each for each in summary.missed}
+        for new in response["missed"]:
+            if old := known.get((new["name"], new["cause"])):
+                old["rows"] += new["rows"]
+                old["first"] = min(old["first"], new["first"])
+                old["last"] = max(old["last"], new["last"])
+                old["age_ms"] = max(old["age_ms"], new["age_ms"])
+            else:
+                summary.missed.append(new)
+
+    def _describe(self, missed: dict[str, Any]) -> str:
+        windows = " to ".join(dict.fromkeys((missed["first"], missed["last"])))
+        cause = _CAUSES.get(missed["cause"]) or self._keep_advice(missed)
+        return f"{missed['name']} misses {plural(missed['rows'], 'row')} of {windows}: {cause}"
+
+    def _keep_advice(self, missed: dict[str, Any]) -> str:
+        name, days = missed["name"], missed["age_ms"] // DAY_MS + 1
+        if name.startswith("last:"):
+            return "they were deleted before the window was added; only a new board can take them"
+        if days > KEEP_DAYS_MAX:
+            return f"they are older than its `keep`, whose limit is {KEEP_DAYS_MAX}d"
+        option = f"--window {name},keep={min(days + KEEP_SPARE_DAYS, KEEP_DAYS_MAX)}d"
+        if missed["cause"] == "deleted":
+            return (
+                "they were older than its `keep`, and have expired permanently; only a new or reset"
+                f" board with {option} can take them"
+            )
+        command = f"{typed('tallyring')} board update {self.board} {option}"
+        return f"they are older than its `keep`; to keep them, first run '{command}'"
+
+
+def _once_per_member(batch: list[Row], refused: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """A member's rows are rejected together, which is one problem. Skipped rows are all counted."""
+    reported = set[str]()
+    for problem in refused:
+        member = batch[problem["index"]].member
+        if problem["code"] in ("member_erased", "window_closed"):
+            yield problem
+        elif member not in reported:
+            reported.add(member)
+            hint = (problem.get("hint") or "").replace("`replace`", "--replace")
+            detail = f"the rows of {member!r:.60}: {problem['detail']}"
+            yield problem | {"detail": "; ".join(filter(None, (detail, hint)))}
