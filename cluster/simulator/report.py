@@ -15,11 +15,12 @@ from cluster.simulator.faults import MakeDisk
 from cluster.simulator.group_events import has_groups
 from cluster.simulator.rules import WithoutRules, patched
 from cluster.simulator.script import Settings, script_of, settings_of
-from cluster.simulator.shard_events import has_deletions
+from cluster.simulator.shard_events import has_deletions, has_past_imports
 from cluster.simulator.shards.deletions import DeletionWorld
 from cluster.simulator.shards.items import ItemWorld, has_items
 from cluster.simulator.shards.leagues import LeagueWorld
 from cluster.simulator.shards.merges import has_merges
+from cluster.simulator.shards.past_imports import PastWorld
 from cluster.simulator.shards.sign_ins import SignInWorld
 from cluster.simulator.shards.world import ShardedWorld
 from cluster.simulator.sqlite_disk import sqlite_disks
@@ -121,6 +122,7 @@ def play(
         sharded = LeagueWorld if has_groups(settings.seed) else ShardedWorld
         sharded = ItemWorld if has_items(settings.seed) else sharded
         sharded = SignInWorld if has_merges(settings.seed) else sharded
+        sharded = PastWorld if has_past_imports(settings.seed) else sharded
         sharded = DeletionWorld if has_deletions(settings.seed) else sharded
         world = (
             sharded(settings, make_disk, trace=trace)

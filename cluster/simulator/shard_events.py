@@ -52,6 +52,11 @@ def has_deletions(seed: int) -> bool:
     return seed % 1_000 >= 900
 
 
+def has_past_imports(seed: int) -> bool:
+    """Whether a seed's sharded run imports past results."""
+    return 300 <= seed % 1_000 < 400
+
+
 class Layout(NamedTuple):
     """The ring at the start. `spread`: the regions where a second agent runs the odd shards."""
 
@@ -78,6 +83,8 @@ def layout_of(seed: int) -> Layout:
             groups=(replace(LEAGUE, window="hour"),) if seed % 3 else None,
             review="manual" if seed % 2 else None,
         )
+    if has_past_imports(seed):
+        definition = replace(definition, windows=(replace(window, keep="3h"), WindowSpec("all")))
     spread = frozenset(region for region in REGIONS if r.random() < 0.3)
     return Layout(r.choice((1, 2, 2, 4)), spread, definition)
 

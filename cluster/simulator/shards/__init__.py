@@ -7,6 +7,7 @@
     bridge_checks.py   what must have crossed between shard counts
     leagues.py   the same with a league, in some seeds
     merges.py    the same with merges of members; sign_ins.py adds a league and sliding windows
+    past_imports.py    the same with imports of past results
 
 The events are drawn in ../shard_events.py. Agents, disks and certification steps are those of the
 other themes, which cover faulty messages and lost disks. Here a link is only up, down or slow.
