@@ -30,6 +30,7 @@ from cluster.chaos.leagues import Season
 from cluster.chaos.ledger import Ledger, Outcome
 from cluster.chaos.merges import MERGED, Merges
 from cluster.chaos.operators import Operator
+from cluster.chaos.past_imports import IMPORTED, PastImports
 from cluster.chaos.plan import Fault, Step, draw
 from cluster.chaos.profiles import Renames
 from cluster.chaos.ranks import RankServer
@@ -125,6 +126,7 @@ class Report:
     histories: list[History] = field(default_factory=list)
     renames: Renames = field(default_factory=Renames)
     merges: Merges = field(default_factory=Merges)
+    past: PastImports = field(default_factory=PastImports)
     moves: Moves = field(default_factory=Moves)
     season: Season = field(default_factory=Season)
     fixed: FixedBoards = field(default_factory=FixedBoards)
@@ -221,7 +223,7 @@ async def _run(
     async with AsyncExitStack() as parts:
         ring, servers = await _started(layout, folder, store, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
-        specs = (*BOARDS.values(), GROUPED, MERGED)
+        specs = (*BOARDS.values(), GROUPED, MERGED, IMPORTED)
         await ring.define(spec for spec in specs if spec.name != COUNTERS)
         await report.fixed.fill([each.first_url for each in ring.agents.values()], layout.shards)
         await report.season.define(next(iter(ring.agents.values())).url, options.seconds)
@@ -259,6 +261,7 @@ async def _run(
             first_urls = [each.first_url for each in sources]
             report.problems += await deletions.judge(report.ledger, first_urls)
             report.problems += await report.merges.judge(report.ledger, first_urls)
+            report.problems += await report.past.judge(report.ledger, first_urls)
             report.problems += await _judge_readers(ring, readers, report)
             if store is not None:
                 watched.phase = "restoring backups"
@@ -346,6 +349,7 @@ async def _strike(
         group.create_task(report.moves.run(report.ledger, urls(1), options.seed, until))
         group.create_task(report.season.run(report.ledger, urls(0), options.seed, until))
         group.create_task(report.merges.run([*urls(1).values()], options.seed, until))
+        group.create_task(report.past.run([*urls(1).values()], options.seed, until))
         group.create_task(deletions.run(urls(0).values(), until))
         group.create_task(contests.play(options.seconds, until))
         try:
