@@ -43,6 +43,7 @@ from bench.load import LoadError
 from bench.match import match
 from bench.outage import outage
 from bench.overload import overload
+from bench.past import past
 from bench.profiles import profiles
 from bench.rank_change import rank_change, yesterday
 from bench.readers import readers
@@ -79,6 +80,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "design-load": design_load,
     "footprint": footprint,
     "imports": imports,
+    "past": past,
     "rewind": rewind,
     "catch-up": catch_up,
     "outage": outage,
