@@ -130,6 +130,15 @@ async def test_a_merge_moves_a_guests_history_once(board, game):
     await board.cli.says("audit")
 
 
+async def test_a_kept_result_of_the_past_can_be_retracted(board, game):
+    await board.define("--rule best --keep-results --window week")
+    rows = "r1,2040-02-20,ann,7\nr2,2040-02-21,ann,900\n"
+    await board.load(rows, "--id-column", "id", header=f"id,{HEADER}")
+    await board.shows("previous:week", ann=900)
+    await game.request("DELETE", f"/v1/boards/{board.name}/results/ann/r2")
+    await board.shows("previous:week", ann=7)
+
+
 async def test_expired_rows_stop_the_import_unless_it_is_partial(board):
     await board.define("--rule sum --window all --window day --window last:3d")
     days = [date(2040, 3, 3) - timedelta(days=age) for age in range(50)]
