@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from agent.boards.definition import Definition
+from agent.boards.definition import COUNTERS, Definition
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural, safe
@@ -263,6 +263,7 @@ class Import:
         is_in_window = self.window == "all" or not is_dated
         other = f"line {earlier.line}" if earlier.source == row.source else self._place(earlier)
         conflict = f"member {row.member!r:.60} has different values in {other}"
+        others = " without --window" * (self.window != "all")
         if not row.line:
             cause = "the score changed while it was read; stop its writers first"
         elif row.key:
@@ -281,10 +282,9 @@ class Import:
                 self._combine(spool, earlier, row)
                 return
             cause = f"{conflict}; keep one row per member, or {SUM_ROWS}; {PAGES}"
-            if is_dated:
-                cause += "; to count each row in the windows of its date, pass --results --past"
+            if is_dated and self.board != COUNTERS:
+                cause += f"; to count each row on its date, pass --results --past{others}"
         elif is_dated and rule in ("best", "latest"):
-            others = " without --window" * (self.window != "all")
             cause = f"{conflict}; keep one row per member, or pass --results{others}"
         else:
             cause = f"{conflict}; keep one row per member, with its current score"

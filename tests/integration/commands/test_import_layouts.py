@@ -346,7 +346,13 @@ async def test_best_row_keeps_its_data_and_the_earliest_time(game, cli, file):
 
 @pytest.mark.parametrize(
     ("rule", "column", "score"),
-    [("best", "date", 60), ("latest", "at", 12), ("latest", "note", None), ("sum", "at", None)],
+    [
+        ("best", "date", 60),
+        ("latest", "at", 12),
+        ("latest", "note", None),
+        ("sum", "at", 72),
+        ("sum", "note", None),
+    ],
 )
 async def test_results_are_suggested_only_if_they_work(game, cli, file, rule, column, score):
     board = f"b{next(NUMBERS)}"
@@ -357,7 +363,9 @@ async def test_results_are_suggested_only_if_they_work(game, cli, file, rule, co
     error = await cli.fails("board", "import", board, file, "--window=year")
     assert ("--results" in error) == (score is not None)
     if score is not None:
-        await cli.says("board", "import", board, file, "--results")
+        assert "without --window" in error
+        past = ["--past", "--partial"] if "--past" in error else []  # the year 2020 has expired
+        await cli.says("board", "import", board, file, "--results", *past)
         assert await scores(game, board, "year") == {"ann": score}
 
 

@@ -135,7 +135,9 @@ async def test_import_is_indefinite_if_any_of_its_failed_shards_is(monkeypatch):
 
     monkeypatch.setattr(importing.SHARD_IMPORT, "ask", call)
     with pytest.raises(Indefinite):
-        await importing.import_rows(region_with(submit), import_of(LOCAL, REMOTE))
+        await importing.import_rows(
+            region_with(submit), importing.SHARD_IMPORT, import_of(LOCAL, REMOTE)
+        )
 
 
 async def test_import_is_indefinite_if_a_later_commit_is_rejected(monkeypatch):
@@ -148,5 +150,7 @@ async def test_import_is_indefinite_if_a_later_commit_is_rejected(monkeypatch):
 
     monkeypatch.setattr(importing, "COMMIT_ROWS_MAX", 1)
     with pytest.raises(Indefinite):
-        await importing.import_rows(region_with(submit), import_of(LOCAL, LOCAL))
+        await importing.import_rows(
+            region_with(submit), importing.SHARD_IMPORT, import_of(LOCAL, LOCAL)
+        )
     assert not receipts
