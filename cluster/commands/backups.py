@@ -230,12 +230,18 @@ def _retired_regions(bucket: Bucket, stored: list[Scheduled], newest: Scheduled)
 
 
 def _versions(bucket: Bucket, backup: Scheduled) -> list[str]:
-    """The distinct versions of a backup's agents, from one manifest of each."""
+    """The distinct versions of a backup's agents.
+
+    An agent can be upgraded between the uploads of two shards, so its first and last are both read.
+    """
     from agent.backups.catalog import read_manifest
     from agent.errors import StoreError
 
+    parts = sorted(backup.parts, key=lambda part: part.taken_ms)
+    first = {part.agent: part for part in reversed(parts)}
+    last = {part.agent: part for part in parts}
     versions = set()
-    for part in {part.agent: part for part in backup.parts}.values():
+    for part in {*first.values(), *last.values()}:
         try:
             versions.add(read_manifest(bucket, part).version or "<=0.4.0")
         except StoreError:

@@ -63,11 +63,12 @@ def has_caught_up(agent):
 
 
 def listed(agent, store):
-    """The times of a region's backups, by version."""
+    """The times of a region's backups by version, without one that spans the upgrade."""
     line = documented("backups list", agent, {"s3://bucket/prefix": store})
     times = {}
     for backup in json.loads(run(agent, *line, "--json")[1])["backups"]:
-        times.setdefault(", ".join(backup["versions"]), []).append(backup["taken_at"])
+        if len(backup["versions"]) == 1:
+            times.setdefault(backup["versions"][0], []).append(backup["taken_at"])
     return times
 
 

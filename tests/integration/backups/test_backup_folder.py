@@ -1,6 +1,7 @@
 """Uploads, retention and the commands, on a real database and a folder, without an agent."""
 
 import errno
+import json
 import os
 import shutil
 import sqlite3
@@ -48,9 +49,9 @@ class Machine:
         (self.data / "new").write_bytes(content)
         (self.data / "new").replace(self.data / "finals" / LIST)
 
-    def back_up(self, minutes_ago=0, *, shards=1, agent="eu-1", free_min_bytes=0):
+    def back_up(self, minutes_ago=0, *, shard=0, shards=1, agent="eu-1", free_min_bytes=0):
         at_ms, reports = self.now_ms - minutes_ago * MINUTE, []
-        part = ShardBackup("ring", "eu", at_ms, 0, shards, at_ms, agent)
+        part = ShardBackup("ring", "eu", at_ms, shard, shards, at_ms, agent)
         database = str(self.data / DATABASE)
         state = Lineage({1: 1}, {}), {}, 0
         task = Task(str(self.store), part, time.time(), database, 1, DAY, free_min_bytes, 1, *state)
@@ -244,3 +245,15 @@ def test_erasures_are_uploaded_at_the_agents_priority(machine):
     with closing(Worker("uploader")) as worker:
         worker.run(task)
         assert os.getpriority(os.PRIO_PROCESS, worker.process.pid) == os.nice(0)
+
+
+@pytest.mark.parametrize("shards", [(0, 1), (1, 0)])
+async def test_a_backup_that_spans_an_upgrade_lists_both_versions(machine, shards):
+    for shard in shards:
+        machine.back_up(shard=shard, shards=2)
+    (backup,) = machine.backups()
+    for shard, version in zip(shards, ("0.7.0", "0.8.0"), strict=True):
+        manifest = machine.store / backup.parts[shard].manifest_key
+        manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"version": version}))
+    (listed,) = (await Cli().answers("backups", "list", machine.store))["backups"]
+    assert listed["versions"] == ["0.7.0", "0.8.0"]
