@@ -14,7 +14,7 @@ COMMANDS = {
     "Everyday": {
         "try": ("try_ring.try_ring", "Start two local regions with a sample game."),
         "status": ("status.status", "Check ring health and suggest fixes."),
-        "board": ("board.board", "List, show, define, reset and retire boards."),
+        "board": ("board.board", "Manage boards. 'board import' loads their scores."),
         "add": ("scores.add", "Add to a score on a 'sum', 'mean' or 'trend' board."),
         "score": ("scores.score", "Submit a member's score."),
         "top": ("scores.top", "Show a board's top-ranked members."),
@@ -36,8 +36,8 @@ COMMANDS = {
         "history": ("lookup.history", "Show a member's score per hour, day or week."),
     },
     "Final standings": {
-        "final": ("finals.final", "Show, export and verify final standings."),
-        "finals": ("final_feed.finals", "List certified and revised final standings."),
+        "final": ("finals.final", "Show, export or verify one window's final standings."),
+        "finals": ("final_feed.finals", "List the windows that have final standings."),
         "approve": ("review.approve", "Release a window that is held for review."),
         "certify": ("certify.certify", "Revise a window, or certify it without some agents."),
     },
@@ -59,15 +59,18 @@ COMMANDS = {
         "agent": ("agent.agent", "Run one agent until SIGTERM or Ctrl-C."),
         "check": ("check.check", "Check a configuration without starting an agent."),
         "reader": ("reader.reader", "Run a stateless server for rank reads."),
-        "ring": ("ring.ring", "Inspect and manage the ring's agents."),
+        "ring": ("ring.ring", "Set up a ring ('ring init'), and manage its agents."),
         "token": ("token.token", "Create an API token and its tokens file entry."),
         "tls": ("tls.tls", "Create certificates for built-in TLS."),
         "size": ("size.size", "Estimate the shards and machines needed per region."),
-        "backup": ("backup.backup", "Back up a running or stopped agent."),
-        "backups": ("backups.backups", "List and verify scheduled backups."),
+        "backup": ("backup.backup", "Back up one agent to a file now."),
+        "backups": ("backups.backups", "List and verify the scheduled backups in a store."),
         "restore": ("restore.restore", "Restore an agent's database from a backup."),
         "audit": ("audit.audit", "Compare an agent's data with its peers and Redis."),
-        "import": ("import_cells.import_cells", "Import unreplicated data from a removed agent."),
+        "import": (
+            "import_cells.import_cells",
+            "Recover a removed agent's data (not 'board import').",
+        ),
     },
     "Testing and repair": {
         "demo": ("demo.demo", "Replay real data through a network partition."),
@@ -90,6 +93,7 @@ SUGGESTIONS = {
     "export": "board export BOARD --output FILE",
     "revise": "certify BOARD WINDOW --revise",
     "unlike": "remove-likes BOARD ACTOR... --dry-run",
+    "init": "ring init NAME=HOST...",
     "help": "--help",
     "version": "--version",
 }
@@ -100,7 +104,8 @@ SUGGESTIONS = {
     lazy=COMMANDS,
     suggestions=SUGGESTIONS,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="Run 'tallyring try' to get started, or 'tallyring status' to troubleshoot.",
+    epilog="Run 'tallyring try' to get started, 'tallyring ring init' to set up servers,"
+    " or 'tallyring status' to troubleshoot.",
 )
 @click.version_option(package_name="tallyring", prog_name="tallyring")
 @click.pass_context

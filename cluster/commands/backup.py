@@ -29,6 +29,8 @@ def backup(file: Path, config_file: Path, force: bool, as_json: bool) -> None:
 
     The backup is a consistent, compressed and checksummed snapshot. It excludes the agent's
     identity. A sharded agent writes one file per shard: FILE.0, FILE.1 and so on.
+
+    To see the backups that agents make on a schedule, use 'tallyring backups list'.
     """
     from agent.config import load
     from agent.shards import files_of

@@ -48,6 +48,8 @@ def backups() -> None:
     """List and verify scheduled backups.
 
     URL is the agents' backup.to setting: s3://BUCKET/PREFIX or a folder.
+
+    To back up one agent to a file now, use 'tallyring backup'.
     """
 
 

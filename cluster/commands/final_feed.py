@@ -24,6 +24,8 @@ def finals(api: Api, board: str | None, cursor: str | None, limit: int) -> None:
     Windows that are held for review or need a revision are named first.
 
     A cursor never skips an item. In another region it may repeat some, with the same ID.
+
+    To see the ranking of one window, use 'tallyring final BOARD WINDOW'.
     """
     answer = api.get("/v1/finals", board=board, cursor=cursor, limit=limit)
     if api.as_json:

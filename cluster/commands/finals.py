@@ -47,7 +47,10 @@ class _ShowsByDefault(click.Group):
 
 @click.group(cls=_ShowsByDefault)
 def final() -> None:
-    """Show, export and verify final standings. The default subcommand is 'show'."""
+    """Show, export or verify one window's final standings. The default subcommand is 'show'.
+
+    To list the windows that have final standings, use 'tallyring finals'.
+    """
 
 
 @final.command(

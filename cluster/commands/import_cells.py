@@ -68,6 +68,8 @@ def import_cells(api: Api, file: Path, dry_run: bool, show: int) -> None:
     """Import data from a removed agent's database that the running agent does not have.
 
     Each cell keeps the greater value, so repeating an import is safe.
+
+    To load scores from a file or from Redis, use 'tallyring board import'.
     """
     from agent.shards import shard_in
     from cluster.commands.cell_import import compare

@@ -45,7 +45,7 @@ LAZY = {  # these load parts of the agent
 
 @click.group(cls=LazyGroup, lazy=LAZY)
 def ring() -> None:
-    """Inspect and manage the ring's agents."""
+    """Set up a ring, and inspect and manage its agents."""
 
 
 @ring.command(

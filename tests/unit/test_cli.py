@@ -286,3 +286,15 @@ def test_help_lists_everyday_commands_first_and_rare_ones_last():
     first, *_, last = filter(None, sections)
     assert {"try", "status", "board", "add", "top", "rank"} <= set(first)
     assert set(last) == {"simulate", "chaos", "bench", "demo", "rebuild"}
+
+
+def test_help_points_from_each_command_to_its_lookalike():
+    assert "'ring init'" in invoke("--help").output
+    for name, other in (
+        ("final", "finals'"),
+        ("finals", "final BOARD"),
+        ("backup", "backups list"),
+        ("backups", "backup'"),
+        ("import", "board import"),
+    ):
+        assert f"'tallyring {other}" in " ".join(invoke(name, "--help").output.split())
