@@ -11,12 +11,11 @@ const PAGE = 1_000;
 const SHOWN_MAX = 100;
 
 // All boards that the token may read: at most 10,000, a thousand at a time.
-export async function allBoards(prefix = "") {
-  const filter = prefix && `&prefix=${encodeURIComponent(prefix)}`;
+export async function allBoards() {
   const boards = [];
   let total = 1;
   while (boards.length < total) {
-    const page = await get(`v1/boards?limit=${PAGE}&offset=${boards.length}${filter}`);
+    const page = await get(`v1/boards?limit=${PAGE}&offset=${boards.length}`);
     if (!page.boards.length) break;
     boards.push(...page.boards);
     total = page.total;
@@ -26,18 +25,13 @@ export async function allBoards(prefix = "") {
 
 export function Boards({ caller }) {
   const [search, setSearch] = useState("");
-  const [prefix, setPrefix] = useState("");
-  const { data: boards, problem } = usePolled(() => allBoards(prefix.trim().toLowerCase()), EVERY_MS, prefix);
+  const { data: boards, problem } = usePolled(allBoards, EVERY_MS);
   return html`
     <h1>Boards</h1>
     <${ProblemBox} problem=${problem} />
     <label>Search
       <input type="search" placeholder="part of a name" value=${search}
         onInput=${(event) => setSearch(event.target.value)} />
-    </label>
-    <label>Prefix
-      <input type="search" placeholder="level." value=${prefix}
-        onInput=${(event) => setPrefix(event.target.value)} />
     </label>
     ${boards && html`<${Found} boards=${boards} search=${search.trim().toLowerCase()} />`}
     ${caller.scopes.includes("admin") && html`<${Card} title="Define a new board">

@@ -5,7 +5,7 @@ import { html } from "./html.js";
 import { PAGE, RankPage, usePaging } from "./paging.js";
 import { ProblemBox } from "./parts.js";
 import { useJumps } from "./review.js";
-import { Ranks } from "./table.js";
+import { InGroup, Ranks } from "./table.js";
 import { Versions, withoutWords } from "./versions.js";
 import { boardLink, number, plural } from "./words.js";
 
@@ -39,7 +39,7 @@ export function Final({ view, disqualify }) {
   const flagged = new Set(useJumps(view, !view.version).data?.map((row) => row.member));
   const page = loaded && { ...loaded, entries: loaded.entries.map((row) => ({ ...row, jump: flagged.has(row.member) })) };
   const title = ({ total }) => html`
-    Final standings of ${plural(total, noun)}${group && html` in <bdi>${group}</bdi>`}`;
+    Final standings of ${plural(total, noun)}<${InGroup} group=${group} />`;
   const actions = page && html`
     <${CsvDownload} url=${urlOf(String(page.certificate.version))} view=${view} />
     <${Export} view=${{ ...view, group: "" }} certificate=${page.certificate} />`;

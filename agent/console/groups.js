@@ -2,7 +2,7 @@
 import { get, pathOf, usePolled } from "./api.js";
 import { html, useState } from "./html.js";
 import { ProblemBox } from "./parts.js";
-import { groupValue, plural } from "./words.js";
+import { groupWords, plural } from "./words.js";
 
 const EVERY_MS = 10_000;
 const PAGE = 200;
@@ -37,9 +37,9 @@ function Values({ view: { board, window, noun }, grouping, group, isFinal, choos
       <label>Group
         <select value=${group} onChange=${(event) => choose(event.target.value)}>
           <option value=${grouping}>choose a group</option>
-          ${isUnlisted && html`<option key=${group} value=${group}>${groupValue(group)}</option>`}
+          ${isUnlisted && html`<option key=${group} value=${group}>${groupWords(group)}</option>`}
           ${data?.groups.map((its) => html`
-            <option key=${its.group} value=${its.group}>${its.value} (${plural(its.size, noun)})</option>`)}
+            <option key=${its.group} value=${its.group}>${groupWords(its.group)} (${plural(its.size, noun)})</option>`)}
         </select>
       </label>
       ${(cursor || data?.next) && html`<div class="buttons">

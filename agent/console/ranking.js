@@ -5,7 +5,7 @@ import { CsvDownload } from "./csv.js";
 import { html, useEffect, useState } from "./html.js";
 import { PAGE, RankPage, usePaging } from "./paging.js";
 import { ProblemBox } from "./parts.js";
-import { Ranks } from "./table.js";
+import { InGroup, Ranks } from "./table.js";
 import { isWindowOf, number, plural, span } from "./words.js";
 
 const EVERY_MS = 10_000;
@@ -99,8 +99,7 @@ export function Around({ view, member }) {
   return html`
     <${ProblemBox} problem=${problem} />
     <article>
-      <h2><bdi>${member}</bdi>: ${number(own.rank)} of ${number(own.total)}
-        ${own.group && html` in <bdi>${own.group}</bdi>`}</h2>
+      <h2><bdi>${member}</bdi>: ${number(own.rank)} of ${number(own.total)}<${InGroup} group=${own.group} /></h2>
       <${Ranks} entries=${entries} noun=${view.noun} marked=${own} compared=${own.compared} />
     </article>`;
 }

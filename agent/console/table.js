@@ -1,7 +1,7 @@
 // The table of ranked members, and its cells: scores, bands and places in groups.
 import { html } from "./html.js";
 import { PlayerLink, Table, Time } from "./parts.js";
-import { groupValue, number, scoreText } from "./words.js";
+import { groupWords, number, scoreText } from "./words.js";
 
 const CLAMPED = "Redis cannot store a score beyond this limit, so the true score and the order of"
   + " clamped rows are unknown. Widen the board's score range.";
@@ -39,11 +39,16 @@ export const Rank = ({ place: { rank, total } }) =>
 // Certified rows keep a member that was banned or disqualified later, until a revision.
 export const Excluded = ({ row }) => row.banned && html` <span class="tag warning">banned or disqualified</span>`;
 
-// A member's rank and band in one group. A division's ID is shortened; the title has all of it.
+// A group's name. The title has its full ID, which the API and the command line need.
+const GroupName = ({ group }) => html`<bdi title=${group}>${groupWords(group)}</bdi>`;
+
+// The end of a heading that is about one group, such as " in country DE".
+export const InGroup = ({ group }) => group && html` in ${group.split(":")[0]} <${GroupName} group=${group} />`;
+
+// A member's rank and band in one group.
 export function GroupPlace({ place, href }) {
-  const value = groupValue(place.group);
-  const short = html`<bdi title=${value}>${value.replace(/\/[0-9a-f]{6,}([0-9a-f]{3}-\d+)$/, "/…$1")}</bdi>`;
-  return html`<span class="place">${href ? html`<a href=${href}>${short}</a>` : short}${" · "}
+  const name = html`<${GroupName} group=${place.group} />`;
+  return html`<span class="place">${href ? html`<a href=${href}>${name}</a>` : name}${" · "}
     <${Rank} place=${place} /> <${Band} name=${place.band} /><${Move} move=${place.move} /></span>`;
 }
 

@@ -55,6 +55,18 @@ export const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 // The VALUE of a group given as NAME:VALUE.
 export const groupValue = (group) => group.slice(group.indexOf(":") + 1);
 
+// A division's ID is TIER/INCARNATION-NUMBER. Every agent numbers its own divisions from 1, so the end
+// of the incarnation is needed to tell them apart.
+const DIVISION = /^(?<tier>.*)\/[0-9a-f]{8,12}(?<code>[0-9a-f]{4}-\d+)$/;
+
+// The VALUE of a group for display, such as "DE" or "minor, division 31b6-1".
+export function groupWords(group) {
+  const value = groupValue(group);
+  const division = DIVISION.exec(value)?.groups;
+  if (!division) return value;
+  return division.tier ? `${division.tier}, division ${division.code}` : `division ${division.code}`;
+}
+
 export const isWindowOf = (id, name) => `${id}:`.startsWith(`${name}:`);
 
 // The name of a league's window. Unless the league names one, the board has only one that repeats.

@@ -106,15 +106,16 @@ async def test_console_and_status_warn_until_a_certificate_is_renewed(
         assert (await Cli().answers(*status))["warnings"] == []
 
 
-async def test_boards_are_filtered_by_prefix(ring: LocalRing, page: Page) -> None:
+async def test_one_search_box_finds_boards_by_any_part_of_the_name(ring: LocalRing, page: Page) -> None:
     await page.goto(f"{ring['eu'].url}/#/boards")
-    await page.get_by_label("Prefix").fill("rophies")
-    await expect(page.get_by_role("status")).to_have_text("0 boards")
-    await page.get_by_label("Prefix").fill("troph*")
-    await expect(page.get_by_role("alert")).to_contain_text("wildcards")
-    await page.get_by_label("Prefix").fill("Troph")
-    await expect(page.get_by_role("status")).to_have_text("1 board")
-    await expect(page.get_by_role("link", name="trophies")).to_be_visible()
+    search = page.get_by_role("main").get_by_role("searchbox")
+    await expect(search).to_have_count(1)
+    for text in ("Troph", "rophies"):
+        await search.fill("medals")
+        await expect(page.get_by_role("status")).to_have_text("0 boards found")
+        await search.fill(text)
+        await expect(page.get_by_role("status")).to_have_text("1 board found")
+        await expect(page.get_by_role("link", name="trophies")).to_be_visible()
 
 
 async def test_a_board_shows_its_top_as_it_changes(

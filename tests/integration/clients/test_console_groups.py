@@ -44,7 +44,7 @@ async def test_a_group_is_chosen_from_its_grouping(tmp_path, page):  # noqa: F81
         await expect(page.get_by_role("rowheader")).to_have_text(["bob", "ann"])
         await page.get_by_label("Player on this board").fill("ann")
         await page.keyboard.press("Enter")
-        await expect(page.get_by_text(f"ann: 2 of 2 in clan:{MARKUP}")).to_be_visible()
+        await expect(page.get_by_text(f"ann: 2 of 2 in clan {MARKUP}")).to_be_visible()
         await page.goto("about:blank")
 
 

@@ -69,7 +69,7 @@ async def download(page):  # noqa: F811
 async def test_a_players_ranks_are_a_table(api, page):  # noqa: F811
     await page.set_viewport_size({"width": 360, "height": 640})
     await page.goto(f"{api.url}/#/player/p2")
-    place = r"2 of 120 \+gold998league a/b/…\w+-1 · 1 of 60 @up"
+    place = r"2 of 120 \+gold998league a/b, division \w{4}-1 · 1 of 60 @up"
     await expect(page.locator("tbody tr")).to_have_text(
         [re.compile(f"^ball time{place}"), re.compile(f"^bday 2026-11-30{place}")]
     )
@@ -77,7 +77,7 @@ async def test_a_players_ranks_are_a_table(api, page):  # noqa: F811
         ["Ranked on 1 board", "Past results"]
     )
     assert await page.evaluate(TABLES_FIT)
-    await page.get_by_role("link", name="a/b/").first.click()
+    await page.get_by_role("link", name="a/b, division").first.click()
     await expect(page.get_by_text("Top of 60 players")).to_be_visible()
 
 
