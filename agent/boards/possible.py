@@ -4,7 +4,7 @@ A faulty peer, or one that was made to lie, can send any value, and the greatest
 value beyond what a correct agent can ever write does not enter its cell: it is *set aside*, in a
 cell of its own that nothing counts. It is stored, sent on and compared like any other, and
 the right value stays where it is. Each agent decides alike, as only the value is looked at: no
-clock, no state. ADR 29 has the bounds and their reasons as a table.
+clock, no state. `BOUNDS` has the limits for each kind of cell.
 
     cell     (space, member, slot)
     aside    (NUL space, member, ? peer NUL incarnation slot)

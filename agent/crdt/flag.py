@@ -3,7 +3,7 @@
 Yu, Rostad: A low-cost set CRDT based on causal lengths (PaPoC 2020). The value is (length, minor,
 body). An odd length means on, and the greater length wins. Turning a flag off adds 1 to an odd
 length, so it cancels only the writes that the agent has seen. Turning it on raises the length to
-the next odd number, even if it was already odd, so it wins over a concurrent turn-off (ADR 14).
+the next odd number, even if it was already odd, so it wins over a concurrent turn-off.
 """
 
 from __future__ import annotations

@@ -2,7 +2,9 @@
 
 `CommitQueue` runs a `Committer` on a thread. Callers on the event loop submit operations to bounded
 lanes, and the thread commits one lane's queued operations as a batch (group commit). Callers and
-listeners are notified only after the commit. ADR 26 explains the lanes.
+listeners are notified only after the commit.
+
+The lanes keep small writes from queueing behind a series of large batches.
 """
 
 from __future__ import annotations

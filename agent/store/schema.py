@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 APPLICATION_ID = 0x544C5247  # "TLRG", in the file's header
 MIGRATIONS = "tallyring"  # their name in `_sqlite_migrations`
-PAGE_BYTES = 4096  # measured against 1024: see ADR 5
+PAGE_BYTES = 4096
 CACHE_KIB = 4 * 1024  # per connection; the operating system caches the rest
 FLUSH_CACHE_KIB = 32 * 1024  # a flush writes in key order, so it needs few pages twice
 CHECKPOINT_WAIT_MS = 1_000  # for readers of older pages
@@ -291,7 +291,7 @@ def _set_up(connection: sqlite3.Connection) -> None:
     connection.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
     connection.execute(f"PRAGMA journal_size_limit = {4 * WAL_PAGES * PAGE_BYTES}")
     connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-    # Overwrite deleted content. This has no measurable CPU cost: see ADR 5.
+    # Overwrite deleted content. This has no measurable CPU cost.
     connection.execute("PRAGMA secure_delete = ON")
 
 
