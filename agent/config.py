@@ -215,7 +215,7 @@ class BackupSection:
 
 @dataclass(frozen=True, slots=True)
 class ArchiveSection:
-    """[archive]: the archive of results (docs/guides/archive.md)."""
+    """[archive]: the archive of results (docs/guides/corrections.md)."""
 
     enabled: bool = False
     every: str = "1m"

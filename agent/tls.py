@@ -28,7 +28,7 @@ RENEWAL_HINTS = {
     "cert_file": "renew it with your CA or 'tallyring tls init NAME --dir DIR --renew', replace the"
     " files and reload any proxy; check the other agents and readers too",
     "ca_file": "add a new CA to the CA file of every agent, reader and client, then issue new"
-    " certificates; see docs/operations/tls.md",
+    " certificates; see docs/operations/security.md#tls",
 }
 TLS_REQUIRED = "Tallyring-TLS-Required"  # header of the response that rejects a plaintext request
 # By OpenSSL's X509_V_ERR_* code.

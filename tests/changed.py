@@ -50,6 +50,7 @@ COVERED_BY = {
     "docs/operations/kubernetes.md": "kubernetes",
     "docs/operations/production.md": "machines",
     "docs/operations/runbook.md": "machines ring",
+    "docs/operations/upgrade-older.md": "compatibility",
     "docs/operations/upgrade.md": "compatibility machines",
     "docs/reference/openapi.json": "generated",
     "examples": "generated",

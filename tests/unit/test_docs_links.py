@@ -62,6 +62,21 @@ def test_package_has_a_short_overview_that_names_real_files(path: Path) -> None:
     assert f"(../../{path.relative_to(ROOT)})" in page("docs/internals/architecture.md")
 
 
+def test_pages_that_the_product_names_exist() -> None:
+    """Messages, help texts, deployment files and comments refer to pages by their path."""
+    suffixes = {".py", ".lua", ".js", ".ts", ".sh", ".toml", ".yaml", ".yml", ".service"}
+    links = {
+        link
+        for folder in ("agent", "cluster", "client/tallyring", "client/typescript/src", "deploy")
+        for path in (ROOT / folder).rglob("*")
+        if path.suffix in suffixes
+        for link in re.findall(r"docs/[\w/-]+\.md(?:#[\w-]+)?", path.read_text())
+    }
+    assert "docs/operations/security.md#tls" in links
+    links.add("docs/operations/tls.md")  # which agents up to 0.8.0 print
+    assert list(broken_links(" ".join(f"[]({link})" for link in sorted(links)), ROOT)) == []
+
+
 def test_index_links_to_every_page() -> None:
     docs = ROOT / "docs"
     linked = {docs / link for link in _LINK.findall((docs / "README.md").read_text())}

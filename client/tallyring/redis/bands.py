@@ -1,4 +1,4 @@
-"""Assigns bands to ranks as the agent does; see docs/guides/rewards.md."""
+"""Assigns bands to ranks as the agent does; see docs/guides/prizes.md."""
 
 from __future__ import annotations
 
