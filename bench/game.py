@@ -259,22 +259,24 @@ class _Turns:
     async def highest_rates(self, rates: Sequence[int]) -> AsyncIterator[Figure]:
         """Find each system's highest rate in short rounds, and then in long ones."""
         if self.scale.search_rounds:
-            rates = await self._search(rates)
-            for figure in self._near_limit(rates):
+            searches = await self._search(rates)
+            for figure in self._near_limit([search.highest for search in searches]):
                 yield figure
+            # A turn only lowers the rate, so a start that is too low would decide the result.
+            rates = [search.upper_estimate for search in searches]
         seconds = self.scale.sustain_s
         if seconds := LONG_TURN * self.scale.seconds if seconds is None else seconds:
             for figure in await self._sustained(rates, seconds):
                 yield figure
 
-    async def _search(self, rates: Sequence[int]) -> list[int]:
+    async def _search(self, rates: Sequence[int]) -> list[RateSearch]:
         searches = [RateSearch(rate) for rate in rates]
         for _ in range(self.scale.search_rounds):
             for system, search in zip(self.systems, searches, strict=True):
                 search.record((await self._play(system, search.rate)).played.holds)
         if not all(search.highest for search in searches):
             raise LoadError("no rate was within the limits; is the machine busy?")
-        return [search.highest for search in searches]
+        return searches
 
     def _near_limit(self, rates: Sequence[int]) -> Iterator[Figure]:
         """Yield the rates that the search found, and the costs in its fastest rounds that held."""

@@ -37,3 +37,11 @@ class RateSearch:
             return sum(1 if held else -MISS_WEIGHT for rate, held in self.rounds if rate <= limit)
 
         return max(sorted(rate for rate, held in self.rounds if held), key=support, default=0)
+
+    @property
+    def upper_estimate(self) -> int:
+        """The highest rate that held in any round; 0 if none did.
+
+        After few rounds, one that was spoiled can leave `highest` far below the true limit.
+        """
+        return max((rate for rate, held in self.rounds if held), default=0)

@@ -94,6 +94,13 @@ def test_rate_search_ends_just_below_the_limit_despite_a_spoiled_round(limit, sp
     assert 0.8 * limit <= search_for(limit, spoiled) <= limit
 
 
+def test_long_rounds_start_near_the_limit_after_a_short_search_with_a_spoiled_round():
+    search = RateSearch(450)
+    for number in range(5):
+        search.record(number > 0 and search.rate <= 700)
+    assert (search.highest, search.upper_estimate) == (432, 648)
+
+
 def test_rate_search_ignores_one_lucky_round():
     search = RateSearch(0, [(400, True), (440, False), (440, False), (480, True)])
     assert search.highest == 400
