@@ -1,6 +1,6 @@
 """A rolling upgrade certifies what both versions agree on, and postpones the rest.
 
-Follows "Steps by release" in docs/operations/upgrade.md.
+Follows "Steps by release" in docs/operations/upgrade-older.md.
 """
 
 import subprocess

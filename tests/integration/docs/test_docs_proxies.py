@@ -21,7 +21,7 @@ from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.proxy_rig import DEBIAN_LIMITS, NGINX_BUILDS, reverse_proxy
-from tests.unit.documents import ROOT, page
+from tests.unit.documents import ROOT, fences, page, sections
 from tests.waiting import eventually
 
 PAGE = "docs/operations/proxies.md"
@@ -128,10 +128,10 @@ class Layout:
 
 
 async def renew_certificates(layout, nginx):
-    (renew,) = scripts("docs/operations/tls.md", "Renew certificates")
+    (renew,) = fences(sections(page("docs/operations/security.md"), 3)["Renew certificates"])
     (reload, show), port = scripts(PAGE, "Reload")[0].splitlines(), layout.ports["eu", None]
     old = await served_certificate(port)
-    assert reload in await Cli().says(*shlex.split(layout.local(renew))[1:])
+    assert reload in await Cli().says(*shlex.split(layout.local(renew.body))[1:])
     new = (layout.ring / "eu.pem").read_text()
     await Terminal(layout.ring, "").run(layout.local("cp eu.pem eu.key /etc/tallyring/"))
     for shown in ("7401", "7501"):

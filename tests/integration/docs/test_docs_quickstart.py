@@ -79,7 +79,7 @@ def test_quick_start_and_tls(tmp_path):
     query = reader.blocks(storage["Inspect the database"])[1]
     assert re.search(r"\bpoints +all +ann +\+ +3 ", reader.run(query))
 
-    tls = sections(page("docs/operations/tls.md"), 2)["Enable TLS"]
+    tls = sections(page("docs/operations/security.md"), 3)["Enable TLS"]
     certificates, enable, connect = reader.blocks(tls)
     reader.run(certificates + enable)
     with reader.agent(start_eu), reader.agent(start_us):

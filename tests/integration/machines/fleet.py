@@ -41,7 +41,7 @@ CREATE_USER = f"""useradd --create-home --shell /bin/bash {USER}
 def blocks(name, heading=None):
     """The shell blocks of a page of docs/operations, or of one section. They may be indented."""
     text = page(f"docs/operations/{name}.md")
-    text = sections(text, 2)[heading] if heading else text
+    text = (sections(text, 2) | sections(text, 3))[heading] if heading else text
     unindented = text.replace("\n   ```", "\n```")
     return [dedent(fence.body) for fence in fences(unindented) if fence.info == "sh"]
 

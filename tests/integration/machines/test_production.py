@@ -32,7 +32,7 @@ from tests.integration.machines.guide import (
 from tests.waiting import eventually, has_exited
 
 pytestmark = pytest.mark.timeout(900)
-(RENEW,) = blocks("tls", "Renew certificates")
+(RENEW,) = blocks("security", "Renew certificates")
 PORTS = {"agent": 7401, "reader": 7501}
 
 
