@@ -30,7 +30,7 @@ from tests.integration.fixtures.local_ring_rig import all_met, ask, members
 from tests.integration.fixtures.projection_rig import valkey
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
 from tests.integration.fixtures.s3 import s3_environment, s3_server
-from tests.unit.documents import fences, page
+from tests.unit.documents import fences, page, sections
 from tests.waiting import eventually
 
 
@@ -155,7 +155,8 @@ async def test_the_guides_find_results_and_resend_the_good_ones(tmp_path, monkey
         await shows({"ann": 42})
         await game.uploaded(hours=4)
 
-        _, find, output, query, secret, check = fences(page("docs/guides/archive.md"))
+        section = sections(page("docs/guides/corrections.md"), 2)["Archive every result"]
+        _, find, output, query, secret, check, resend = fences(section)
         assert (await cli.says(*shlex.split(find.body)[1:])).strip() == output.body.strip()
         assert "complete" in await cli.says(*shlex.split(check.body)[1:])
         with duckdb.connect() as db:
@@ -165,7 +166,7 @@ async def test_the_guides_find_results_and_resend_the_good_ones(tmp_path, monkey
         assert "eve" in stored(tmp_path, "arcade", "member")
 
         monkeypatch.setenv("TALLYRING_URL", reader.url)
-        script = local(fences(page("docs/guides/undo-a-bad-deploy.md"))[-1])
+        script = local(resend)
         now_s = time_ms(game.now, TIME_MS_MAX) / 1_000
         script = script.replace("token=", f"clock=lambda: {now_s}, token=")
         for _ in range(2):

@@ -11,16 +11,15 @@ from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.console_rig import CHROMIUM
 from tests.integration.fixtures.history_rig import running_history
 from tests.integration.fixtures.payout_rig import Job
-from tests.unit.documents import fences
+from tests.unit.documents import fences, sections
 from tests.unit.documents import page as document
 
 pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
 ]
-HOLD, *_, APPROVE = (
-    shlex.split(each.body)[1:] for each in fences(document("docs/guides/review-prizes.md"))
-)
+REVIEW = sections(document("docs/guides/prizes.md"), 2)["Review before you pay"]
+HOLD, *_, APPROVE = (shlex.split(each.body)[1:] for each in fences(REVIEW))
 BANDS = [{"name": "winner", "top": 1}, {"name": "podium", "top": 3}]
 HONEST = {"ann": 600, "bob": 500, "cy": 400, "dee": 300} | {f"p{n}": 100 + n for n in range(25)}
 

@@ -1,4 +1,4 @@
-"""The clan guide runs as written."""
+"""The guide's section on clans runs as written."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ from tallyring import Client
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.examples import run_example
-from tests.unit.documents import fences, page
+from tests.unit.documents import fences, page, sections
 
 
 def check_sign_ins(game, record, ended):
@@ -25,7 +25,8 @@ def check_sign_ins(game, record, ended):
 
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_a_result_counts_once_for_a_player_and_its_clan(shards, capsys):
-    *scripts, output = fences(page("docs/guides/clans.md"))
+    guide = page("docs/guides/groups.md")
+    *scripts, output = fences(sections(guide, 2)["Rank clans against each other"])
 
     def run(url):
         with Client(url, timeout_s=60, after_s=30) as game:

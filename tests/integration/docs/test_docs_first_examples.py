@@ -13,15 +13,11 @@ from tests.unit.documents import ROOT, fences, page, sections
 
 # These begin with something that the sample game does not have, and have tests of their own.
 NEEDS = {
-    "archive": "a backup store",
     "console": "a browser",
     "generated-clients": "Go and Java",
-    "rewards": "a certified week",
     "testing": "a new environment",
-    "undo-a-bad-deploy": "a backup store",
 }
 GUIDES = sorted({path.stem for path in ROOT.glob("docs/guides/*.md")} - NEEDS.keys())
-FOLLOWS = {"review-prizes": "leaderboard-screen"}  # as its introduction says
 
 
 @pytest.fixture(scope="module")
@@ -74,9 +70,21 @@ def test_counters_guide_prints_what_it_shows(run):
     assert run("python", python) + run("sh", sh) == text
 
 
+def first_example(guide, heading=None):
+    text = page(f"docs/guides/{guide}.md")
+    blocks = fences(sections(text, 2)[heading] if heading else text)
+    return next(block for block in blocks if block.info in ("sh", "python"))
+
+
 @pytest.mark.parametrize("guide", GUIDES)
 def test_first_example_runs(run, guide):
-    for name in filter(None, (FOLLOWS.get(guide), guide)):
-        blocks = fences(page(f"docs/guides/{name}.md"))
-        first = next(block for block in blocks if block.info in ("sh", "python"))
-        run(first.info, first.body)
+    run(*first_example(guide))
+
+
+def test_first_example_of_clans_runs(run):
+    run(*first_example("groups", "Rank clans against each other"))
+
+
+def test_first_example_of_a_review_runs(run):
+    run(*first_example("leaderboard-screen"))  # as the guide's introduction says
+    run(*first_example("prizes", "Review before you pay"))

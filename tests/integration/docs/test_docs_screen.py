@@ -14,7 +14,8 @@ from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.examples import run_example
 from tests.integration.fixtures.payout_rig import Job
-from tests.unit.documents import differences, fences, page
+from tests.unit.documents import differences, fences, page, sections
+from tests.unit.shown_output import assert_shown
 from tests.waiting import eventually
 
 BLOCKS = fences(page("docs/guides/leaderboard-screen.md"))
@@ -24,8 +25,9 @@ ENTRIES = "/v1/boards/xp/entries"
 COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
 LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
 PAID = [("ann", 100), ("bob", 20), ("cy", 20)]
-REVIEW = fences(page("docs/guides/review-prizes.md"))
-(REMOVAL,) = (each.body for each in REVIEW if each.body.startswith("tallyring disqualify"))
+PRIZES = page("docs/guides/prizes.md")
+(REMOVAL,) = (each.body for each in fences(sections(PRIZES, 3)["Remove a cheater"]))
+_, FINAL, FINAL_OUTPUT, _ = fences(sections(PRIZES, 2)["Read the final standings"])
 
 
 def blocks(info):
@@ -96,7 +98,8 @@ async def impatient_api(tmp_path, monkeypatch):
 
 
 async def test_the_screens_are_shown_if_the_write_never_arrives(impatient_api, capsys):
-    clans = [each.body for each in fences(page("docs/guides/clans.md")) if each.info == "python"]
+    section = sections(page("docs/guides/groups.md"), 2)["Rank clans against each other"]
+    clans = [each.body for each in fences(section) if each.info == "python"]
     for define, read, expected in (
         (DEFINE, SCREEN.replace('"ann"', '"zoe"'), "Not available right now"),
         (clans[0], clans[2], "bob is not ranked yet"),
@@ -150,6 +153,8 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         await eu.request("POST", ENTRIES, entry("ann", 10))
         await listed(eu, 0)
         await listed(us, 0)
+        cli = Cli(ring["eu"])
+        assert_shown(FINAL_OUTPUT.body, await cli.says(*shlex.split(FINAL.body)[1:]))
 
         await job.crash("INSERT ON payments WHEN new.member = 'cy'")
         assert job.payments() == PAID[:2]
@@ -180,7 +185,6 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         assert (await eu.final_rank("xp", "previous:week", "ann")).band == "winner"
 
         # The winner is disqualified, and the job's region fails before it has seen the revision.
-        cli = Cli(ring["eu"])
         commands = REMOVAL.replace(" eve ", " ann ").splitlines()
         outputs = [await cli.says(*shlex.split(command)[1:]) for command in commands]
         assert "was merged into another member" in outputs[0]

@@ -11,7 +11,7 @@ from tests.integration.fixtures.api_finals_rig import certified, certifying_api
 from tests.integration.fixtures.api_rig import page as ranks
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.regions_rig import at
-from tests.unit.documents import fences, page
+from tests.unit.documents import fences, page, sections
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -109,7 +109,8 @@ async def test_single_seasons_follow_each_other(region):  # noqa: F811
 
 async def test_guide_and_moderation(region):  # noqa: F811
     cli = Cli(region.ring["a"])
-    command, output = (each.body for each in fences(page("docs/guides/review-prizes.md"))[1:3])
+    section = sections(page("docs/guides/prizes.md"), 3)["Look for sudden jumps"]
+    command, output = (each.body for each in fences(section))
 
     async def close_week():
         await region.next_day(7)

@@ -120,7 +120,8 @@ def test_an_export_has_a_league_only_in_its_window(ring, game, cli, tmp_path, wi
 
 
 def test_groups_guide(game, cli):
-    start, unscored, own_tiers = (each.body for each in fences(page("docs/guides/groups.md")))
+    blocks = fences(page("docs/guides/groups.md"))
+    start, unscored, own_tiers = (each.body for each in blocks if each.info == "sh")
     run_script(cli, start)
     assert "skill:expert/" in run_script(cli, own_tiers)
     assert "country:DE: 1 member" in run_script(cli, unscored)

@@ -21,7 +21,7 @@ from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import all_met
 from tests.integration.fixtures.regions_rig import REGIONS, SETTINGS, Regions, path
 from tests.integration.fixtures.s3 import s3_server
-from tests.unit.documents import fences, page
+from tests.unit.documents import fences, page, sections
 from tests.waiting import eventually
 
 # Backups follow the real clock, so the manual clock of the boards must be ahead of it.
@@ -110,7 +110,8 @@ async def play_the_day(regions, url):
         line = line.replace("2026-11-30T14:55:00Z", rfc3339(after[name].scheduled_ms))
         return shlex.split(line)[1:]
 
-    preview, output, command, _ = fences(page("docs/guides/undo-a-bad-deploy.md"))
+    guide = sections(page("docs/guides/corrections.md"), 3)
+    preview, output, command = fences(guide["Rewind a board"])
     async with regions.parted("c"):
         await good_result("a", "ann", 8)
         await good_result("c", "bob", 1)
