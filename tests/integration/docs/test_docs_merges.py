@@ -1,11 +1,13 @@
 """The commands of the guide on merges, with real processes."""
 
 import json
+import re
 import shlex
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.unit.documents import fences, page
+from tests.unit.shown_output import assert_shown
 from tests.waiting import eventually
 
 
@@ -16,9 +18,11 @@ async def test_the_guide_leaves_one_row_that_survives_a_kill():
         return {row["member"]: row["score"] for row in entries}
 
     async with LocalRing(("eu",), settings={"ring": {"shards": 2}}) as ring:
-        cli, (script,) = Cli(ring["eu"]), fences(page("docs/guides/merge-accounts.md"))
+        cli, (script, shown) = Cli(ring["eu"]), fences(page("docs/guides/merge-accounts.md"))
         outputs = [await cli.says(*shlex.split(line)[1:]) for line in script.body.splitlines()]
-        assert all("xp all: 20 -> 30" in each for each in outputs[-2:])
+        preview, merged = (re.sub(r"week:\d+-W\d+", "week:2026-W49", each) for each in outputs[-2:])
+        assert_shown(shown.body + "Nothing was changed.", preview)
+        assert_shown(shown.body, merged)
         await eventually(rows, equals={"ann": 30})
         await cli.says("merge", "ann", "--into=bob", "--board=xp")  # to the other shard
         ring.kill("eu")
