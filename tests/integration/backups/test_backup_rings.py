@@ -80,6 +80,8 @@ async def back_up_once(ring, session, name, url):
 
 def scripts(name, heading, replacements):
     for fence in fences(sections(page(f"docs/operations/{name}.md"), 2)[heading]):
+        if fence.info != "sh":
+            continue
         script = fence.body
         for shown, real in replacements.items():
             script = script.replace(shown, str(real))

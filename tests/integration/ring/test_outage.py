@@ -81,9 +81,8 @@ async def run(ring, fence):
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_three_days_without_a_region(session, tmp_path, shards):
-    confirm, override, watch, revise = fences(
-        sections(page("docs/operations/runbook.md"), 2)["Regional outage"]
-    )
+    procedure = sections(page("docs/operations/runbook.md"), 2)["Regional outage"]
+    confirm, override, watch, revise = (each for each in fences(procedure) if each.info == "sh")
     settings = SETTINGS | {
         "agent": {**SETTINGS["agent"], "facts_max": FACTS_MAX},
         "ring": {**SETTINGS["ring"], "shards": shards},
