@@ -110,8 +110,9 @@ async def play_the_day(regions, url):
         line = line.replace("2026-11-30T14:55:00Z", rfc3339(after[name].scheduled_ms))
         return shlex.split(line)[1:]
 
-    guide = sections(page("docs/guides/corrections.md"), 3)
-    preview, output, command = fences(guide["Rewind a board"])
+    preview, output, command = fences(
+        sections(page("docs/guides/corrections.md"), 3)["Rewind a board"]
+    )
     async with regions.parted("c"):
         await good_result("a", "ann", 8)
         await good_result("c", "bob", 1)
