@@ -70,12 +70,12 @@ def test_the_published_costs_and_limits_are_those_of_the_plan():
         f" a reader at {costs.full_reader_cores:.0%},"
         f" and a shard or receiver at {costs.full_writer_cores:.0%}"
     ) in page("docs/operations/sizing.md")
+    text = page("docs/reference/unit-costs.md")
     for reader_us, redis_us in (
         (costs.reader_estimate_us, costs.redis_estimate_us),
         (costs.reader_cluster_us, costs.redis_cluster_us),
     ):
-        assert f"| {reader_us:.0f} µs | {redis_us:.0f} µs |" in page("docs/performance.md")
-    text = page("docs/reference/unit-costs.md")
+        assert f"| {reader_us:.0f} µs | {redis_us:.0f} µs |" in text
     sharded = "shard_result", "shard_call", "flush", "receiver_result", "receiver_call"
     for name in ("result", "merge", "read", *sharded):
         assert f"| {getattr(costs, f'{name}_us'):,.0f} µs |" in text
