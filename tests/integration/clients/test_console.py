@@ -106,7 +106,9 @@ async def test_console_and_status_warn_until_a_certificate_is_renewed(
         assert (await Cli().answers(*status))["warnings"] == []
 
 
-async def test_one_search_box_finds_boards_by_any_part_of_the_name(ring: LocalRing, page: Page) -> None:
+async def test_one_search_box_finds_boards_by_any_part_of_the_name(
+    ring: LocalRing, page: Page
+) -> None:
     await page.goto(f"{ring['eu'].url}/#/boards")
     search = page.get_by_role("main").get_by_role("searchbox")
     await expect(search).to_have_count(1)

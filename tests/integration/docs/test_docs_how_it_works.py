@@ -56,7 +56,7 @@ async def check_cells(client, heading, window):
         explanation = await client.request("GET", path)
         stored = {"Score": explanation["score"]}
         for part in explanation["parts"]:
-            if part["kind"] == "compensation":
+            if part["kind"] == "counted twice":
                 stored["Compensation"] = part["amount"]
             else:
                 stored[f"Cell of `{part['agent']}`"] = part["amount"]
