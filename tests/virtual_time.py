@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+import sys
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -160,7 +161,10 @@ def _replace_clocks(monkeypatch, loop):
     for constructor in (Cutoff.__init__, Incidents.__init__):
         defaults = [loop.time if d is time.monotonic else d for d in constructor.__defaults__]
         monkeypatch.setattr(constructor, "__defaults__", tuple(defaults))
-    monkeypatch.setattr(time, "monotonic", loop.time)
+    # Besides `time` itself, these are the modules that import the name, such as aiohttp's pool.
+    for module in [*sys.modules.values()]:
+        if getattr(module, "__dict__", {}).get("monotonic") is REAL_CLOCK:
+            monkeypatch.setattr(module, "monotonic", loop.time)
     monkeypatch.setattr(time, "time_ns", lambda: epoch_ns + round(loop.time() * 1e9))
     monkeypatch.setattr(pace, "SCAN_REST_TIMES", 0)  # it would multiply each delay within a scan
     for name in ("requests", "reads"):  # later tests must not inherit samples from the future

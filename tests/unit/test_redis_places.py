@@ -86,7 +86,6 @@ async def server(monkeypatch):
     monkeypatch.setattr(RankClient, "_send", SEND)
     monkeypatch.setattr(loop, "create_connection", server.connect)
     monkeypatch.setattr(reader_connection, "_evaluate", server.evaluate)
-    monkeypatch.setattr(reader_connection, "monotonic", loop.time)
     return server
 
 

@@ -3,9 +3,11 @@
 import asyncio
 import time
 
+import aiohttp
 import pytest
 
 from agent.job import run_job
+from tests.integration.fixtures.scripted_region import scripted_region
 from tests.virtual_time import Gate, sampling
 
 pytestmark = pytest.mark.virtual_time
@@ -18,6 +20,16 @@ async def test_clocks_jump_to_the_next_timer():
     await asyncio.sleep(DAY_S)
     assert round(time.monotonic() - monotonic_s) == DAY_S
     assert round((time.time_ns() - wall_ns) / 1e9) == DAY_S
+
+
+async def test_real_time_does_not_expire_idle_connections():
+    connector = aiohttp.TCPConnector(keepalive_timeout=0.01)
+    async with scripted_region() as region, aiohttp.ClientSession(connector=connector) as session:
+        for _ in range(2):
+            async with session.get(region.url) as response:
+                await response.read()
+            await asyncio.to_thread(time.sleep, 0.05)
+    assert region.connections == 1
 
 
 async def test_slow_thread_causes_no_timeout():

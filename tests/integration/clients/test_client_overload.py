@@ -26,10 +26,8 @@ PLACES_MIN, PLACES_MAX = 16, 256
 
 @pytest.fixture(autouse=True)
 async def virtual_client(monkeypatch):
-    """Make the client follow the virtual clock, and run its probes on the test's loop."""
+    """Run the client's probes on the test's loop, which has the virtual clock."""
     loop = asyncio.get_running_loop()
-    for module in ("transport", "sender", "probes", "merging", "pages"):
-        monkeypatch.setattr(f"tallyring.{module}.monotonic", loop.time, raising=False)
     probes = []
     monkeypatch.setattr(
         "tallyring.background.Background.submit",
