@@ -41,6 +41,7 @@ from agent.startup.bootstrap import any_seed_responds, bootstrap
 from agent.startup.joining import begin_joining
 from agent.startup.restored import complete_restore, plan_merge, restore_empty
 from agent.startup.saved_ranks import SavedRanks
+from agent.stopping import cancel_on_signals, run_loops
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
@@ -134,19 +135,6 @@ def tune_interpreter() -> None:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
-
-
-def cancel_on_signals() -> None:
-    """Let SIGTERM and SIGINT cancel the current task."""
-    running = asyncio.current_task()
-    assert running is not None
-
-    def stop() -> None:
-        if not running.cancelling():  # a second signal would cut short how the first one ends it
-            running.cancel()
-
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop)
 
 
 async def _run_until_stopped(config: Config, machine: Machine) -> bool:
@@ -267,14 +255,15 @@ async def _run(config: Config, machine: Machine, left: asyncio.Event) -> None:
         stack.push_async_callback(opened.runner.cleanup)  # ends before what it needs
         log.info("agent_started", agent=config.name, ring=config.ring.name, url=config.advertise)
         machine.report_started()
-        async with asyncio.TaskGroup() as tasks:
-            for loop in agent.loops.values():
-                tasks.create_task(loop())
-            tasks.create_task(frontend.live.run())
-            tasks.create_task(_watch_disk(opened.disk, services.queue))
-            tasks.create_task(_end_when_left(services, left))
-            if machine.readers is not None:
-                tasks.create_task(machine.readers.expect_after(services.peers.joined))
+        loops: list[Loop] = [
+            *agent.loops.values(),
+            frontend.live.run,
+            partial(_watch_disk, opened.disk, services.queue),
+            partial(_end_when_left, services, left),
+        ]
+        if machine.readers is not None:
+            loops.append(partial(machine.readers.expect_after, services.peers.joined))
+        await run_loops(loops)
 
 
 async def _keep_ranks(

@@ -18,7 +18,6 @@ from agent.config_check import check_references
 from agent.errors import ConfigError
 from agent.node import (
     LISTEN_BACKLOG,
-    cancel_on_signals,
     prepare,
     start_server,
     start_tracing,
@@ -28,6 +27,7 @@ from agent.processes import Child, Processes, Role
 from agent.reader.services import reader_services
 from agent.reader.site import ReaderSite
 from agent.region.reader_reports import ReaderReports
+from agent.stopping import cancel_on_signals, run_loops
 
 log = structlog.get_logger("tallyring.reader")
 
@@ -126,14 +126,13 @@ class ReaderGroup:
             server.serve(frontend, site.site)
             log.info("reader_started", region=config.agent.region, port=port, process=process)
             report_started()
-            async with asyncio.TaskGroup() as tasks:
-                for loop in (
-                    services.follower.loop.run,
-                    services.poller.loop.run,
-                    services.overload.run,
-                    services.shards.silent.run,
-                    services.ranks.run,
-                    frontend.live.run,
-                    site.report,
-                ):
-                    tasks.create_task(loop())
+            loops = (
+                services.follower.loop.run,
+                services.poller.loop.run,
+                services.overload.run,
+                services.shards.silent.run,
+                services.ranks.run,
+                frontend.live.run,
+                site.report,
+            )
+            await run_loops(loops)
