@@ -11,7 +11,7 @@ import resource
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import cast
+from typing import Any, cast
 
 import structlog
 from aiohttp import web
@@ -156,6 +156,16 @@ class _Connection(web.RequestHandler):
         """Called when the client has caught up."""
         super().resume_writing()
         self.unread.forget(self)
+
+    def log_exception(self, *args: Any, **kw: Any) -> None:
+        """Log an error, unless it is the one that aiohttp causes itself while it stops.
+
+        If a request ends just as the stop's time limit passes, aiohttp sends the response and then
+        resolves a future that the limit has cancelled. The client is not affected.
+        """
+        is_own = args == ("Unhandled exception",)  # a handler's error has another message
+        if not (is_own and isinstance(kw.get("exc_info"), asyncio.InvalidStateError)):
+            super().log_exception(*args, **kw)
 
     def handle_error(
         self,
