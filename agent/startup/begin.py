@@ -143,6 +143,8 @@ async def confirmations(
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + COPY_WAIT_S
         while True:
+            # A response may be as old as its request when the slowest call ends.
+            is_last_attempt = loop.time() > deadline_s
             async with asyncio.TaskGroup() as tasks:
                 calls = {
                     name: tasks.create_task(
@@ -154,7 +156,7 @@ async def confirmations(
             copy = running_copy(responses.values(), me.agent, config.advertise)
             if copy is None:
                 break
-            if copy.answers or loop.time() > deadline_s:
+            if copy.answers or is_last_attempt:
                 raise NotAdmitted(
                     f"another agent named {me.agent!r} is running at {copy.url}; agent names must"
                     " be unique",
