@@ -25,11 +25,16 @@ async def first_backups(store, *machines):
     """Wait until each agent that starts in this block backs up its writes again."""
     started_at = time_in(0)
     yield
+    await until_backed_up(store, *machines, since=started_at)
+
+
+async def until_backed_up(store, *machines, since=""):
+    """Wait until each agent has a backup. `backups verify` succeeds as soon as one has."""
 
     async def are_backed_up():
         command = f"sudo tallyring backups list {store} --config /etc/tallyring/agent.toml --json"
         periods = json.loads(await machines[0].run(command)).get("ranges", ())
-        regions = {period["region"] for period in periods if period["from"] > started_at}
+        regions = {period["region"] for period in periods if period["from"] > since}
         return regions >= {machine.name for machine in machines}
 
     await eventually(are_backed_up, poll_s=1)

@@ -28,6 +28,7 @@ from tests.integration.machines.guide import (
     PREPARE,
     REVOKE,
     follow_guide,
+    until_backed_up,
 )
 from tests.waiting import eventually, has_exited
 
@@ -164,6 +165,7 @@ async def test_the_journal_has_warnings_for_an_outage_but_not_for_a_restart(flee
         lines = await machine.journal(f"-p warning -t tallyring --since @{since}")
         return [json.loads(line) for line in lines.splitlines()]
 
+    await until_backed_up("s3://bucket/prefix", eu)  # an earlier stop rightly warns
     since = time.time()
     async with game.playing():
         await eu.run("sudo systemctl restart tallyring")
