@@ -64,7 +64,7 @@ class Sessions:
                 abandoned.finalizer()
         connector = _connector(
             key.socks_proxy,
-            ssl=self._tls or True,
+            tls=self._tls,
             limit=0,  # the lanes bound the attempts; a limit here would also count open streams
             keepalive_timeout=IDLE_S,
             resolver=aiohttp.ThreadedResolver(),  # a fork can wait for its threads

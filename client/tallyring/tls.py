@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import ssl
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -49,31 +50,52 @@ def default_context() -> ssl.SSLContext:
 
 def trusting(ca_file: str | os.PathLike[str]) -> ssl.SSLContext:
     """Create a context that trusts only the certificates in a PEM file, and follows its changes."""
-    context = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.path = Path(ca_file).expanduser().absolute()
+    path = Path(ca_file).expanduser().absolute()
     try:
-        context.current = _context_of(context.path.read_bytes())
+        current = _context_of(path.read_bytes())
     except ssl.SSLError as error:
         raise ValueError(f"ca_file: {ca_file} contains no valid PEM certificate") from error
     except OSError as error:
         raise ValueError(f"ca_file: cannot read {ca_file}: {error.strerror}") from error
+
+    def reloaded() -> ssl.SSLContext:
+        """OpenSSL cannot remove a certificate from a context, so a change needs a new one."""
+        nonlocal current
+        with suppress(OSError):  # an unusable file, such as a half-written one, changes nothing
+            current = _context_of(path.read_bytes())
+        return current
+
+    return _delegating_to(reloaded)
+
+
+def recognizable(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Wrap a context so that aiohttp uses it, whatever replaces `ssl.SSLContext` later.
+
+    aiohttp verifies nothing if its context is not an instance of `ssl.SSLContext`. gevent and
+    truststore replace that class, after which no older context is one.
+    """
+    return _delegating_to(lambda: context)
+
+
+def _delegating_to(choose: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
+    context = _DelegatingContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.choose = choose
     return context
 
 
-class _ReloadingContext(ssl.SSLContext):
-    """Delegates each handshake to a context with the file's current certificates.
+class _DelegatingContext(ssl.SSLContext):
+    """Leaves each handshake to the context that `choose` returns. It trusts nothing itself."""
 
-    OpenSSL cannot remove a certificate from a context. This one trusts none itself.
-    """
+    choose: Callable[[], ssl.SSLContext]
 
-    path: Path
-    current: ssl.SSLContext
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[ssl.SSLContext]:  # type: ignore[override]
+        """`isinstance` also accepts this class, which is looked up at every check."""
+        return ssl.SSLContext
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        """Start a connection. An unusable file, such as a half-written one, changes nothing."""
-        with suppress(OSError):  # includes SSLError
-            self.current = _context_of(self.path.read_bytes())
-        return self.current.wrap_bio(*args, **kwargs)
+        """Start a connection."""
+        return self.choose().wrap_bio(*args, **kwargs)
 
 
 @lru_cache(maxsize=8)

@@ -1,4 +1,4 @@
-"""The programs of the guide for backends run in real servers, through an outage and a restart."""
+"""The programs of the guide for backends run in real servers, through outages and false regions."""
 
 import asyncio
 import hashlib
@@ -20,7 +20,9 @@ from tallyring import AsyncClient
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.certificates import certificates
 from tests.integration.fixtures.projection_rig import valkey
+from tests.integration.fixtures.scripted_region import scripted_region
 from tests.unit.client_types import FOLDER
 from tests.unit.documents import fences, page
 from tests.waiting import eventually
@@ -83,6 +85,10 @@ if kind == "pool":
     from jobs import win
     with multiprocessing.Pool(2) as pool:
         pool.map(win, players)
+elif kind == "function":
+    from function import handler
+    for player in players:
+        handler({}, None)
 elif kind == "rq":
     import redis, rq
     queue = rq.Queue(connection=redis.from_url(os.environ["BROKER_URL"]))
@@ -95,10 +101,11 @@ else:
         app.send_task("celery_app.win", [player])
 """
 DJANGO = GUNICORN.replace("flask_app", "django_app")
+GEVENT = " --worker-class gevent"
 COMMANDS = {
     "flask": GUNICORN,
     "preload": GUNICORN.replace("flask_app", "--preload preloaded"),
-    "gevent": f"{DJANGO} --worker-class gevent",
+    "gevent": DJANGO + GEVENT,
     "async-views": f"{DJANGO} --threads 3 --env IS_ASYNC=1",
     "uwsgi": "py" + UWSGI.replace("flask_app", "threadless"),  # the same server, as a wheel
     "fastapi": UVICORN,
@@ -106,7 +113,12 @@ COMMANDS = {
     "celery": f"{CELERY} --max-tasks-per-child 4 --loglevel info --without-mingle",
     "rq": "rq worker-pool --num-workers 2 --url BROKER_URL",
     "pool": None,
+    "function": None,
+    "preload-gevent": GUNICORN.replace("flask_app", "--preload flask_app") + GEVENT,
+    "called-before-gevent": GUNICORN.replace("flask_app", "--preload preloaded") + GEVENT,
 }
+WEB_SERVERS = ["flask", "preload", "gevent", "async-views", "uwsgi", "fastapi", "express"]
+JOB_QUEUES = ["celery", "rq", "pool"]
 JOB_ENDED = {"celery": "succeeded in", "rq": "Job OK"}
 
 
@@ -188,7 +200,7 @@ class Backend:
     async def play(self, *, is_queued):
         players = [f"p{number % 4}" for number in range(WINS)]
         self.expected.update(players * 10)
-        if self.name in (*JOB_ENDED, "pool"):
+        if self.name in (*JOB_QUEUES, "function"):
             await self.python("enqueue.py", self.name, *players)
             if ended := JOB_ENDED.get(self.name):
                 await eventually(lambda: self.log().count(ended) == self.expected.total() // 10)
@@ -245,11 +257,7 @@ async def through_an_outage(backend, ring, links, tokens):
 
 
 @pytest.mark.skipif(not shutil.which("npm"), reason="npm is not installed")
-@pytest.mark.parametrize(
-    "names",
-    [list(COMMANDS)[:7], list(COMMANDS)[7:]],
-    ids=["web servers", "job queues"],
-)
+@pytest.mark.parametrize("names", [WEB_SERVERS, JOB_QUEUES], ids=["web servers", "job queues"])
 async def test_totals_are_exact_through_an_outage_and_a_restart(names, installed, tmp_path):
     """The hosts run concurrently, because each waits ten seconds when it stops in the outage."""
     tokens = {}
@@ -280,3 +288,30 @@ async def test_totals_are_exact_through_an_outage_and_a_restart(names, installed
             backend = Backend(name, tmp_path / name, installed, environment)
             runs.append(hosts.create_task(through_an_outage(backend, ring, links, tokens)))
         await asyncio.wait(runs)
+
+
+@pytest.mark.skipif(not shutil.which("npm"), reason="npm is not installed")
+@pytest.mark.parametrize("name", COMMANDS)
+async def test_no_request_reaches_a_server_with_a_bad_certificate(name, installed, tmp_path):
+    """Two impostors come first in the list of regions, so every write must pass over both."""
+    issued = certificates(tmp_path)
+    async with (
+        scripted_region(issued.wrong_authority) as wrong_authority,
+        scripted_region(issued.wrong_name) as wrong_name,
+        scripted_region(issued.valid) as genuine,
+        valkey(tmp_path) as broker,
+    ):
+        environment = {
+            "REGIONS": f"{wrong_authority.url} {wrong_name.url} {genuine.url}",
+            "TALLYRING_TOKEN": "secret",
+            "BROKER_URL": broker.url,
+            "SSL_CERT_FILE": str(issued.ca_file),
+            "NODE_EXTRA_CA_CERTS": str(issued.ca_file),
+        }
+        backend = Backend(name, tmp_path / name, installed, environment)
+        async with backend.running(workers=1):
+            await backend.play(is_queued=False)
+    for impostor in (wrong_authority, wrong_name):
+        assert not impostor.paths
+        assert impostor.connections > 0
+    assert genuine.stored.total() >= WINS

@@ -2,18 +2,16 @@
 
 import asyncio
 import os
-import ssl
 import sys
 from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager, closing, suppress
-from datetime import UTC, datetime
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from tallyring.endpoints import endpoint_of
 
-from cluster.certificate_authority import create_authority, issue
+from tests.integration.fixtures.certificates import certificates
 from tests.integration.fixtures.scripted_region import scripted_region
 from tests.unit.documents import ROOT
 
@@ -106,13 +104,26 @@ except BadCertificate as error:
 @pytest.fixture
 def serving(tmp_path):
     """A server's TLS context, whose authority is in `ca.pem`."""
-    authority = create_authority(datetime.now(UTC))
-    pair = issue(authority, "eu", ["127.0.0.1", "localhost"], datetime.now(UTC), 1)
-    (tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
-    (tmp_path / "pair.pem").write_bytes(pair.certificate_pem + pair.key_pem)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "pair.pem")
-    return context
+    return certificates(tmp_path).valid
+
+
+UNRECOGNIZED = """
+import tallyring.connector, ssl
+tallyring.connector.recognizable = lambda context: context
+game = Client(url, token="secret", timeout_s=60)
+ssl.SSLContext = type("Replaced", (ssl.SSLContext,), {})
+try:
+    game.request("GET", "/v1/ring", wait_max_s=0)
+except Unreachable as error:
+    print(error.definite, "not verified" in str(error))
+"""
+
+
+async def test_nothing_is_sent_if_the_http_library_skips_verification(run, serving):
+    async with scripted_region(serving) as impostor:
+        assert await run(UNRECOGNIZED, impostor.url) == ["True True"]
+    assert impostor.connections > 0
+    assert not impostor.paths
 
 
 async def pipe(reader, writer):
