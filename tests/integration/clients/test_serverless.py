@@ -38,9 +38,12 @@ const config :Workerd.Config = (
     (name = "main", worker = (
       compatibilityDate = "2026-12-01",
       modules = [{modules}],
-      bindings = [(name = "REGIONS", text = "{url}")],
+      bindings = [{bindings}],
     )),
-    (name = "internet", network = (allow = ["127.0.0.1/32"])),
+    (name = "internet", network = (
+      allow = ["127.0.0.1/32"],
+      tlsOptions = (trustedCertificates = [{authorities}]),
+    )),
   ],
   sockets = [(name = "http", address = "127.0.0.1:{port}", http = (), service = "main")],
 );
@@ -86,6 +89,7 @@ class Relay:
     def __init__(self, agent_url, session):
         self._agent_url, self._session = agent_url, session
         self.port = free_port()
+        self.variables = {"REGIONS": f"http://127.0.0.1:{self.port}"}
         self.entries = []
         self.is_down = False
         self.rejected_requests = 0
@@ -156,7 +160,8 @@ async def child_process(*command, **options):
 
 
 @asynccontextmanager
-async def running_worker(folder, source, relay):
+async def running_worker(folder, source, variables, ca_file=None):
+    """Run a Worker whose `env` has the variables. `ca_file` must be in the folder."""
     (folder / "worker.mjs").write_text(source)
     files = {"worker.mjs": "worker.mjs", "tallyring-client": "tallyring.js"}
     for built in (FOLDER / "dist").glob("*.js"):
@@ -164,7 +169,12 @@ async def running_worker(folder, source, relay):
         files[built.name] = built.name
     modules = ", ".join(f'(name = "{name}", esModule = embed "{files[name]}")' for name in files)
     port, log_file = free_port(), folder / "log"
-    config = WORKERD_CONFIG.format(modules=modules, url=f"http://127.0.0.1:{relay.port}", port=port)
+    config = WORKERD_CONFIG.format(
+        modules=modules,
+        bindings=", ".join(f'(name = "{name}", text = "{variables[name]}")' for name in variables),
+        authorities=f'embed "{ca_file.name}"' if ca_file else "",
+        port=port,
+    )
     (folder / "config.capnp").write_text(config)
 
     async def is_listening():
@@ -186,14 +196,14 @@ async def running_worker(folder, source, relay):
 
 @pytest.fixture
 async def worker(tmp_path, relay):
-    async with running_worker(tmp_path, SCENARIOS, relay) as worker:
+    async with running_worker(tmp_path, SCENARIOS, relay.variables) as worker:
         yield worker
 
 
 @needs_workerd
 async def test_worker_recipe_counts_sequential_and_concurrent_views(tmp_path, relay, game):
     recipe = RECIPES["worker.mjs"].replace('"views"', '"recipe"')
-    async with running_worker(tmp_path, recipe, relay) as worker:
+    async with running_worker(tmp_path, recipe, relay.variables) as worker:
         for _ in range(VIEWS):
             await worker.get("/")
         await eventually(lambda: game.counter("recipe"), equals=VIEWS)
