@@ -1,6 +1,9 @@
-// Made by `make typescript` from c6e286f0f06806ed
-/** Requests that share a lane. A stream holds its place only while it opens. */
-export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" | "outbox" | "stream";
+// Made by `make typescript` from b6139e7758f70fbb
+/**
+ * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does
+ * in some windows. A stream holds its place only while it opens.
+ */
+export type Kind = `${"read" | "ranks" | "lookup" | "write"}${"" | "After"}` | "replicated" | "outbox" | "stream";
 /** The places for attempts, and the calls that wait for one. */
 export declare class Lane {
     #private;
@@ -17,8 +20,8 @@ export declare class Lane {
     get hasWaiters(): boolean;
     /** Note that an attempt has had no response for so much of the region's own time. */
     noteSilence(ownMs: number): void;
-    /** Adjust the number of places to a response. */
-    noteResponse(durationMs: number, isBusy: boolean): void;
+    /** Adjust the number of places. A slow region needs more for the same rate, so only errors remove any. */
+    noteResponse(isBusy: boolean): void;
 }
 /** A client's lanes: one per region and kind of request. */
 export declare class Lanes {

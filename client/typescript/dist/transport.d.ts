@@ -1,4 +1,4 @@
-// Made by `make typescript` from cfbbd87db66a4b2e
+// Made by `make typescript` from 6fc8bab8e61b1c0d
 import { type Http } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind } from "./lanes.js";

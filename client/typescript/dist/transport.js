@@ -1,4 +1,4 @@
-// Made by `make typescript` from cfbbd87db66a4b2e
+// Made by `make typescript` from 6fc8bab8e61b1c0d
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
@@ -17,6 +17,10 @@ const STALE_MS = 15_000; // how long a stream avoids a fallback region that had 
 /** Errors that may no longer apply once the `after` write arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 export const READS_PATH = "/v1/ranks";
+/** The routes whose reads wait for the agent's Redis. */
+const REDIS_PATHS = /^\/v1\/(ranks|explain\/|boards\/[^/]+\/(entries|(rank|among|jumps|outliers|groups\/[^/]+)$))/;
+/** These need Redis only in computed windows, such as sliding ones. Counters have none. */
+const LOOKUP_PATHS = /^\/v1\/boards\/(?!counters\/)[^/]+\/lookup$/;
 const PLAYER = "Tallyring-Player";
 const JSON_BODY = { "Content-Type": "application/json" };
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
@@ -228,7 +232,7 @@ export class Transport {
             const leftMs = lateAt - nowMs();
             const after = leftMs > 0 ? position : undefined;
             const pageRequest = {
-                kind: after === undefined ? "read" : "readAfter",
+                kind: kindOf("GET", pagePath, { after }),
                 where: pagePath,
                 send: ({ url }, abort) => this.#get(url + pagePath + search({ ...query, after }), pageHeaders, abort),
             };
@@ -345,9 +349,8 @@ function divertIfStalled(call, lane, ownMs) {
         lane.dismiss();
     }
 }
-/** Send a request, read its whole response, and tell the lane how long that took. */
+/** Send a request, read its whole response, and report it to the lane. */
 async function exchange(lane, region, request, abort) {
-    const began = nowMs();
     const reply = await request.send(region, abort);
     const { status } = reply;
     const outcome = { status, isStale: reply.header("tallyring-stale") === "true" };
@@ -355,7 +358,7 @@ async function exchange(lane, region, request, abort) {
         outcome.answer = await reply.json();
     else
         outcome.error = await errorOf(reply);
-    lane.noteResponse(nowMs() - began, status >= 500);
+    lane.noteResponse(status >= 500);
     // If every read of a batch failed temporarily, another region may serve it.
     const reads = isSuccess(reply) && request.where === READS_PATH ? outcome.answer.reads : undefined;
     if (reads?.every((read) => read.status >= 500))
@@ -365,9 +368,14 @@ async function exchange(lane, region, request, abort) {
 function kindOf(method, where, query) {
     if (query.ack === "replicated")
         return "replicated";
+    const suffix = query.after === undefined ? "" : "After";
     if (isWrite(method, where))
-        return query.after === undefined ? "write" : "writeAfter";
-    return query.after === undefined ? "read" : "readAfter";
+        return `write${suffix}`;
+    if (REDIS_PATHS.test(where))
+        return `ranks${suffix}`;
+    if (LOOKUP_PATHS.test(where))
+        return `lookup${suffix}`;
+    return `read${suffix}`;
 }
 /** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */
 function overloadedAfter(error) {

@@ -4,17 +4,18 @@ import { nowMs } from "./regions.js";
 
 const PLACES_MIN = 16;
 const PLACES_MAX = 256;
-const DELAY_MS = 100; // the target for how much slower than the lane's fastest a response is
-const GROWTH = 0.5; // the most places that one response adds; each new place costs a handshake
-const DRIFT_MS = 1; // per response, by which the fastest time is forgotten
-const PLACES_FEW = 24; // with so few, a slow response shows that the region itself has become slower
+const GROWTH = 0.5; // the places that one response adds; each new place costs a handshake
+const LAG_MAX_MS = 500; // with a slower event loop, more attempts would only wait in this process
 const LASTING_MS = 1_000; // for how long the oldest calls must keep giving up before the newest go first
 const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
 
-/** Requests that share a lane. A stream holds its place only while it opens. */
-export type Kind = "read" | "write" | "readAfter" | "writeAfter" | "replicated" | "outbox" | "stream";
-/** The agent delays these on purpose, so a slow response is no reason to send fewer. */
-const DELAYED_KINDS: Kind[] = ["readAfter", "writeAfter", "replicated"];
+/**
+ * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does
+ * in some windows. A stream holds its place only while it opens.
+ */
+export type Kind = `${"read" | "ranks" | "lookup" | "write"}${"" | "After"}` | "replicated" | "outbox" | "stream";
+/** The agent delays these on purpose, so they need many places from the start. */
+const DELAYED_KINDS: Kind[] = ["readAfter", "ranksAfter", "lookupAfter", "writeAfter", "replicated"];
 
 /** `end` resolves the wait. It is removed when the call gives up, which frees its memory. */
 type Waiter = { givesUpAt: number; end: ((isAdmitted: boolean) => void) | undefined };
@@ -59,14 +60,32 @@ class Queue {
   }
 }
 
+/** Measures how late the event loop runs a timer. */
+class LoopLag {
+  #lastMs = 0;
+  #pendingSince: number | undefined;
+
+  /** The latest known lag. Starts a new measurement unless one is pending. */
+  sampleMs(): number {
+    if (this.#pendingSince === undefined) {
+      const began = nowMs();
+      this.#pendingSince = began;
+      setTimeout(() => {
+        this.#lastMs = nowMs() - began;
+        this.#pendingSince = undefined;
+      }, 0);
+    }
+    return Math.max(this.#lastMs, nowMs() - this.#pendingSince);
+  }
+}
+
 /** The places for attempts, and the calls that wait for one. */
 export class Lane {
   #places: number;
   #inFlight = 0;
   /** May include some that have left. */
   readonly #waiters = new Queue();
-  #responses = 0;
-  #fastestMs = Infinity;
+  readonly #lag = new LoopLag();
   #losingSince = Infinity;
   #isOverloaded = false;
   #respondedAt = -Infinity;
@@ -128,17 +147,15 @@ export class Lane {
     this.silentMs = Math.max(this.silentMs, Math.min(ownMs, nowMs() - this.#respondedAt));
   }
 
-  /** Adjust the number of places to a response. */
-  noteResponse(durationMs: number, isBusy: boolean): void {
+  /** Adjust the number of places. A slow region needs more for the same rate, so only errors remove any. */
+  noteResponse(isBusy: boolean): void {
     this.#respondedAt = nowMs();
     this.silentMs = 0;
-    this.#responses += 1;
-    if (this.#responses <= PLACES_MIN) return; // its time may include a handshake
-    if (this.#places <= PLACES_FEW) this.#fastestMs += DRIFT_MS;
-    if (!isBusy) this.#fastestMs = Math.min(this.#fastestMs, durationMs);
-    const slack = isBusy ? -1 : Math.max(1 - (durationMs - this.#fastestMs) / DELAY_MS, -1);
-    if (slack < 0) this.#places = Math.max(this.#places + slack, this.placesMin);
-    else if (this.#waiters.length) this.#places = Math.min(this.#places + GROWTH * slack, PLACES_MAX);
+    if (isBusy) {
+      this.#places = Math.max(this.#places - 1, this.placesMin);
+    } else if (this.#waiters.length && this.#lag.sampleMs() < LAG_MAX_MS) {
+      this.#places = Math.min(this.#places + GROWTH, PLACES_MAX);
+    }
   }
 
   /** Remove the calls that have given up from the front of the queue. */

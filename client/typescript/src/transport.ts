@@ -29,6 +29,10 @@ const STALE_MS = 15_000; // how long a stream avoids a fallback region that had 
 /** Errors that may no longer apply once the `after` write arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 export const READS_PATH = "/v1/ranks";
+/** The routes whose reads wait for the agent's Redis. */
+const REDIS_PATHS = /^\/v1\/(ranks|explain\/|boards\/[^/]+\/(entries|(rank|among|jumps|outliers|groups\/[^/]+)$))/;
+/** These need Redis only in computed windows, such as sliding ones. Counters have none. */
+const LOOKUP_PATHS = /^\/v1\/boards\/(?!counters\/)[^/]+\/lookup$/;
 const PLAYER = "Tallyring-Player";
 const JSON_BODY = { "Content-Type": "application/json" };
 
@@ -262,7 +266,7 @@ export class Transport {
       const leftMs = lateAt - nowMs();
       const after = leftMs > 0 ? position : undefined;
       const pageRequest: Outgoing = {
-        kind: after === undefined ? "read" : "readAfter",
+        kind: kindOf("GET", pagePath, { after }),
         where: pagePath,
         send: ({ url }, abort) => this.#get(url + pagePath + search({ ...query, after }), pageHeaders, abort),
       };
@@ -370,20 +374,19 @@ function divertIfStalled(call: Call, lane: Lane, ownMs: number): void {
   }
 }
 
-/** Send a request, read its whole response, and tell the lane how long that took. */
+/** Send a request, read its whole response, and report it to the lane. */
 async function exchange(
   lane: Lane,
   region: Region,
   request: Outgoing,
   abort: Abort,
 ): Promise<Outcome> {
-  const began = nowMs();
   const reply = await request.send(region, abort);
   const { status } = reply;
   const outcome: Outcome = { status, isStale: reply.header("tallyring-stale") === "true" };
   if (isSuccess(reply)) outcome.answer = await reply.json();
   else outcome.error = await errorOf(reply);
-  lane.noteResponse(nowMs() - began, status >= 500);
+  lane.noteResponse(status >= 500);
   // If every read of a batch failed temporarily, another region may serve it.
   const reads = isSuccess(reply) && request.where === READS_PATH ? outcome.answer.reads : undefined;
   if (reads?.every((read: any) => read.status >= 500))
@@ -393,8 +396,11 @@ async function exchange(
 
 function kindOf(method: string, where: string, query: Query): Kind {
   if (query.ack === "replicated") return "replicated";
-  if (isWrite(method, where)) return query.after === undefined ? "write" : "writeAfter";
-  return query.after === undefined ? "read" : "readAfter";
+  const suffix = query.after === undefined ? "" : "After";
+  if (isWrite(method, where)) return `write${suffix}`;
+  if (REDIS_PATHS.test(where)) return `ranks${suffix}`;
+  if (LOOKUP_PATHS.test(where)) return `lookup${suffix}`;
+  return `read${suffix}`;
 }
 
 /** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, Overloaded, Unreachable } from "tallyring-client";
+import { Lane } from "../dist/lanes.js";
 
 const COST_MS = 10; // of the client's CPU time per request
 const CAPACITY_PER_S = 100;
@@ -210,6 +211,76 @@ virtual("a region that becomes slower gets more places too", async () => {
   const outcomes = await offer((number) => game.rank("b", number), 150, 10);
   assert.deepEqual(errors(outcomes), []);
   assert.ok(outcomes.at(-1).waitMs < 500);
+});
+
+virtual("no like fails when responses slow from 20 ms to a second", async () => {
+  const { game, eu, us } = ring();
+  Object.assign(eu, { costMs: 0, delayMs: 20 });
+  setTimeout(() => (eu.delayMs = 1_000), 2_000);
+  const outcomes = await offer((number) => game.like("b", number, "ann"), 40, 22);
+  assert.equal(errors(outcomes).length, 0);
+  assert.deepEqual(us.paths, []);
+});
+
+virtual("a lane grows while calls wait, and shrinks only for errors", async () => {
+  const lane = new Lane(PLACES_MIN);
+  let inFlight = 0;
+  for (let count = 0; count < 2_000; count++) void lane.enter(Infinity).then(() => inFlight++);
+  for (const [responses, isBusy, expected] of [[8, false, 20], [600, false, 256], [6, true, 250], [300, true, 16]]) {
+    for (let count = 0; count < responses; count++) {
+      lane.noteResponse(isBusy);
+      lane.leave();
+      inFlight -= 1;
+    }
+    await sleep(1);
+    assert.equal(inFlight, expected);
+  }
+});
+
+const REDIS_READS = {
+  rank: (game, given) => game.rank("b", "m", given),
+  top: (game, given) => game.top("b", given),
+  read: (game, given) => game.read([{ board: "b" }], given),
+  among: (game, given) => game.among("b", ["m"], given),
+  memberRanks: (game, given) => game.memberRanks("m", given),
+  rankOfScore: (game, given) => game.rankOfScore("b", 1, given),
+  groups: (game, given) => game.groups("b", "country", given).next(),
+  jumps: (game, given) => game.jumps("b", given),
+  outliers: (game, given) => game.outliers("b", given),
+  explain: (game, given) => game.explain("b", "m", given),
+  request: (game, given) => game.request("GET", "/v1/boards/b/entries", { query: given }),
+};
+
+virtual("reads that need no Redis do not wait for those that do", async () => {
+  for (const [name, read] of Object.entries(REDIS_READS)) {
+    for (const given of [{}, { after: "1.1" }]) {
+      const { game, eu } = ring({}, ["eu"]);
+      Object.assign(eu, { costMs: 0, holds: () => true });
+      const held = burst(() => read(game, given), given.after ? PLACES_MAX : PLACES_MIN);
+      await sleep(1);
+      eu.holds = () => false;
+      const stored = [
+        game.counter("entries", given),
+        game.isLiked("b", "m", "ann", given),
+        game.lookup("b", ["m"], given),
+        game.tier("b", "league", "m", given),
+        game.finalTop("b", "day"),
+      ];
+      const outcomes = await Promise.all(stored.map(outcomeOf));
+      assert.deepEqual(errors(outcomes), [], name);
+      assert.ok(longestMs(outcomes) < 100, name);
+      await held;
+    }
+  }
+});
+
+virtual("counters do not wait for lookups, which need Redis in computed windows", async () => {
+  const { game, eu } = ring({}, ["eu"]);
+  eu.holds = (url) => url.pathname === "/v1/boards/b/lookup";
+  const held = burst(() => game.lookup("b", ["m"]), PLACES_MIN);
+  const outcomes = await Promise.all([game.counter("c"), game.lookup("counters", ["c"])].map(outcomeOf));
+  assert.ok(longestMs(outcomes) < 100);
+  await held;
 });
 
 for (const [parameter, slow] of Object.entries({
