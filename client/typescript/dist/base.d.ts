@@ -1,4 +1,4 @@
-// Made by `make typescript` from 105b1b8007a87b3b
+// Made by `make typescript` from 8216f50006733f4a
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./fetch-http.js";
@@ -65,8 +65,9 @@ export declare class BaseClient {
      */
     flush(timeoutMs?: number): Promise<void>;
     /**
-     * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
-     * are passed to `onRefused`.
+     * Wait for the calls that have begun and flush, for about `timeoutMs` at most, then close. Unsent
+     * entries stay in the outbox. Without one, they are passed to `onRefused`. This does not wait for
+     * streams, or for the later pages of an iterator.
      */
     close(): Promise<void>;
     /** The delivery. Throws if the client is closed. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 105b1b8007a87b3b
+// Made by `make typescript` from 8216f50006733f4a
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
@@ -6,11 +6,13 @@ import { IS_REQUEST_SCOPED } from "./host.js";
 import { chooseHttp } from "./http-choice.js";
 import { withIds } from "./ids.js";
 import { MergedRanks } from "./merged-ranks.js";
+import { nowMs } from "./regions.js";
 import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
 import { SharedPages } from "./shared-pages.js";
 import { Transport, isWrite } from "./transport.js";
 export const PAGE = 1_000;
+const CLOSE_GRACE_MS = 1_000; // lets a write that times out during `close` reach the outbox
 /** The part of `Client` that is independent of the API's routes. */
 export class BaseClient {
     timeoutMs;
@@ -61,7 +63,7 @@ export class BaseClient {
      */
     request(method, where, options = {}) {
         const call = this.transport.call({ ...options, writes: isWrite(method, where) });
-        return this.transport.answer(call, method, where, options);
+        return this.transport.activeCalls.track(() => this.transport.answer(call, method, where, options));
     }
     /**
      * Wait until all tallied and queued entries have been sent. On a serverless host, call this in
@@ -71,13 +73,20 @@ export class BaseClient {
         return this.delivery.flush(timeoutMs);
     }
     /**
-     * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
-     * are passed to `onRefused`.
+     * Wait for the calls that have begun and flush, for about `timeoutMs` at most, then close. Unsent
+     * entries stay in the outbox. Without one, they are passed to `onRefused`. This does not wait for
+     * streams, or for the later pages of an iterator.
      */
     async close() {
         this.sender.release();
         this.mergedRanks?.release();
-        await this.flush(this.timeoutMs).catch(() => { });
+        const endsAt = nowMs() + this.timeoutMs;
+        const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => { });
+        const { activeCalls } = this.transport;
+        // The outbox does not wait for slow calls, and those may queue more entries for the last flush.
+        if (activeCalls.count)
+            await Promise.all([activeCalls.drain(this.timeoutMs + CLOSE_GRACE_MS), flush()]);
+        await flush();
         await this.delivery.close(this.hasOutbox);
     }
     /** The delivery. Throws if the client is closed. */
@@ -89,7 +98,7 @@ export class BaseClient {
     /** Send a repeatable request, and add the `region` that responded to its JSON. */
     async requestWithRegion(method, where, options) {
         const call = this.transport.call({ writes: isWrite(method, where) });
-        const response = await this.transport.answer(call, method, where, options);
+        const response = await this.transport.activeCalls.track(() => this.transport.answer(call, method, where, options));
         return { ...response, region: call.region.url };
     }
     /** Yield the items in `field` of every page, all from the first page's window. */

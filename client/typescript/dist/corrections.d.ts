@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3ad004aa43ee5de3
+// Made by `make typescript` from 3555da207432d7a0
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
 import { type Imported, type Rows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";

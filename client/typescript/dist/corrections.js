@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3ad004aa43ee5de3
+// Made by `make typescript` from 3555da207432d7a0
 /** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
 import { randomKey } from "./delivery.js";
 import { toId } from "./ids.js";
@@ -36,11 +36,11 @@ export class CorrectionMethods extends LeagueMethods {
      * `refused`. After an error, earlier rows may be stored; repeating an import counts each once.
      */
     async importScores(board, rows, { window = "all", dryRun = false } = {}) {
-        return importRows(this.importer(board, "scores", dryRun), rows, window);
+        return this.transport.activeCalls.track(() => importRows(this.importer(board, "scores", dryRun), rows, window));
     }
     /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
     async importResults(board, rows, { dryRun = false } = {}) {
-        return importRows(this.importer(board, "results", dryRun), rows, null);
+        return this.transport.activeCalls.track(() => importRows(this.importer(board, "results", dryRun), rows, null));
     }
     /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
     identified(options) {

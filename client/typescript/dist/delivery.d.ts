@@ -1,4 +1,4 @@
-// Made by `make typescript` from 53a5958dfd29f8d1
+// Made by `make typescript` from 220e83484df2dd8f
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 53a5958dfd29f8d1
+// Made by `make typescript` from 220e83484df2dd8f
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -294,7 +294,7 @@ export class Delivery {
         if (!keeps)
             rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
         for (const entry of rest)
-            await this.#handBack(entry, new Unreachable("client closed before the entry was sent"));
+            await this.#handBack(entry, new Unreachable("client closed before the entry was acknowledged"));
         await this.outbox.close();
     }
     tallyLater() {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 16221c9a8d970710
+// Made by `make typescript` from 1617d7f567c0a425
 import { type FinalResult, type Store } from "./consumer.js";
 import { type Id } from "./ids.js";
 import { ReadMethods } from "./reads.js";

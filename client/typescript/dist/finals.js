@@ -1,4 +1,4 @@
-// Made by `make typescript` from 16221c9a8d970710
+// Made by `make typescript` from 1617d7f567c0a425
 /** Reads and revisions of certified final standings. */
 import { PAGE } from "./base.js";
 import { consume } from "./consumer.js";
@@ -58,13 +58,15 @@ export class FinalMethods extends ReadMethods {
         const { reason, without, currentRules, expect } = given;
         const body = { revise: true, reason, without, current_rules: currentRules || undefined, expect };
         const repeatable = given.dryRun === true;
-        for (let comparison;;) {
-            const query = { dry_run: repeatable ? "true" : undefined, comparison };
-            const response = await this.request("POST", where, { body, query, repeatable });
-            if (response.changes?.ready !== false)
-                return response;
-            comparison = response.changes.id;
-        }
+        return this.transport.activeCalls.track(async () => {
+            for (let comparison;;) {
+                const query = { dry_run: repeatable ? "true" : undefined, comparison };
+                const response = await this.request("POST", where, { body, query, repeatable });
+                if (response.changes?.ready !== false)
+                    return response;
+                comparison = response.changes.id;
+            }
+        });
     }
     /** The certified windows that are held for review or need a revision. */
     async reviews(query = {}) {

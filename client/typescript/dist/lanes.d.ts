@@ -1,4 +1,5 @@
-// Made by `make typescript` from b6139e7758f70fbb
+// Made by `make typescript` from cf4f5caee84d76e3
+export declare const TIMER_MAX_MS: number;
 /**
  * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does
  * in some windows. A stream holds its place only while it opens.

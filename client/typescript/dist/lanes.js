@@ -1,4 +1,4 @@
-// Made by `make typescript` from b6139e7758f70fbb
+// Made by `make typescript` from cf4f5caee84d76e3
 /** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/lanes.py. */
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { nowMs } from "./regions.js";
@@ -7,7 +7,7 @@ const PLACES_MAX = 256;
 const GROWTH = 0.5; // the places that one response adds; each new place costs a handshake
 const LAG_MAX_MS = 500; // with a slower event loop, more attempts would only wait in this process
 const LASTING_MS = 1_000; // for how long the oldest calls must keep giving up before the newest go first
-const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
+export const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
 /** The agent delays these on purpose, so they need many places from the start. */
 const DELAYED_KINDS = ["readAfter", "ranksAfter", "lookupAfter", "writeAfter", "replicated"];
 /** Waiters, sorted by time. `Array.shift` would move all of a long queue for each call. */

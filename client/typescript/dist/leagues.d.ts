@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5887491ba46c9c1e
+// Made by `make typescript` from 850f837618628703
 /** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
 import { type Id, type WithIds } from "./ids.js";
 import { type Rows } from "./importing.js";

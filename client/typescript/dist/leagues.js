@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5887491ba46c9c1e
+// Made by `make typescript` from 850f837618628703
 /** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
 import { toId, withIds } from "./ids.js";
 import { batches, rejectedRows } from "./importing.js";
@@ -22,15 +22,17 @@ export class LeagueMethods extends ProfileMethods {
      */
     async importTiers(board, league, rows) {
         const where = path("boards", board, "groups", league, "tiers");
-        const sum = { changed: 0, unchanged: 0, refused: [] };
-        let sent = 0;
-        for await (const tiers of batches(rows, BATCH_TIERS)) {
-            const response = await this.request("POST", where, { body: { tiers } });
-            sum.changed += response.changed;
-            sum.unchanged += response.unchanged;
-            sum.refused.push(...rejectedRows(response.refused, sent));
-            sent += tiers.length;
-        }
-        return sum;
+        return this.transport.activeCalls.track(async () => {
+            const sum = { changed: 0, unchanged: 0, refused: [] };
+            let sent = 0;
+            for await (const tiers of batches(rows, BATCH_TIERS)) {
+                const response = await this.request("POST", where, { body: { tiers } });
+                sum.changed += response.changed;
+                sum.unchanged += response.unchanged;
+                sum.refused.push(...rejectedRows(response.refused, sent));
+                sent += tiers.length;
+            }
+            return sum;
+        });
     }
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 321723adf6aeca8f
+// Made by `make typescript` from 327f617f70c21c83
 import { type Query, type Transport } from "./transport.js";
 /** `where` and `query` are those of the request that reads this rank alone. */
 type RankRead = {

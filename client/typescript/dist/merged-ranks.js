@@ -1,4 +1,4 @@
-// Made by `make typescript` from 321723adf6aeca8f
+// Made by `make typescript` from 327f617f70c21c83
 /** Reads single ranks, merged with concurrent ones into `POST /v1/ranks`. */
 import { refusal } from "./errors.js";
 import { Merger } from "./merging.js";
@@ -30,7 +30,8 @@ export class MergedRanks {
         });
     }
     async read(read) {
-        const rank = await this.#merger.run(this.#transport.call({ ranks: true }), read);
+        const call = this.#transport.call({ ranks: true });
+        const rank = await this.#transport.activeCalls.track(() => this.#merger.run(call, read));
         return Object.assign({}, rank, { includes_after: true });
     }
     /** Send the reads that are waiting for others. */

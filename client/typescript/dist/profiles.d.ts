@@ -1,4 +1,4 @@
-// Made by `make typescript` from e9727c2ab7414e17
+// Made by `make typescript` from b59edf6af8ce644c
 import { FinalMethods } from "./finals.js";
 import { type Id, type WithIds } from "./ids.js";
 import { type Rows } from "./importing.js";

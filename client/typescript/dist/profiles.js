@@ -1,4 +1,4 @@
-// Made by `make typescript` from e9727c2ab7414e17
+// Made by `make typescript` from b59edf6af8ce644c
 /** Reads and writes of profiles. */
 import { nullIf } from "./base.js";
 import { FinalMethods } from "./finals.js";
@@ -14,18 +14,20 @@ export class ProfileMethods extends FinalMethods {
     }
     /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
     async setProfiles(rows) {
-        const sum = { changed: 0, unchanged: 0, superseded: 0, refused: [] };
-        let sent = 0;
-        for await (const profiles of batches(rows, BATCH_PROFILES)) {
-            const options = { body: { profiles }, query: { partial: true } };
-            const response = await this.request("POST", "/v1/profiles", options);
-            sum.changed += response.changed;
-            sum.unchanged += response.unchanged;
-            sum.superseded += response.superseded;
-            sum.refused.push(...rejectedRows(response.refused, sent));
-            sent += profiles.length;
-        }
-        return sum;
+        return this.transport.activeCalls.track(async () => {
+            const sum = { changed: 0, unchanged: 0, superseded: 0, refused: [] };
+            let sent = 0;
+            for await (const profiles of batches(rows, BATCH_PROFILES)) {
+                const options = { body: { profiles }, query: { partial: true } };
+                const response = await this.request("POST", "/v1/profiles", options);
+                sum.changed += response.changed;
+                sum.unchanged += response.unchanged;
+                sum.superseded += response.superseded;
+                sum.refused.push(...rejectedRows(response.refused, sent));
+                sent += profiles.length;
+            }
+            return sum;
+        });
     }
     /** Delete a member's profile and keep its scores. */
     async deleteProfile(member, given = {}) {

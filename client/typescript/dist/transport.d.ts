@@ -1,4 +1,5 @@
-// Made by `make typescript` from 6fc8bab8e61b1c0d
+// Made by `make typescript` from a70dba10c97afc43
+import { ActiveCalls } from "./active-calls.js";
 import { type Http } from "./http.js";
 import type { Id } from "./ids.js";
 import { type Kind } from "./lanes.js";
@@ -35,6 +36,8 @@ export declare class Transport {
     constructor(urls: string[], settings: Settings, checkOpen: () => void);
     /** A transport with the same regions, whose requests name a player. */
     forPlayer(player: Id): Transport;
+    /** Every public method except streams must be tracked here before its first `await`. */
+    get activeCalls(): ActiveCalls;
     /** Begin a call. `first` is the URL of the preferred region. */
     call(options?: CallOptions, first?: string): Call;
     /** Retry until a request succeeds, and return the response JSON. */
@@ -42,7 +45,7 @@ export declare class Transport {
         kind?: Kind;
     }, guard?: Guard): Promise<any>;
     /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
-    read({ after }: After, method: string, where: string, options: Options, ranks?: boolean): Promise<any>;
+    read(given: After, method: string, where: string, options: Options, ranks?: boolean): Promise<any>;
     /** Yield each `top` event of a live stream, once it includes `write` or `afterMs` has passed. */
     stream(where: string, query: Query, write: Reading["after"]): AsyncGenerator<any>;
 }

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 6fc8bab8e61b1c0d
+// Made by `make typescript` from a70dba10c97afc43
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
+import { ActiveCalls } from "./active-calls.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { errorOf, events, isSuccess, send, unreachable } from "./http.js";
 import { Lanes } from "./lanes.js";
@@ -29,6 +30,7 @@ export class Transport {
     // A region whose disk stalls still serves reads, which must not end the writes' back-off.
     #writeRegions;
     #lanes = new Lanes();
+    #activeCalls = new ActiveCalls();
     #headers;
     #timeoutMs;
     #afterMs;
@@ -60,8 +62,13 @@ export class Transport {
         transport.#regions = this.#regions;
         transport.#writeRegions = this.#writeRegions;
         transport.#lanes = this.#lanes;
+        transport.#activeCalls = this.#activeCalls;
         transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
         return transport;
+    }
+    /** Every public method except streams must be tracked here before its first `await`. */
+    get activeCalls() {
+        return this.#activeCalls;
     }
     /** Retrying would keep a flooding player's requests waiting in the backend. */
     #isPlayersLimit(error) {
@@ -184,7 +191,10 @@ export class Transport {
         }
     }
     /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
-    async read({ after }, method, where, options, ranks = true) {
+    read(given, method, where, options, ranks = true) {
+        return this.#activeCalls.track(() => this.#read(given, method, where, options, ranks));
+    }
+    async #read({ after }, method, where, options, ranks) {
         const endsAt = nowMs() + this.#timeoutMs;
         const { position, region } = sought(after);
         const call = new Call(this.#regions, endsAt, true, Infinity, ranks, region);

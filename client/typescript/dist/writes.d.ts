@@ -1,4 +1,4 @@
-// Made by `make typescript` from c4291cf1bf447730
+// Made by `make typescript` from fa977d45235bcf3a
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { type Tally } from "./delivery.js";

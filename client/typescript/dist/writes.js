@@ -1,4 +1,4 @@
-// Made by `make typescript` from c4291cf1bf447730
+// Made by `make typescript` from fa977d45235bcf3a
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
@@ -42,7 +42,8 @@ export class WriteMethods extends BaseClient {
         const query = { at, ack: options.ack, after: position };
         const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
         const method = present === false ? "DELETE" : "PUT";
-        return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
+        const written = await this.transport.activeCalls.track(() => this.transport.answer(call, method, where, { query }));
+        return { ...written, region: call.region.url };
     }
     /** Add to a counter. */
     async count(counter, amount = 1, options) {
@@ -53,7 +54,7 @@ export class WriteMethods extends BaseClient {
         if (!write.pending.length)
             throw new TypeError("at least one entry is required");
         try {
-            await this.sendOrQueue(write, ack);
+            await this.transport.activeCalls.track(() => this.sendOrQueue(write, ack));
         }
         catch (error) {
             const entries = write.pending;
@@ -88,7 +89,7 @@ export class WriteMethods extends BaseClient {
     }
     /** Queue entries in the outbox. They are sent in batches in the background. */
     async sendLater(...entries) {
-        await this.started().put(entries.map(made));
+        await this.transport.activeCalls.track(() => this.started().put(entries.map(made)));
     }
     /** Aggregates frequent increments in memory and sends them once per second. */
     get tally() {

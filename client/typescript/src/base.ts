@@ -6,6 +6,7 @@ import { IS_REQUEST_SCOPED } from "./host.js";
 import { chooseHttp } from "./http-choice.js";
 import { type Id, withIds } from "./ids.js";
 import { MergedRanks } from "./merged-ranks.js";
+import { nowMs } from "./regions.js";
 import { RequestDelivery } from "./request-delivery.js";
 import { Sender } from "./sender.js";
 import { SharedPages } from "./shared-pages.js";
@@ -13,6 +14,7 @@ import { type Options, type Query, Transport, isWrite } from "./transport.js";
 import type { Reading } from "./types.js";
 
 export const PAGE = 1_000;
+const CLOSE_GRACE_MS = 1_000; // lets a write that times out during `close` reach the outbox
 
 /** Client options. */
 export type Settings = {
@@ -94,7 +96,7 @@ export class BaseClient {
    */
   request(method: string, where: string, options: Options = {}): Promise<any> {
     const call = this.transport.call({ ...options, writes: isWrite(method, where) });
-    return this.transport.answer(call, method, where, options);
+    return this.transport.activeCalls.track(() => this.transport.answer(call, method, where, options));
   }
 
   /**
@@ -106,13 +108,19 @@ export class BaseClient {
   }
 
   /**
-   * Flush for at most `timeoutMs`, then close. Unsent entries stay in the outbox. Without one, they
-   * are passed to `onRefused`.
+   * Wait for the calls that have begun and flush, for about `timeoutMs` at most, then close. Unsent
+   * entries stay in the outbox. Without one, they are passed to `onRefused`. This does not wait for
+   * streams, or for the later pages of an iterator.
    */
   async close(): Promise<void> {
     this.sender.release();
     this.mergedRanks?.release();
-    await this.flush(this.timeoutMs).catch(() => {});
+    const endsAt = nowMs() + this.timeoutMs;
+    const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => {});
+    const { activeCalls } = this.transport;
+    // The outbox does not wait for slow calls, and those may queue more entries for the last flush.
+    if (activeCalls.count) await Promise.all([activeCalls.drain(this.timeoutMs + CLOSE_GRACE_MS), flush()]);
+    await flush();
     await this.delivery.close(this.hasOutbox);
   }
 
@@ -125,7 +133,7 @@ export class BaseClient {
   /** Send a repeatable request, and add the `region` that responded to its JSON. */
   protected async requestWithRegion(method: string, where: string, options: Options): Promise<any> {
     const call = this.transport.call({ writes: isWrite(method, where) });
-    const response = await this.transport.answer(call, method, where, options);
+    const response = await this.transport.activeCalls.track(() => this.transport.answer(call, method, where, options));
     return { ...response, region: call.region.url };
   }
 

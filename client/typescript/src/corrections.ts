@@ -72,7 +72,7 @@ export class CorrectionMethods extends LeagueMethods {
     rows: Rows<WithIds<Schemas["ImportedScore"]>>,
     { window = "all", dryRun = false } = {},
   ): Promise<Imported> {
-    return importRows(this.importer(board, "scores", dryRun), rows, window);
+    return this.transport.activeCalls.track(() => importRows(this.importer(board, "scores", dryRun), rows, window));
   }
 
   /** Like `importScores`, for dated results on `best`, `latest` and result-keeping boards. */
@@ -81,7 +81,7 @@ export class CorrectionMethods extends LeagueMethods {
     rows: Rows<WithIds<Schemas["ImportedResult"]>>,
     { dryRun = false } = {},
   ): Promise<Imported> {
-    return importRows(this.importer(board, "results", dryRun), rows, null);
+    return this.transport.activeCalls.track(() => importRows(this.importer(board, "results", dryRun), rows, null));
   }
 
   /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */

@@ -326,7 +326,7 @@ export class Delivery {
     const rest = this.tally.take();
     if (!keeps) rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
     for (const entry of rest)
-      await this.#handBack(entry, new Unreachable("client closed before the entry was sent"));
+      await this.#handBack(entry, new Unreachable("client closed before the entry was acknowledged"));
     await this.outbox.close();
   }
 

@@ -106,12 +106,14 @@ export class FinalMethods extends ReadMethods {
     const { reason, without, currentRules, expect } = given;
     const body = { revise: true, reason, without, current_rules: currentRules || undefined, expect };
     const repeatable = given.dryRun === true;
-    for (let comparison: string | undefined; ; ) {
-      const query = { dry_run: repeatable ? "true" : undefined, comparison };
-      const response = await this.request("POST", where, { body, query, repeatable });
-      if (response.changes?.ready !== false) return response;
-      comparison = response.changes.id;
-    }
+    return this.transport.activeCalls.track(async () => {
+      for (let comparison: string | undefined; ; ) {
+        const query = { dry_run: repeatable ? "true" : undefined, comparison };
+        const response = await this.request("POST", where, { body, query, repeatable });
+        if (response.changes?.ready !== false) return response;
+        comparison = response.changes.id;
+      }
+    });
   }
 
   /** The certified windows that are held for review or need a revision. */

@@ -7,7 +7,7 @@ const PLACES_MAX = 256;
 const GROWTH = 0.5; // the places that one response adds; each new place costs a handshake
 const LAG_MAX_MS = 500; // with a slower event loop, more attempts would only wait in this process
 const LASTING_MS = 1_000; // for how long the oldest calls must keep giving up before the newest go first
-const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
+export const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
 
 /**
  * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does

@@ -42,15 +42,17 @@ export class LeagueMethods extends ProfileMethods {
     rows: Rows<WithIds<Schemas["MemberTier"]>>,
   ): Promise<TiersWritten> {
     const where = path("boards", board, "groups", league, "tiers");
-    const sum: TiersWritten = { changed: 0, unchanged: 0, refused: [] };
-    let sent = 0;
-    for await (const tiers of batches(rows, BATCH_TIERS)) {
-      const response: Summary = await this.request("POST", where, { body: { tiers } });
-      sum.changed += response.changed;
-      sum.unchanged += response.unchanged;
-      sum.refused.push(...rejectedRows(response.refused, sent));
-      sent += tiers.length;
-    }
-    return sum;
+    return this.transport.activeCalls.track(async () => {
+      const sum: TiersWritten = { changed: 0, unchanged: 0, refused: [] };
+      let sent = 0;
+      for await (const tiers of batches(rows, BATCH_TIERS)) {
+        const response: Summary = await this.request("POST", where, { body: { tiers } });
+        sum.changed += response.changed;
+        sum.unchanged += response.unchanged;
+        sum.refused.push(...rejectedRows(response.refused, sent));
+        sent += tiers.length;
+      }
+      return sum;
+    });
   }
 }

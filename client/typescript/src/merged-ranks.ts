@@ -37,7 +37,8 @@ export class MergedRanks {
   }
 
   async read(read: RankRead): Promise<any> {
-    const rank = await this.#merger.run(this.#transport.call({ ranks: true }), read);
+    const call = this.#transport.call({ ranks: true });
+    const rank = await this.#transport.activeCalls.track(() => this.#merger.run(call, read));
     return Object.assign({}, rank, { includes_after: true });
   }
 

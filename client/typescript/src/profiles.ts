@@ -30,18 +30,20 @@ export class ProfileMethods extends FinalMethods {
 
   /** Set any number of profiles, in batches. Rejected ones are returned in `refused`. */
   async setProfiles(rows: Rows<WithIds<MemberProfile>>): Promise<ProfilesWritten> {
-    const sum: ProfilesWritten = { changed: 0, unchanged: 0, superseded: 0, refused: [] };
-    let sent = 0;
-    for await (const profiles of batches(rows, BATCH_PROFILES)) {
-      const options = { body: { profiles }, query: { partial: true } };
-      const response: Summary = await this.request("POST", "/v1/profiles", options);
-      sum.changed += response.changed;
-      sum.unchanged += response.unchanged;
-      sum.superseded += response.superseded;
-      sum.refused.push(...rejectedRows(response.refused, sent));
-      sent += profiles.length;
-    }
-    return sum;
+    return this.transport.activeCalls.track(async () => {
+      const sum: ProfilesWritten = { changed: 0, unchanged: 0, superseded: 0, refused: [] };
+      let sent = 0;
+      for await (const profiles of batches(rows, BATCH_PROFILES)) {
+        const options = { body: { profiles }, query: { partial: true } };
+        const response: Summary = await this.request("POST", "/v1/profiles", options);
+        sum.changed += response.changed;
+        sum.unchanged += response.unchanged;
+        sum.superseded += response.superseded;
+        sum.refused.push(...rejectedRows(response.refused, sent));
+        sent += profiles.length;
+      }
+      return sum;
+    });
   }
 
   /** Delete a member's profile and keep its scores. */

@@ -1,5 +1,6 @@
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
+import { ActiveCalls } from "./active-calls.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { type Http, type Reply, errorOf, events, isSuccess, send, unreachable } from "./http.js";
 import type { Id } from "./ids.js";
@@ -60,6 +61,7 @@ export class Transport {
   // A region whose disk stalls still serves reads, which must not end the writes' back-off.
   #writeRegions: Region[];
   #lanes = new Lanes();
+  #activeCalls = new ActiveCalls();
   #headers: Record<string, string>;
   readonly #timeoutMs: number;
   readonly #afterMs: number;
@@ -91,8 +93,14 @@ export class Transport {
     transport.#regions = this.#regions;
     transport.#writeRegions = this.#writeRegions;
     transport.#lanes = this.#lanes;
+    transport.#activeCalls = this.#activeCalls;
     transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
     return transport;
+  }
+
+  /** Every public method except streams must be tracked here before its first `await`. */
+  get activeCalls(): ActiveCalls {
+    return this.#activeCalls;
   }
 
   /** Retrying would keep a flooding player's requests waiting in the backend. */
@@ -217,13 +225,11 @@ export class Transport {
   }
 
   /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
-  async read(
-    { after }: After,
-    method: string,
-    where: string,
-    options: Options,
-    ranks = true,
-  ): Promise<any> {
+  read(given: After, method: string, where: string, options: Options, ranks = true): Promise<any> {
+    return this.#activeCalls.track(() => this.#read(given, method, where, options, ranks));
+  }
+
+  async #read({ after }: After, method: string, where: string, options: Options, ranks: boolean): Promise<any> {
     const endsAt = nowMs() + this.#timeoutMs;
     const { position, region } = sought(after);
     const call = new Call(this.#regions, endsAt, true, Infinity, ranks, region);

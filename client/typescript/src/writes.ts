@@ -68,7 +68,8 @@ export class WriteMethods extends BaseClient {
     const query = { at, ack: options.ack, after: position };
     const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
     const method = present === false ? "DELETE" : "PUT";
-    return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
+    const written = await this.transport.activeCalls.track(() => this.transport.answer(call, method, where, { query }));
+    return { ...written, region: call.region.url };
   }
 
   /** Add to a counter. */
@@ -91,7 +92,7 @@ export class WriteMethods extends BaseClient {
     const write = new PendingWrite(Array.isArray(given) ? given.map(made) : [made(given)]);
     if (!write.pending.length) throw new TypeError("at least one entry is required");
     try {
-      await this.sendOrQueue(write, ack);
+      await this.transport.activeCalls.track(() => this.sendOrQueue(write, ack));
     } catch (error) {
       const entries = write.pending;
       if (error instanceof TallyringError) Object.assign(error, { entries, entry: entries[0] });
@@ -124,7 +125,7 @@ export class WriteMethods extends BaseClient {
 
   /** Queue entries in the outbox. They are sent in batches in the background. */
   async sendLater(...entries: WithIds<Entry>[]): Promise<void> {
-    await this.started().put(entries.map(made));
+    await this.transport.activeCalls.track(() => this.started().put(entries.map(made)));
   }
 
   /** Aggregates frequent increments in memory and sends them once per second. */

@@ -44,6 +44,25 @@ function* methods(target) {
     }
 }
 
+test("close waits for every method except streams", async () => {
+  async function closeDuring(name) {
+    let hasResponded = false;
+    const fetch = async () => {
+      await new Promise((resolve) => setTimeout(resolve, 500));
+      hasResponded = true;
+      return Response.json({ code: "forbidden", definite: true }, { status: 403 });
+    };
+    const game = new Client(url, { fetch, merge: true, timeoutMs: 60_000 });
+    const [, call] = [...methods(game)].find(([method]) => method === name);
+    const rejected = assert.rejects(call("ann"), { code: "forbidden" }, name);
+    await game.close();
+    assert.ok(hasResponded, name);
+    await rejected;
+  }
+  const names = Array.from(methods(new Client(url)), ([name]) => name);
+  await Promise.all(names.filter((name) => name !== "live").map(closeDuring));
+});
+
 test("every method sends an ID as its text", async () => {
   const requests = [];
   const fetch = async (where, { body }) => {

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, Overloaded, Unreachable } from "tallyring-client";
+import { MemoryOutbox } from "../dist/delivery.js";
 import { Lane } from "../dist/lanes.js";
 
 const COST_MS = 10; // of the client's CPU time per request
@@ -378,4 +379,110 @@ virtual("writes avoid a region until it is ready for them", async () => {
   Object.assign(eu, { isReady: true, holds: () => false });
   await offer(add, 2, 6);
   assert.equal((await add("last")).region, "http://eu");
+});
+
+for (const merge of [false, true]) {
+  for (const hasOutbox of [false, true]) {
+    virtual(`close waits for queued calls (merge: ${merge}, outbox: ${hasOutbox})`, async () => {
+      const { game, eu } = ring({ merge, outbox: hasOutbox ? new MemoryOutbox() : undefined });
+      Object.assign(eu, { costMs: 0, delayMs: 20 });
+      const likes = burst((number) => game.like("b", `liked-${number}`, "ann"), 100);
+      const adds = burst((number) => game.add("b", number), 1_000);
+      await game.close();
+      assert.equal(eu.stored.length, 1_100);
+      assert.deepEqual(errors([...(await likes), ...(await adds)]), []);
+    });
+  }
+}
+
+virtual("close waits for calls that send several requests, also through a view", async () => {
+  const rows = Array.from({ length: 2_001 }, (_, member) => ({ member }));
+  const summary = { refused: [], closed: {} };
+  const batchResponses = [summary, summary, summary];
+  for (const [call, responses] of [
+    [(game) => game.importScores("b", rows), batchResponses],
+    [(game) => game.importResults("b", rows), batchResponses],
+    [(game) => game.importTiers("b", "league", rows), batchResponses],
+    [(game) => game.setProfiles(rows.slice(0, 501)), batchResponses],
+    [(game) => game.revise("b", "day", { dryRun: true }), [{ changes: { ready: false } }, {}]],
+    [(game) => game.forPlayer("ann").rank("b", "m", { after: "1.1" }), [{ code: "too_stale", definite: true }, {}]],
+  ]) {
+    const remaining = [...responses];
+    const fetch = async () => {
+      await sleep(100);
+      const response = remaining.shift();
+      return { status: response.code ? 503 : 200, headers: new Headers(), json: () => response, text: () => JSON.stringify(response) };
+    };
+    const game = new Client("http://eu", { fetch, afterMs: 500 });
+    const outcome = outcomeOf(call(game));
+    await game.close();
+    assert.deepEqual(remaining, [], `${call}`);
+    assert.equal((await outcome).error, undefined);
+  }
+});
+
+virtual("close leaves the writes that time out in the outbox", async () => {
+  const outbox = new MemoryOutbox();
+  const { game, eu } = ring({ outbox, timeoutMs: 500 }, ["eu"]);
+  eu.holds = () => true;
+  const adds = burst((number) => game.add("b", number), 100);
+  await game.close();
+  assert.equal(await outbox.size(), 100);
+  assert.deepEqual(errors(await adds), []);
+});
+
+virtual("close waits for entries on their way into a slow outbox", async () => {
+  const outbox = new MemoryOutbox();
+  outbox.put = (entries) => sleep(5_000).then(() => MemoryOutbox.prototype.put.call(outbox, entries));
+  const { game, eu } = ring({ outbox });
+  const queued = game.sendLater({ board: "b", member: "m", add: 1 });
+  await game.close();
+  assert.deepEqual(eu.stored, ["m"]);
+  await queued;
+});
+
+virtual("every concurrent close waits, and later calls are rejected", async () => {
+  const { game, eu } = ring();
+  const likes = burst((number) => game.like("b", number, "ann"), 100);
+  await Promise.race([game.close(), game.close()]);
+  assert.equal(eu.stored.length, 100);
+  await assert.rejects(game.add("b", "late"), /closed/);
+  await Promise.all([likes, game.close()]);
+});
+
+virtual("close does not wait for streams, paused iterators or a caller's next calls", async () => {
+  const { game } = ring();
+  const [stream, pages] = [game.live("b"), game.pages("b")];
+  await Promise.all([stream.next(), pages.next()]);
+  void outcomeOf(stream.next());
+  const polling = outcomeOf((async () => {
+    for (;;) await game.counter("c");
+  })());
+  assert.ok((await outcomeOf(game.close())).waitMs < 1_000);
+  assert.match((await polling).error.message, /closed/);
+});
+
+virtual("close ends although a call never does", async () => {
+  const game = new Client("http://eu", { fetch: () => new Promise(() => {}), timeoutMs: 2_000, onRefused() {} });
+  void game.add("b", "m");
+  game.tally.count("c");
+  void game.importScores("b", { [Symbol.asyncIterator]: () => ({ next: () => new Promise(() => {}) }) });
+  assert.ok((await outcomeOf(game.close())).waitMs < 4_000);
+});
+
+virtual("at close, no write that a region has received is definite", async () => {
+  for (const merge of [false, true]) {
+    const thrown = [];
+    const { game, eu } = ring({ merge, onRefused: (_, error) => thrown.push(error) }, ["eu"]);
+    eu.holds = () => true;
+    await game.sendLater({ board: "b", member: "queued", add: 1 });
+    const before = burst(() => game.add("b", "m"), 5);
+    const closed = game.close();
+    await sleep(9_000);
+    const during = burst(() => game.add("b", "m"), 5);
+    await closed;
+    thrown.push(...errors(await before), ...errors(await during));
+    assert.equal(thrown.length, 11);
+    assert.ok(thrown.every((error) => !error.definite));
+  }
 });
