@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8216f50006733f4a
+// Made by `make typescript` from 333adbd39be9250b
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./fetch-http.js";
@@ -28,8 +28,8 @@ export type Settings = {
      */
     retryRateLimited?: boolean;
     /**
-     * If false, every call has its own request. By default, concurrent writes and ranks leave in
-     * batches, and identical `top` calls share a request.
+     * If true, concurrent writes and ranks leave in batches, and identical `top` calls share a request.
+     * That is the default unless `fetch` is customized, because it may add each caller's headers.
      */
     merge?: boolean;
     /** Sends all requests. For a private CA, use `withCaFile` from tallyring-client/tls. */
@@ -41,8 +41,9 @@ export declare class BaseClient {
     private readonly delivery;
     protected readonly transport: Transport;
     protected readonly sender: Sender;
-    /** Undefined if each read must have its own request. */
-    protected readonly mergedRanks: MergedRanks | undefined;
+    /** Whether a call that begins now may share a request. */
+    protected readonly mayMerge: () => boolean;
+    protected readonly mergedRanks: MergedRanks;
     protected readonly sharedPages: SharedPages;
     protected readonly hasOutbox: boolean;
     constructor(urls: string | string[], given?: Settings);

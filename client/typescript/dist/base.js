@@ -1,9 +1,9 @@
-// Made by `make typescript` from 8216f50006733f4a
+// Made by `make typescript` from 333adbd39be9250b
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
-import { chooseHttp } from "./http-choice.js";
+import { chooseHttp, isFetchCustomized } from "./http-choice.js";
 import { withIds } from "./ids.js";
 import { MergedRanks } from "./merged-ranks.js";
 import { nowMs } from "./regions.js";
@@ -19,7 +19,8 @@ export class BaseClient {
     delivery;
     transport;
     sender;
-    /** Undefined if each read must have its own request. */
+    /** Whether a call that begins now may share a request. */
+    mayMerge;
     mergedRanks;
     sharedPages = new SharedPages();
     hasOutbox;
@@ -28,9 +29,10 @@ export class BaseClient {
         const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
         this.transport = new Transport([urls].flat(), settings, () => this.started());
         // A host that drops one request's work would leave other requests' calls waiting forever.
-        const merge = (given.merge ?? true) && !IS_REQUEST_SCOPED;
-        this.sender = new Sender(this.transport, merge, given.retryRateLimited);
-        this.mergedRanks = merge ? new MergedRanks(this.transport) : undefined;
+        const merge = IS_REQUEST_SCOPED ? false : given.merge;
+        this.mayMerge = () => merge ?? !isFetchCustomized(fetch);
+        this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
+        this.mergedRanks = new MergedRanks(this.transport);
         this.timeoutMs = timeoutMs;
         this.hasOutbox = outbox !== undefined;
         const send = this.sender.sendQueued.bind(this.sender);
@@ -48,7 +50,7 @@ export class BaseClient {
         // A view inherits from this object, so the client's classes cannot have `#` members.
         const own = {
             transport: this.transport.forPlayer(player),
-            mergedRanks: undefined, // a request names only one player
+            mayMerge: () => false, // a request names only one player
             close: async () => { },
         };
         return Object.assign(Object.create(this), own);
@@ -79,7 +81,7 @@ export class BaseClient {
      */
     async close() {
         this.sender.release();
-        this.mergedRanks?.release();
+        this.mergedRanks.release();
         const endsAt = nowMs() + this.timeoutMs;
         const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => { });
         const { activeCalls } = this.transport;

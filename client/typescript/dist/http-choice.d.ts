@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5899c1ea972744a1
+// Made by `make typescript` from 8a4f1e36b2bf7158
 /** Chooses between `node:http` and `fetch`. In any doubt it chooses `fetch`, which is only slower. */
 import { type Fetch } from "./fetch-http.js";
 import type { Http } from "./http.js";
@@ -6,3 +6,5 @@ import type { Http } from "./http.js";
 export declare const wrappedHttp: WeakMap<Fetch, Http>;
 /** How a client sends its requests, given its `fetch` option. */
 export declare function chooseHttp(fetch: Fetch | undefined): Http;
+/** Whether a program's code may see the requests, and add headers that belong to one caller. */
+export declare function isFetchCustomized(option: Fetch | undefined): boolean;

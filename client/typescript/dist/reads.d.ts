@@ -1,4 +1,4 @@
-// Made by `make typescript` from fd2c7db3ff7fb2ec
+// Made by `make typescript` from 9d78759ecb21ce24
 import { type Refused } from "./errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";

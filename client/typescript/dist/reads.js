@@ -1,4 +1,4 @@
-// Made by `make typescript` from fd2c7db3ff7fb2ec
+// Made by `make typescript` from 9d78759ecb21ce24
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { invalid, late, refusal } from "./errors.js";
@@ -14,7 +14,7 @@ export class ReadMethods extends WriteMethods {
         member = toId("member", member);
         const where = path("boards", board, "entries", member);
         const read = { board, member, where, query };
-        if (this.mergedRanks && given.after === undefined && isMergeable(read))
+        if (this.mayMerge() && given.after === undefined && isMergeable(read))
             return this.mergedRanks.read(read);
         return this.transport.read(given, "GET", where, { query });
     }
@@ -46,7 +46,7 @@ export class ReadMethods extends WriteMethods {
         if (given.after !== undefined)
             return read();
         this.started(); // a closed client returns no kept pages either
-        return this.sharedPages.get(where + search(query), read, maxAgeMs, this.mergedRanks !== undefined);
+        return this.sharedPages.get(where + search(query), read, maxAgeMs, this.mayMerge());
     }
     /** Yield all pages, best first. A member whose score does not change appears once. */
     async *pages(board, given = {}) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0fe087521f5e4958
+// Made by `make typescript` from e0150c6e6cdb945c
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
 import { type Guard, type Transport } from "./transport.js";
@@ -29,9 +29,9 @@ export declare class PendingWrite {
 /** Sends entries, without their keys on `trend` boards, which reject them. */
 export declare class Sender {
     #private;
-    readonly merges: boolean;
+    readonly mayMerge: () => boolean;
     readonly retryRateLimited: boolean;
-    constructor(transport: Transport, merges: boolean, retryRateLimited?: boolean);
+    constructor(transport: Transport, mayMerge: () => boolean, retryRateLimited?: boolean);
     /** Send the pending entries until none is left, or throw why that failed. */
     send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void>;
     /** Send the writes that are waiting for others. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0fe087521f5e4958
+// Made by `make typescript` from e0150c6e6cdb945c
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "./errors.js";
 import { Merger } from "./merging.js";
@@ -47,14 +47,14 @@ export class PendingWrite {
 }
 /** Sends entries, without their keys on `trend` boards, which reject them. */
 export class Sender {
-    merges;
+    mayMerge;
     retryRateLimited;
     #transport;
     #keylessUntil = new Map(); // by board
     #mergers = new Map(); // by shard
     #shardCount = SHARDS_MAX;
-    constructor(transport, merges, retryRateLimited = true) {
-        this.merges = merges;
+    constructor(transport, mayMerge, retryRateLimited = true) {
+        this.mayMerge = mayMerge;
         this.retryRateLimited = retryRateLimited;
         this.#transport = transport;
     }
@@ -68,7 +68,7 @@ export class Sender {
             // After `not_replicated`, a retry without a key would certainly count twice.
             call.repeatable = ack === "local" || documents.every((document) => "key" in document);
             try {
-                const isMerged = this.merges && ack === "local" && write.isSingle && isMergeable(documents[0]);
+                const isMerged = this.mayMerge() && ack === "local" && write.isSingle && isMergeable(documents[0]);
                 const receipt = await (isMerged ? this.#merge(call, documents[0]) : this.#post(call, documents, ack));
                 const { position, refused } = receipt.response;
                 this.#shardCount = shardCount(position);

@@ -3,7 +3,7 @@ import { Delivery, type OnLate, type OnRefused, type Outbox, VolatileOutbox } fr
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import type { Fetch } from "./fetch-http.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
-import { chooseHttp } from "./http-choice.js";
+import { chooseHttp, isFetchCustomized } from "./http-choice.js";
 import { type Id, withIds } from "./ids.js";
 import { MergedRanks } from "./merged-ranks.js";
 import { nowMs } from "./regions.js";
@@ -35,8 +35,8 @@ export type Settings = {
    */
   retryRateLimited?: boolean;
   /**
-   * If false, every call has its own request. By default, concurrent writes and ranks leave in
-   * batches, and identical `top` calls share a request.
+   * If true, concurrent writes and ranks leave in batches, and identical `top` calls share a request.
+   * That is the default unless `fetch` is customized, because it may add each caller's headers.
    */
   merge?: boolean;
   /** Sends all requests. For a private CA, use `withCaFile` from tallyring-client/tls. */
@@ -49,8 +49,9 @@ export class BaseClient {
   private readonly delivery: Delivery;
   protected readonly transport: Transport;
   protected readonly sender: Sender;
-  /** Undefined if each read must have its own request. */
-  protected readonly mergedRanks: MergedRanks | undefined;
+  /** Whether a call that begins now may share a request. */
+  protected readonly mayMerge: () => boolean;
+  protected readonly mergedRanks: MergedRanks;
   protected readonly sharedPages = new SharedPages();
   protected readonly hasOutbox: boolean;
 
@@ -59,9 +60,10 @@ export class BaseClient {
     const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
     this.transport = new Transport([urls].flat(), settings, () => this.started());
     // A host that drops one request's work would leave other requests' calls waiting forever.
-    const merge = (given.merge ?? true) && !IS_REQUEST_SCOPED;
-    this.sender = new Sender(this.transport, merge, given.retryRateLimited);
-    this.mergedRanks = merge ? new MergedRanks(this.transport) : undefined;
+    const merge = IS_REQUEST_SCOPED ? false : given.merge;
+    this.mayMerge = () => merge ?? !isFetchCustomized(fetch);
+    this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
+    this.mergedRanks = new MergedRanks(this.transport);
     this.timeoutMs = timeoutMs;
     this.hasOutbox = outbox !== undefined;
     const send = this.sender.sendQueued.bind(this.sender);
@@ -79,7 +81,7 @@ export class BaseClient {
     // A view inherits from this object, so the client's classes cannot have `#` members.
     const own = {
       transport: this.transport.forPlayer(player),
-      mergedRanks: undefined, // a request names only one player
+      mayMerge: () => false, // a request names only one player
       close: async () => {},
     };
     return Object.assign(Object.create(this), own);
@@ -114,7 +116,7 @@ export class BaseClient {
    */
   async close(): Promise<void> {
     this.sender.release();
-    this.mergedRanks?.release();
+    this.mergedRanks.release();
     const endsAt = nowMs() + this.timeoutMs;
     const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => {});
     const { activeCalls } = this.transport;

@@ -68,7 +68,7 @@ export class ReadMethods extends WriteMethods {
     member = toId("member", member);
     const where = path("boards", board, "entries", member);
     const read = { board, member, where, query };
-    if (this.mergedRanks && given.after === undefined && isMergeable(read)) return this.mergedRanks.read(read);
+    if (this.mayMerge() && given.after === undefined && isMergeable(read)) return this.mergedRanks.read(read);
     return this.transport.read(given, "GET", where, { query });
   }
 
@@ -110,7 +110,7 @@ export class ReadMethods extends WriteMethods {
     const read = () => this.transport.read(given, "GET", where, { query });
     if (given.after !== undefined) return read();
     this.started(); // a closed client returns no kept pages either
-    return this.sharedPages.get(where + search(query), read, maxAgeMs, this.mergedRanks !== undefined);
+    return this.sharedPages.get(where + search(query), read, maxAgeMs, this.mayMerge());
   }
 
   /** Yield all pages, best first. A member whose score does not change appears once. */

@@ -70,7 +70,7 @@ export class Sender {
 
   constructor(
     transport: Transport,
-    readonly merges: boolean,
+    readonly mayMerge: () => boolean,
     readonly retryRateLimited = true,
   ) {
     this.#transport = transport;
@@ -86,7 +86,7 @@ export class Sender {
       // After `not_replicated`, a retry without a key would certainly count twice.
       call.repeatable = ack === "local" || documents.every((document) => "key" in document);
       try {
-        const isMerged = this.merges && ack === "local" && write.isSingle && isMergeable(documents[0]!);
+        const isMerged = this.mayMerge() && ack === "local" && write.isSingle && isMergeable(documents[0]!);
         const receipt = await (isMerged ? this.#merge(call, documents[0]!) : this.#post(call, documents, ack));
         const { position, refused } = receipt.response;
         this.#shardCount = shardCount(position);

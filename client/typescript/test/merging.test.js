@@ -1,6 +1,7 @@
 // The rules of merging and page sharing, against a region whose responses the tests control.
 // Run by tests/integration/clients/test_typescript_merging.py.
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 import { Client, Refused, TallyringError, Unreachable } from "tallyring-client";
 import { shardCount } from "../dist/shards.js";
@@ -26,7 +27,7 @@ async function scripted(t, settings = {}) {
       const respond = (document = success(), status = 200) => resolve(new Response(JSON.stringify(document), { status }));
       requests.push({ target: pathname + search, body, respond });
     });
-  const game = new Client("http://eu", { fetch, ...settings });
+  const game = new Client("http://eu", { fetch, merge: true, ...settings });
   /** Wait for `count` requests, and take all that were sent. */
   async function take(count) {
     do await settle();
@@ -80,6 +81,34 @@ test("calls that a batch would change are never merged", async (t) => {
   }
   const calls = range(6).flatMap((n) => [unmerged.game.add("b", n), unmerged.game.rank("b", n), unmerged.game.top("b")]);
   assert.equal((await unmerged.finish(calls)).length, calls.length);
+});
+
+test("a customized fetch sends each call in its caller's context, unless merge is true", async (t) => {
+  const callers = new AsyncLocalStorage();
+  let requests = [];
+  const fetch = async (url, init) => {
+    const { entries, reads, ...entry } = JSON.parse(init.body ?? "{}");
+    requests.push({ caller: callers.getStore(), member: entry.member });
+    await settle();
+    return Response.json({ position: "1-1-1", entries: entries ?? [entry], reads });
+  };
+  async function requestsOfTenCallers(game, call) {
+    await game.add("b", "first");
+    requests = [];
+    await Promise.all(range(10).map((n) => callers.run(`${n}`, () => call(game, n))));
+    return requests;
+  }
+  const createdEarlier = new Client("http://eu");
+  t.mock.method(globalThis, "fetch", fetch);
+  for (const call of [(game, n) => game.add("b", n), (game, n) => game.rank("b", n), (game) => game.top("b")]) {
+    for (const game of [new Client("http://eu", { fetch }), new Client("http://eu"), createdEarlier]) {
+      const sent = await requestsOfTenCallers(game, call);
+      assert.deepEqual(sent.map(({ caller }) => caller), range(10).map(String));
+      assert.ok(sent.every(({ caller, member = caller }) => member === caller));
+    }
+    for (const settings of [{ fetch, merge: true }, { merge: true }])
+      assert.ok((await requestsOfTenCallers(new Client("http://eu", settings), call)).length < 10);
+  }
 });
 
 test("a waiting write is validated and copied at the call", async (t) => {
