@@ -1,12 +1,19 @@
-// Made by `make typescript` from 481f22a408d0209d
+// Made by `make typescript` from 74c4aed306d6d88c
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import type { Abort } from "./abort.js";
 import { type TallyringError, Unreachable } from "./errors.js";
-/** The method is in upper case. */
 export type HttpRequest = {
+    /** In upper case. */
     method: string;
     headers: Record<string, string>;
     body: string | null;
+    /**
+     * The server may have closed an idle connection. If true, the request is then sent again. If false,
+     * it avoids that risk on a new connection. If undefined, it fails.
+     */
+    repeatable?: boolean;
+    /** Called before it is sent again. The server may have received the first copy. */
+    onRepeat?: (cause: Error) => void;
 };
 /** A response whose headers have arrived. Call exactly one of the methods that consume its body. */
 export interface Reply {

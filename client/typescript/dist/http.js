@@ -1,6 +1,8 @@
-// Made by `make typescript` from 481f22a408d0209d
+// Made by `make typescript` from 74c4aed306d6d88c
 import { BadCertificate, Refused, Unreachable } from "./errors.js";
 const REDIRECTS_MAX = 20;
+/** An `Authorization` header, which some gateways quote in their errors, or a URL's password. */
+const CREDENTIALS = /\b(Bearer|Basic) \S+|[^\s/]+:[^\s/]+(?=@)/g;
 /** By Node's error code. Browsers do not reveal why a connection failed. */
 const CERTIFICATE_CAUSES = [
     [/CERT_HAS_EXPIRED/, "has expired; renew it"],
@@ -29,6 +31,9 @@ export function unreachable(url, cause) {
  * because following it would turn a write into a read that succeeds.
  */
 export async function send(http, url, request, abort) {
+    // The error of `fetch` would quote the token.
+    if (/[\0\r\n]/.test(request.headers.Authorization ?? ""))
+        throw new TypeError("the token has a control character");
     for (let redirects = 0;; redirects++) {
         const reply = await http(url, request, abort);
         const location = keepsMethod(reply.status, request.method) && reply.header("location");
@@ -66,7 +71,7 @@ export async function errorOf(reply) {
     catch { } // not JSON
     // Browsers hide a redirect's location and report status 0.
     const cause = status < 400 ? `redirect to ${reply.header("location") ?? "another URL"}` : text.slice(0, 200);
-    const detail = `HTTP ${status} from a server that is not an agent: ${cause}`;
+    const detail = `HTTP ${status} from a server that is not an agent: ${cause.replace(CREDENTIALS, "[hidden]")}`;
     if (status >= 500)
         return new Unreachable(detail);
     // The proxy's size limit is lower than the agent's, so smaller batches may pass.

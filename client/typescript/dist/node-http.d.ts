@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6d90fa57bb151dad
+// Made by `make typescript` from 712c0f21a795b786
 import type { Http, Reply } from "./http.js";
 /** Like `Http`, and its replies list all their headers. */
 export type NodeHttp = (...request: Parameters<Http>) => Promise<Reply & {

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 6d90fa57bb151dad
+// Made by `make typescript` from 712c0f21a795b786
 /** As in Node's `fetch`: idle connections close before the 5 s after which many servers drop them. */
-const AGENT_OPTIONS = { keepAlive: true, timeout: 4_000 };
+const POOL_OPTIONS = { keepAlive: true, timeout: 4_000 };
+const CLOSED_CODES = ["ECONNRESET", "EPIPE"];
 /** Some gateways reject requests without a user agent. Only proxies compress responses. */
 const DEFAULT_HEADERS = { "user-agent": "node", "accept-encoding": "gzip" };
 const COMPRESSED = /^(x-)?gzip$|^deflate$/i;
@@ -12,18 +13,20 @@ const COMPRESSED = /^(x-)?gzip$|^deflate$/i;
  */
 export function nodeHttp(modules, trustedCa) {
     const { http, https, zlib } = modules;
-    const plainAgent = new http.Agent(AGENT_OPTIONS);
     // An intermediate needs no root. Node ignores the option before 20.18 and 22.9.
     const trust = trustedCa && { allowPartialTrustChain: true };
-    const secureAgent = new https.Agent({ ...AGENT_OPTIONS, ...trust });
-    return (url, { method, headers, body }, abort) => new Promise((resolve, reject) => {
+    const pooled = { plain: new http.Agent(POOL_OPTIONS), secure: new https.Agent({ ...POOL_OPTIONS, ...trust }) };
+    const singleUse = { plain: new http.Agent(), secure: new https.Agent({ ...trust }) };
+    const send = (url, request, abort) => new Promise((resolve, reject) => {
+        const { method, headers, body, repeatable } = request;
         const { protocol, hostname, port, pathname, search } = new URL(url);
         const isSecure = protocol === "https:";
+        const agents = repeatable === false ? singleUse : pooled;
         const allHeaders = Object.assign({}, DEFAULT_HEADERS, headers);
         if (body !== null)
             allHeaders["content-length"] = String(Buffer.byteLength(body));
         const options = {
-            agent: isSecure ? secureAgent : plainAgent,
+            agent: isSecure ? agents.secure : agents.plain,
             protocol,
             host: hostname.startsWith("[") ? hostname.slice(1, -1) : hostname, // IPv6
             port,
@@ -39,10 +42,23 @@ export function nodeHttp(modules, trustedCa) {
             reject(reason);
         });
         const outgoing = (isSecure ? https : http).request(options);
-        outgoing.on("error", reject);
-        outgoing.on("response", (incoming) => resolve(new NodeReply(incoming, zlib)));
+        let mayRepeat = repeatable === true;
+        outgoing.on("error", (error) => {
+            // A blocked event loop cannot notice that the server has closed an idle connection.
+            const wasClosed = outgoing.reusedSocket && CLOSED_CODES.includes(error.code ?? "");
+            if (!mayRepeat || !wasClosed || abort.isAborted)
+                return reject(error);
+            mayRepeat = false;
+            request.onRepeat?.(error);
+            resolve(send(url, { ...request, repeatable: false }, abort));
+        });
+        outgoing.on("response", (incoming) => {
+            mayRepeat = false;
+            resolve(new NodeReply(incoming, zlib));
+        });
         outgoing.end(body ?? undefined);
     });
+    return send;
 }
 class NodeReply {
     status;

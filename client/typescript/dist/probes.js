@@ -1,4 +1,4 @@
-// Made by `make typescript` from 61f4e201bfe85243
+// Made by `make typescript` from 3f7751ba5c51e4a2
 /** Checks in the background whether a failed region responds again, so that no call waits for it. */
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { send } from "./http.js";
@@ -27,7 +27,7 @@ async function wouldDelayCalls(http, region) {
     const url = region.url + (region.takesWrites ? "/readyz" : "/readyz?for=reads");
     const timer = new Timer(TIMEOUT_MS);
     try {
-        const reply = await send(http, url, { method: "GET", headers: {}, body: null }, timer);
+        const reply = await send(http, url, { method: "GET", headers: {}, body: null, repeatable: true }, timer);
         return (await reply.json()).ready === false;
     }
     catch {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from a70dba10c97afc43
+// Made by `make typescript` from 4f65073285c56ccd
 import { ActiveCalls } from "./active-calls.js";
 import { type Http } from "./http.js";
 import type { Id } from "./ids.js";

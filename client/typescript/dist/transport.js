@@ -1,7 +1,8 @@
-// Made by `make typescript` from a70dba10c97afc43
+// Made by `make typescript` from 4f65073285c56ccd
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
 import { ActiveCalls } from "./active-calls.js";
+import { addressOf, withCredentials } from "./credentials.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { errorOf, events, isSuccess, send, unreachable } from "./http.js";
 import { Lanes } from "./lanes.js";
@@ -38,14 +39,15 @@ export class Transport {
     #checkOpen;
     constructor(urls, settings, checkOpen) {
         const { token, timeoutMs, afterMs, http } = settings;
-        this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
+        const addresses = urls.map(addressOf);
+        this.#regions = addresses.map(({ url }) => new Region(url));
         this.#writeRegions = this.#regions.map(({ url }) => new Region(url, true));
         if (!this.#regions.length)
             throw new TypeError("at least one agent URL is required");
         // A token that was read from a file may end with a newline.
         this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}`.trim() };
         this.#timeoutMs = timeoutMs;
-        this.#http = http;
+        this.#http = withCredentials(http, addresses);
         this.#afterMs = afterMs;
         this.#checkOpen = checkOpen;
     }
@@ -87,7 +89,8 @@ export class Transport {
         const body = options.body === undefined ? null : JSON.stringify(options.body);
         const query = options.query ?? {};
         const target = where + search(query);
-        const message = { method: method.toUpperCase(), headers, body };
+        const onRepeat = (cause) => call.note(unreachable(call.region.url, cause));
+        const message = { method: method.toUpperCase(), headers, body, repeatable: call.repeatable, onRepeat };
         const request = {
             kind: options.kind ?? kindOf(method, where, query),
             where,
@@ -320,7 +323,7 @@ export class Transport {
         }
     }
     #get(url, headers, abort) {
-        return send(this.#http, url, { method: "GET", headers, body: null }, abort);
+        return send(this.#http, url, { method: "GET", headers, body: null, repeatable: true }, abort);
     }
 }
 /** Send to `call.region`. If it does not respond, note that in `call` and return undefined. */

@@ -3,6 +3,8 @@ import type { Abort } from "./abort.js";
 import { BadCertificate, Refused, type TallyringError, Unreachable } from "./errors.js";
 
 const REDIRECTS_MAX = 20;
+/** An `Authorization` header, which some gateways quote in their errors, or a URL's password. */
+const CREDENTIALS = /\b(Bearer|Basic) \S+|[^\s/]+:[^\s/]+(?=@)/g;
 /** By Node's error code. Browsers do not reveal why a connection failed. */
 const CERTIFICATE_CAUSES: [RegExp, string][] = [
   [/CERT_HAS_EXPIRED/, "has expired; renew it"],
@@ -14,8 +16,19 @@ const CERTIFICATE_CAUSES: [RegExp, string][] = [
   ],
 ];
 
-/** The method is in upper case. */
-export type HttpRequest = { method: string; headers: Record<string, string>; body: string | null };
+export type HttpRequest = {
+  /** In upper case. */
+  method: string;
+  headers: Record<string, string>;
+  body: string | null;
+  /**
+   * The server may have closed an idle connection. If true, the request is then sent again. If false,
+   * it avoids that risk on a new connection. If undefined, it fails.
+   */
+  repeatable?: boolean;
+  /** Called before it is sent again. The server may have received the first copy. */
+  onRepeat?: (cause: Error) => void;
+};
 
 /** A response whose headers have arrived. Call exactly one of the methods that consume its body. */
 export interface Reply {
@@ -51,6 +64,8 @@ export function unreachable(url: string, cause: any): Unreachable {
  * because following it would turn a write into a read that succeeds.
  */
 export async function send(http: Http, url: string, request: HttpRequest, abort: Abort): Promise<Reply> {
+  // The error of `fetch` would quote the token.
+  if (/[\0\r\n]/.test(request.headers.Authorization ?? "")) throw new TypeError("the token has a control character");
   for (let redirects = 0; ; redirects++) {
     const reply = await http(url, request, abort);
     const location = keepsMethod(reply.status, request.method) && reply.header("location");
@@ -83,9 +98,8 @@ export async function errorOf(reply: Reply): Promise<TallyringError> {
     if (problem.code && "definite" in problem) return new Refused(problem, status, retryAfterMs);
   } catch {} // not JSON
   // Browsers hide a redirect's location and report status 0.
-  const cause =
-    status < 400 ? `redirect to ${reply.header("location") ?? "another URL"}` : text.slice(0, 200);
-  const detail = `HTTP ${status} from a server that is not an agent: ${cause}`;
+  const cause = status < 400 ? `redirect to ${reply.header("location") ?? "another URL"}` : text.slice(0, 200);
+  const detail = `HTTP ${status} from a server that is not an agent: ${cause.replace(CREDENTIALS, "[hidden]")}`;
   if (status >= 500) return new Unreachable(detail);
   // The proxy's size limit is lower than the agent's, so smaller batches may pass.
   const code = status === 413 && { code: "too_large" as const };

@@ -26,7 +26,7 @@ async function wouldDelayCalls(http: Http, region: Region): Promise<boolean> {
   const url = region.url + (region.takesWrites ? "/readyz" : "/readyz?for=reads");
   const timer = new Timer(TIMEOUT_MS);
   try {
-    const reply = await send(http, url, { method: "GET", headers: {}, body: null }, timer);
+    const reply = await send(http, url, { method: "GET", headers: {}, body: null, repeatable: true }, timer);
     return (await reply.json()).ready === false;
   } catch {
     return timer.isAborted;

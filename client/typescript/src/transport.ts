@@ -1,6 +1,7 @@
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
 import { ActiveCalls } from "./active-calls.js";
+import { addressOf, withCredentials } from "./credentials.js";
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "./errors.js";
 import { type Http, type Reply, errorOf, events, isSuccess, send, unreachable } from "./http.js";
 import type { Id } from "./ids.js";
@@ -70,13 +71,14 @@ export class Transport {
 
   constructor(urls: string[], settings: Settings, checkOpen: () => void) {
     const { token, timeoutMs, afterMs, http } = settings;
-    this.#regions = urls.map((url) => new Region(url.replace(/\/$/, "")));
+    const addresses = urls.map(addressOf);
+    this.#regions = addresses.map(({ url }) => new Region(url));
     this.#writeRegions = this.#regions.map(({ url }) => new Region(url, true));
     if (!this.#regions.length) throw new TypeError("at least one agent URL is required");
     // A token that was read from a file may end with a newline.
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}`.trim() };
     this.#timeoutMs = timeoutMs;
-    this.#http = http;
+    this.#http = withCredentials(http, addresses);
     this.#afterMs = afterMs;
     this.#checkOpen = checkOpen;
   }
@@ -128,7 +130,8 @@ export class Transport {
     const body = options.body === undefined ? null : JSON.stringify(options.body);
     const query = options.query ?? {};
     const target = where + search(query);
-    const message = { method: method.toUpperCase(), headers, body };
+    const onRepeat = (cause: Error) => call.note(unreachable(call.region.url, cause));
+    const message = { method: method.toUpperCase(), headers, body, repeatable: call.repeatable, onRepeat };
     const request: Outgoing = {
       kind: options.kind ?? kindOf(method, where, query),
       where,
@@ -340,7 +343,7 @@ export class Transport {
   }
 
   #get(url: string, headers: Record<string, string>, abort: Abort): Promise<Reply> {
-    return send(this.#http, url, { method: "GET", headers, body: null }, abort);
+    return send(this.#http, url, { method: "GET", headers, body: null, repeatable: true }, abort);
   }
 }
 
