@@ -1,4 +1,4 @@
-// Made by `make typescript` from 3555da207432d7a0
+// Made by `make typescript` from 5b8477237ddba58f
 import { type Id, type WithAnyIds, type WithIds } from "./ids.js";
 import { type Imported, type Rows } from "./importing.js";
 import { LeagueMethods } from "./leagues.js";
@@ -55,7 +55,7 @@ export declare class CorrectionMethods extends LeagueMethods {
         dryRun?: boolean | undefined;
     }): Promise<Imported>;
     /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-    protected identified(options: CheckedCorrection): CheckedCorrection & {
+    protected identified(options: CheckedCorrection, defaultAt?: number): CheckedCorrection & {
         key: string;
     };
     private importer;

@@ -1,5 +1,6 @@
-// Made by `make typescript` from 3555da207432d7a0
+// Made by `make typescript` from 5b8477237ddba58f
 /** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
+import { defaultTimes } from "./default-times.js";
 import { randomKey } from "./delivery.js";
 import { toId } from "./ids.js";
 import { importRows } from "./importing.js";
@@ -9,13 +10,15 @@ export class CorrectionMethods extends LeagueMethods {
     lastCorrection = { us: 0 };
     /** Remove a member's score from one window, or by default from all open windows. */
     async removeScore(board, member, options = {}) {
-        const where = path("boards", board, "entries", toId("member", member));
-        return this.requestWithRegion("DELETE", where, { query: this.identified(options) });
+        member = toId("member", member);
+        const query = this.identified(options, defaultTimes.current(board, member));
+        return this.requestWithRegion("DELETE", path("boards", board, "entries", member), { query });
     }
     /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
     async setScore(board, member, score, options) {
-        const { window, ...fields } = this.identified(options);
-        const where = path("boards", board, "entries", toId("member", member));
+        member = toId("member", member);
+        const { window, ...fields } = this.identified(options, defaultTimes.current(board, member));
+        const where = path("boards", board, "entries", member);
         return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
     }
     /**
@@ -43,10 +46,10 @@ export class CorrectionMethods extends LeagueMethods {
         return this.transport.activeCalls.track(() => importRows(this.importer(board, "results", dryRun), rows, null));
     }
     /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-    identified(options) {
+    identified(options, defaultAt = Date.now()) {
         this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
         const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
-        return { ...options, at: options.at ?? Date.now(), key: toId("key", key) };
+        return { ...options, at: options.at ?? defaultAt, key: toId("key", key) };
     }
     importer(board, kind, dryRun) {
         const where = path("boards", board, "import", kind);

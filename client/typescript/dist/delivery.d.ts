@@ -1,8 +1,4 @@
-// Made by `make typescript` from 220e83484df2dd8f
-/**
- * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
- * client/tallyring/delivery.py and tally.py.
- */
+// Made by `make typescript` from 5ce483a83b799350
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import { type Id, type WithIds } from "./ids.js";
 import type { Guard } from "./transport.js";

@@ -1,8 +1,9 @@
-// Made by `make typescript` from 220e83484df2dd8f
+// Made by `make typescript` from 5ce483a83b799350
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
+import { defaultTimes } from "./default-times.js";
 import { OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { toId, withIds } from "./ids.js";
@@ -91,7 +92,10 @@ export function made(given) {
                 throw invalid(field, "a finite number", each);
     }
     const [board, member] = [toId("board", given.board), toId("member", given.member)];
-    const fixed = { board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() };
+    // Increments and likes do not depend on the order of their times, so those never lead the clock.
+    const isOrdered = given.add == null && given.actor == null;
+    const at = given.at ?? (isOrdered ? defaultTimes.next(board, member) : Date.now());
+    const fixed = { board, member, at, key: given.key ?? randomKey() };
     return withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
 }
 /**

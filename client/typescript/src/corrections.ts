@@ -1,4 +1,5 @@
 /** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
+import { defaultTimes } from "./default-times.js";
 import { randomKey } from "./delivery.js";
 import { type Id, type WithAnyIds, type WithIds, toId } from "./ids.js";
 import { type Imported, type Rows, importRows } from "./importing.js";
@@ -25,8 +26,9 @@ export class CorrectionMethods extends LeagueMethods {
     member: Id,
     options: CheckedCorrection = {},
   ): Promise<Corrected<S>> {
-    const where = path("boards", board, "entries", toId("member", member));
-    return this.requestWithRegion("DELETE", where, { query: this.identified(options) });
+    member = toId("member", member);
+    const query = this.identified(options, defaultTimes.current(board, member));
+    return this.requestWithRegion("DELETE", path("boards", board, "entries", member), { query });
   }
 
   /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
@@ -36,8 +38,9 @@ export class CorrectionMethods extends LeagueMethods {
     score: Score,
     options: CheckedCorrection & { reason: string },
   ): Promise<Corrected<S>> {
-    const { window, ...fields } = this.identified(options);
-    const where = path("boards", board, "entries", toId("member", member));
+    member = toId("member", member);
+    const { window, ...fields } = this.identified(options, defaultTimes.current(board, member));
+    const where = path("boards", board, "entries", member);
     return this.requestWithRegion("PUT", where, { query: { window }, body: { ...fields, score } });
   }
 
@@ -85,10 +88,10 @@ export class CorrectionMethods extends LeagueMethods {
   }
 
   /** Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`. */
-  protected identified(options: CheckedCorrection): CheckedCorrection & { key: string } {
+  protected identified(options: CheckedCorrection, defaultAt = Date.now()): CheckedCorrection & { key: string } {
     this.lastCorrection.us = Math.max(this.lastCorrection.us + 1, Date.now() * 1_000);
     const key = options.key ?? `${this.lastCorrection.us}-${randomKey()}`;
-    return { ...options, at: options.at ?? Date.now(), key: toId("key", key) };
+    return { ...options, at: options.at ?? defaultAt, key: toId("key", key) };
   }
 
   private importer(board: string, kind: string, dryRun: boolean) {

@@ -2,6 +2,7 @@
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
  */
+import { defaultTimes } from "./default-times.js";
 import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "./errors.js";
 import { IS_REQUEST_SCOPED } from "./host.js";
 import { type Id, type WithIds, toId, withIds } from "./ids.js";
@@ -124,7 +125,10 @@ export function made(given: WithIds<Entry>): Entry {
         throw invalid(field, "a finite number", each);
   }
   const [board, member] = [toId("board", given.board), toId("member", given.member)];
-  const fixed = { board, member, at: given.at ?? Date.now(), key: given.key ?? randomKey() };
+  // Increments and likes do not depend on the order of their times, so those never lead the clock.
+  const isOrdered = given.add == null && given.actor == null;
+  const at = given.at ?? (isOrdered ? defaultTimes.next(board, member) : Date.now());
+  const fixed = { board, member, at, key: given.key ?? randomKey() };
   return withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
 }
 

@@ -11,7 +11,8 @@ import { json } from "node:stream/consumers";
 import { test } from "node:test";
 import { Worker } from "node:worker_threads";
 import { Client, Refused, TallyringError, Unreachable } from "tallyring-client";
-import { MemoryOutbox } from "../dist/delivery.js";
+import { DefaultTimes } from "../dist/default-times.js";
+import { MemoryOutbox, made } from "../dist/delivery.js";
 import { FileOutbox } from "tallyring-client/file-outbox";
 
 const [eu, us, lossy, closed] = process.argv.slice(2);
@@ -595,4 +596,58 @@ test("profiles are written, read and added to rows", async () => {
     break;
   }
   assert.equal(await game.profile("u1", { after: await game.deleteProfile("u1") }), null);
+});
+
+test("on a latest board, the later call wins", async () => {
+  await game.define("rating", { rule: "latest" });
+  await game.define("peak", { rule: "best" });
+  const entry = (member, score, board = "rating") => ({ board, member, score });
+  const ways = {
+    batch: (member) => game.write([entry(member, 1216), entry(member, 1190)]),
+    boards: (member) => game.write([1216, 1190].flatMap((score) => [entry(member, score, "peak"), entry(member, score)])),
+    queued: (member) => game.sendLater(entry(member, 1216), entry(member, 1190)),
+    concurrent: (member) => Promise.all([1300, 1216, 1190].map((score) => game.score("rating", member, score))),
+    corrected: async (member) => {
+      const falling = Array.from({ length: 200 }, (_, number) => entry(member, 2_000 - number));
+      await game.write(falling);
+      await game.setScore("rating", member, 1190, { reason: "test" });
+    },
+    "corrected-first": async (member) => {
+      await game.write(Array.from({ length: 200 }, () => entry(member, 2_000)));
+      await game.removeScore("rating", member);
+      await game.score("rating", member, 1190);
+    },
+  };
+  for (const [way, write] of Object.entries(ways)) {
+    const members = Array.from({ length: 10 }, (_, number) => `${way}-${number}`);
+    for (const member of members) await write(member);
+    await game.flush();
+    const { scores } = await game.lookup("rating", members);
+    assert.deepEqual(scores.map(({ score }) => score), members.map(() => 1190), way);
+  }
+  const at = Date.now();
+  await game.write([{ ...entry("dated", 5), at }, { ...entry("dated", 9), at: at - 1 }]);
+  assert.equal((await game.lookup("rating", ["dated"])).scores[0].score, 5);
+});
+
+test("the later change of a member's groups wins", async () => {
+  await game.define("clans", { rule: "sum", groups: [{ name: "clan" }] });
+  await game.add("clans", "ann");
+  const after = await game.write(["z", "a"].map((clan) => ({ board: "clans", member: "ann", groups: { clan } })));
+  assert.equal((await game.top("clans", { group: "clan:a", after })).entries.length, 1);
+});
+
+test("default times stay near the clock, and are forgotten when it passes them", (t) => {
+  let nowMs = Date.now();
+  t.mock.method(Date, "now", () => nowMs);
+  const timesOf = (fields) => Array.from({ length: 5_000 }, () => made({ board: "b", member: "hot", ...fields }).at);
+  assert.deepEqual(new Set([...timesOf({ add: 1 }), ...timesOf({ actor: "ann" })]), new Set([nowMs]));
+  const scored = timesOf({ score: 1 });
+  assert.deepEqual([scored[0], scored[1], scored.at(-1)], [nowMs, nowMs + 1, nowMs + 1_000]);
+  assert.equal(made({ board: "b", member: "other", score: 1 }).at, nowMs);
+  const times = new DefaultTimes();
+  for (let member = 0; member < 1_000; member++) times.next("b", `${member}`);
+  nowMs += 1;
+  times.next("b", "ann");
+  assert.equal(times.size, 1);
 });
