@@ -256,10 +256,10 @@ virtual("reads that need no Redis do not wait for those that do", async () => {
   for (const [name, read] of Object.entries(REDIS_READS)) {
     for (const given of [{}, { after: "1.1" }]) {
       const { game, eu } = ring({}, ["eu"]);
-      Object.assign(eu, { costMs: 0, holds: () => true });
+      Object.assign(eu, { costMs: 0, delayMs: 150 });
       const held = burst(() => read(game, given), given.after ? PLACES_MAX : PLACES_MIN);
       await sleep(1);
-      eu.holds = () => false;
+      eu.delayMs = 1;
       const stored = [
         game.counter("entries", given),
         game.isLiked("b", "m", "ann", given),
