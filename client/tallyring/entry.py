@@ -10,6 +10,7 @@ from datetime import datetime
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from tallyring.default_times import default_times, name_of
 from tallyring.ids import Id, normalized
 
 COUNTERS = "counters"
@@ -67,7 +68,8 @@ class Entry:
         present: False removes the actor's like.
         data: up to 1 KiB of JSON returned with the score, on `best` and `latest` boards.
         groups: the member's group or tier by grouping, such as {"country": "DE"}. None leaves one.
-        at: the event time, as a datetime or Unix milliseconds. Defaults to now.
+        at: the event time, as a datetime or Unix milliseconds. Defaults to now, and for a score
+            to after the member's previous one, so that the later of two entries wins.
         key: the idempotency key, random by default. If your service can receive an event twice,
             pass its ID here and its time as `at`: deduplication needs both.
         skip_closed: if no window of the board is open, such as between two events, skip the entry
@@ -118,6 +120,8 @@ class Entry:
             object.__setattr__(self, "add", json_score(self.add))
         if self.score is not None:
             object.__setattr__(self, "score", json_score(self.score))
+        if isinstance(self.at, _DefaultTime) and _is_ordered(self):
+            object.__setattr__(self, "at", _DefaultTime(_ordered_time(self, None, int(self.at))))
 
     def document(self) -> dict[str, Any]:
         """Return the JSON object used in requests and in the outbox."""
@@ -131,5 +135,23 @@ _FIELDS = tuple(each.name for each in fields(Entry))
 
 def apply_clock(entry: Entry, clock: Clock | None) -> None:
     """Replace a default `at`, once and in place, so that resending the entry counts once."""
-    if isinstance(entry.at, _DefaultTime):
-        object.__setattr__(entry, "at", int(entry.at) if clock is None else round(clock() * 1000))
+    if not isinstance(entry.at, _DefaultTime):
+        return
+    at_ms = int(entry.at)
+    if clock is not None:
+        at_ms = round(clock() * 1000)
+        if _is_ordered(entry):
+            at_ms = _ordered_time(entry, clock, at_ms)
+    object.__setattr__(entry, "at", at_ms)
+
+
+def _is_ordered(entry: Entry) -> bool:
+    """Whether it replaces what an earlier entry has written. An invalid one is never sent."""
+    if entry.score is None and entry.groups is None:
+        return False
+    return all(isinstance(name, str) for name in (entry.board, entry.member))
+
+
+def _ordered_time(entry: Entry, clock: Clock | None, now_ms: int) -> int:
+    name = name_of(clock, entry.board, entry.member)
+    return default_times.next(name, now_ms, entry.groups, is_score=entry.score is not None)

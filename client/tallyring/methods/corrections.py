@@ -10,6 +10,7 @@ from functools import partial
 
 from tallyring.answers import Corrected, Imported, Retracted, Written, answer
 from tallyring.arguments import to_id
+from tallyring.default_times import default_times, name_of
 from tallyring.entry import Score, json_score, unix_ms
 from tallyring.ids import AnyId, Id
 from tallyring.importing import Result, import_rows
@@ -37,7 +38,7 @@ class CorrectionMethods(BaseClient):
 
         Corrections are ordered by `at`, then `key`. They are never queued in the outbox.
         """
-        query = {"window": window, "reason": reason, **self._correction_id(at, key)}
+        query = {"window": window, "reason": reason, **self._correction_id(board, member, at, key)}
         return await self._correct("DELETE", board, member, None, query)
 
     async def set_score(
@@ -52,7 +53,11 @@ class CorrectionMethods(BaseClient):
         key: Id | None = None,
     ) -> Corrected:
         """Set a score in one window, or in all that contain `at`. Requires the admin scope."""
-        body = {"score": json_score(score), "reason": reason, **self._correction_id(at, key)}
+        body = {
+            "score": json_score(score),
+            "reason": reason,
+            **self._correction_id(board, member, at, key),
+        }
         return await self._correct("PUT", board, member, body, {"window": window})
 
     async def merge_member(
@@ -117,13 +122,16 @@ class CorrectionMethods(BaseClient):
         post = partial(self.request, "POST", path_of("boards", board, "import", "results"))
         return await import_rows(post, rows, None, dry_run=dry_run)
 
-    def _correction_id(self, at: datetime | int | None, key: Id | None) -> dict[str, str | int]:
+    def _correction_id(
+        self, board: str, member: Id, at: datetime | int | None, key: Id | None
+    ) -> dict[str, str | int]:
         """Fix `at` and `key` for all retries. Keys increase, to order calls with an equal `at`."""
         client = self._owner or self
         client._correction_us = max(client._correction_us + 1, time.time_ns() // 1000)
         now_ms = round(self._clock() * 1000) if self._clock else time.time_ns() // 1_000_000
+        name = name_of(self._clock, str(board), to_id("member", member))
         return {
-            "at": now_ms if at is None else unix_ms(at),
+            "at": default_times.current(name, now_ms) if at is None else unix_ms(at),
             "key": f"{client._correction_us}-{secrets.token_hex(8)}"
             if key is None
             else to_id("key", key),

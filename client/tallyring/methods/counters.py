@@ -93,7 +93,7 @@ class CounterMethods(CorrectionMethods):
     ) -> CounterChange:
         """Set a counter; concurrent increments are added. It is never queued in the outbox."""
         path = path_of("counters", to_id("name", name))
-        body = {"value": value, **self._correction_id(at, key)}
+        body = {"value": value, **self._correction_id(COUNTERS, name, at, key)}
         response = await self._request_with_region("PUT", path, body, {})
         return answer(CounterChange, {**response, "member": response["name"]})
 
@@ -101,7 +101,10 @@ class CounterMethods(CorrectionMethods):
         self, name: Id, *, at: datetime | int | None = None, key: Id | None = None
     ) -> CounterChange:
         """Like `set_counter` with 0, and the counter is not listed until it counts again."""
-        path, query = path_of("counters", to_id("name", name)), self._correction_id(at, key)
+        path, query = (
+            path_of("counters", to_id("name", name)),
+            self._correction_id(COUNTERS, name, at, key),
+        )
         response = await self._request_with_region("DELETE", path, None, query)
         return answer(CounterChange, {**response, "member": response["name"]})
 
