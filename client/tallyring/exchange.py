@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import ssl
+from codecs import BOM_UTF8
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import cache, partial
@@ -17,7 +18,7 @@ import msgspec
 from yarl import URL
 
 from tallyring.connector import on_connection
-from tallyring.endpoints import endpoint_of
+from tallyring.endpoints import endpoint_of, without_credentials
 from tallyring.errors import Unreachable
 from tallyring.sessions import Sessions
 from tallyring.timer import Timer
@@ -103,7 +104,8 @@ class Connections:
                 while not response.content.at_eof():
                     timer.expect(request.silence_s)
                     chunks.append(await response.content.readany())
-        return Response(response.status, response.headers, b"".join(chunks))
+        content = b"".join(chunks).removeprefix(BOM_UTF8)  # a gateway may add one
+        return Response(response.status, response.headers, content)
 
     @asynccontextmanager
     async def open(
@@ -125,7 +127,7 @@ class Connections:
         self, progress: _Progress, limits: aiohttp.ClientTimeout
     ) -> aiohttp.ClientResponse:
         endpoint = self._endpoint_of(progress.url)
-        session = self._sessions.current(endpoint.socks_proxy)
+        session = self._sessions.current(endpoint.connector_proxy)
         request, content = progress.request, progress.request.content
         previous = on_connection.set(progress.note_connection)
         try:
@@ -136,6 +138,8 @@ class Connections:
                 headers={**endpoint.headers, **request.headers},
                 data=BytesIO(content) if content and len(content) > LARGE_BYTES else content,
                 proxy=endpoint.proxy,
+                # aiohttp adds to this mapping.
+                proxy_headers=endpoint.tunnel_headers and dict(endpoint.tunnel_headers),
                 allow_redirects=False,
                 timeout=limits,
             )
@@ -170,19 +174,27 @@ class _Progress:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if error is None:
+            return
+        name = without_credentials(self.url)
         if isinstance(error, aiohttp.ClientError | ValueError):  # such as an invalid host name
-            cause = None if self._is_sent else handshake_error(self.url, error.__cause__)
-            raise cause or self._failure(error) from error
+            failure = None if self._is_sent else handshake_error(name, error.__cause__)
+            # Such an error holds the request's headers, which its `repr` would print.
+            has_credentials = isinstance(error, aiohttp.ClientResponseError)
+            raise failure or self._failure(name, error) from (None if has_credentials else error)
         if isinstance(error, TimeoutError):
             if not self._timer.is_overdue:
                 raise OutOfTime(is_sent=self._is_sent) from error
             stage = "no response in time" if self._is_sent else "no connection in time"
-            text = f"{self.url} did not respond: {stage}"
+            text = f"{name} did not respond: {stage}"
             raise Unreachable(text, definite=not self._is_sent, timed_out=True) from error
 
-    def _failure(self, error: Exception) -> Unreachable:
+    def _failure(self, name: str, error: Exception) -> Unreachable:
+        cause = str(error) or type(error).__name__
+        if isinstance(error, aiohttp.ClientHttpProxyError):
+            cause = f"the proxy refused the tunnel with status {error.status}"
         return Unreachable(
-            f"{self.url} did not respond: {str(error) or type(error).__name__}",
+            f"{name} did not respond: {cause}",
             definite=not self._is_sent,
             timed_out=isinstance(error, TimeoutError),
         )

@@ -19,6 +19,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
 
+from tallyring.endpoints import without_credentials
 from tallyring.errors import (
     BadCertificate,
     Busy,
@@ -57,6 +58,11 @@ class Region:
     alternative_at: float = -inf  # until then it is not tried as an alternative
     needs_probe: bool = False  # calls prefer other regions until it responds
     probe_at: float = -inf  # until then a probe may still be running
+
+    @property
+    def name(self) -> str:
+        """Its URL for messages, without credentials."""
+        return without_credentials(self.url)
 
     def failed(self, now: float, began: float, *, timed_out: bool) -> None:
         """Record a failed attempt. Attempts that were in flight together count as one failure."""

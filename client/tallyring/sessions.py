@@ -1,11 +1,12 @@
 """One aiohttp session per event loop, since no other loop or process can use its connections.
 
-A SOCKS proxy needs a connector of its own, and therefore another session.
+Some proxies need a connector of their own, and therefore another session.
 """
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import ssl
 import weakref
 from collections.abc import AsyncGenerator
@@ -16,15 +17,24 @@ import aiohttp
 from yarl import URL
 
 from tallyring.connector import Connector
+from tallyring.endpoints import server_name
 from tallyring.errors import TallyringError
 from tallyring.process import at_loop_end
+from tallyring.tls import behind_proxy
 
 IDLE_S = 5.0  # for how long an unused connection is kept; proxies close them soon after
+HEADER_BYTES_MAX = 100 * 1024  # gateways add long headers, and aiohttp allows only 8 KiB
+
+_HEADER_LIMITS: dict[str, Any] = dict.fromkeys(
+    ("max_line_size", "max_field_size"), HEADER_BYTES_MAX
+)
+if "max_headers" in inspect.signature(aiohttp.ClientSession).parameters:  # only in newer releases
+    _HEADER_LIMITS["max_headers"] = 10_000
 
 
 class _Key(NamedTuple):
     loop: asyncio.AbstractEventLoop
-    socks_proxy: URL | None
+    proxy: URL | None
 
 
 class LoopSession(NamedTuple):
@@ -44,11 +54,11 @@ class Sessions:
         self._open: dict[_Key, LoopSession] = {}
         self._is_closed = False
 
-    def current(self, socks_proxy: URL | None) -> LoopSession:
-        """The running loop's session."""
+    def current(self, proxy: URL | None) -> LoopSession:
+        """The running loop's session. `proxy` is an Endpoint's `connector_proxy`."""
         if self._is_closed:
             raise TallyringError("this client is closed")
-        key = _Key(asyncio.get_running_loop(), socks_proxy)
+        key = _Key(asyncio.get_running_loop(), proxy)
         return self._open.get(key) or self._create(key)
 
     async def close(self) -> None:
@@ -63,14 +73,16 @@ class Sessions:
             if abandoned := self._open.pop(closed, None):
                 abandoned.finalizer()
         connector = _connector(
-            key.socks_proxy,
-            tls=self._tls,
+            key.proxy,
+            self._tls,
             limit=0,  # the lanes bound the attempts; a limit here would also count open streams
             keepalive_timeout=IDLE_S,
             resolver=aiohttp.ThreadedResolver(),  # a fork can wait for its threads
             use_dns_cache=False,
         )
-        session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+        # A load balancer may keep a client on one agent with a cookie, also at an IP address.
+        cookies = aiohttp.CookieJar(unsafe=True, quote_cookie=False)
+        session = aiohttp.ClientSession(connector=connector, cookie_jar=cookies, **_HEADER_LIMITS)
         # A session that is detached from its connector does not log that it was left open.
         finalizer = weakref.finalize(self, session.detach)
         finalizer.atexit = False  # the outbox is flushed at exit
@@ -86,9 +98,11 @@ class Sessions:
         await connector.close()
 
 
-def _connector(socks_proxy: URL | None, **options: Any) -> Connector:
-    if socks_proxy is None:
-        return Connector(**options)
+def _connector(proxy: URL | None, tls: ssl.SSLContext | None, **options: Any) -> Connector:
+    if proxy is None:
+        return Connector(tls, **options)
+    if proxy.scheme == "https":
+        return Connector(behind_proxy(tls, server_name(proxy)), **options)
     from tallyring.socks import SocksConnector  # noqa: PLC0415 -- few programs need its libraries
 
-    return SocksConnector(socks_proxy, **options)
+    return SocksConnector(proxy, tls=tls, **options)

@@ -15,6 +15,7 @@ from typing import Self
 
 STEP_S = 0.1
 STEPS_MIN = 10  # into which a limit is divided
+BEHIND_SHARE = 1 / 3  # of an attempt's time; a loop that only stalls now and then stays below it
 
 
 class Timer:
@@ -37,6 +38,7 @@ class Timer:
         self._on_step = on_step
         self._loop = asyncio.get_running_loop()
         self._stepped_at = self._loop.time()
+        self._began_at, self._late_s = self._stepped_at, 0.0
         self._deadline = self._stepped_at + left_s
         self._share_s, self._expected_s = share_s, inf
         self._counted_s, self._step_max_s = 0.0, STEP_S
@@ -47,6 +49,15 @@ class Timer:
     def own_s(self) -> float:
         """How long the region has had so far."""
         return self._counted_s + min(self._loop.time() - self._stepped_at, self._step_max_s)
+
+    @property
+    def was_loop_behind(self) -> bool:
+        """Whether steps have been overdue for much of the time, because the loop was busy."""
+        now = self._loop.time()
+        return self._late_s + self._overdue_s(now) > (now - self._began_at) * BEHIND_SHARE
+
+    def _overdue_s(self, now: float) -> float:
+        return max(now - self._stepped_at - STEP_S, 0.0)
 
     def expect(self, within_s: float) -> None:
         """Require progress within this much more of the region's own time."""
@@ -81,6 +92,7 @@ class Timer:
         self._handle = self._loop.call_later(min(self._remaining_s(), STEP_S), self._step)
 
     def _step(self) -> None:
+        self._late_s += self._overdue_s(self._loop.time())
         self._counted_s, self._stepped_at = self.own_s, self._loop.time()
         if self._remaining_s() > 0:
             self._schedule()

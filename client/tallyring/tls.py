@@ -28,6 +28,8 @@ _BUNDLES = (
 )
 _PLAINTEXT_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
+Choose = Callable[[str | None], ssl.SSLContext]  # by the server's host name
+
 
 def default_context() -> ssl.SSLContext:
     """Trust SSL_CERT_FILE or SSL_CERT_DIR if one is set, and otherwise the operating system."""
@@ -58,7 +60,7 @@ def trusting(ca_file: str | os.PathLike[str]) -> ssl.SSLContext:
     except OSError as error:
         raise ValueError(f"ca_file: cannot read {ca_file}: {error.strerror}") from error
 
-    def reloaded() -> ssl.SSLContext:
+    def reloaded(_host: str | None) -> ssl.SSLContext:
         """OpenSSL cannot remove a certificate from a context, so a change needs a new one."""
         nonlocal current
         with suppress(OSError):  # an unusable file, such as a half-written one, changes nothing
@@ -74,10 +76,21 @@ def recognizable(context: ssl.SSLContext) -> ssl.SSLContext:
     aiohttp verifies nothing if its context is not an instance of `ssl.SSLContext`. gevent and
     truststore replace that class, after which no older context is one.
     """
-    return _delegating_to(lambda: context)
+    return _delegating_to(lambda _host: context)
 
 
-def _delegating_to(choose: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
+def behind_proxy(context: ssl.SSLContext | None, proxy_host: str) -> ssl.SSLContext:
+    """Use `context` for the regions. Their proxy may also have a publicly trusted certificate."""
+    for_proxy = default_context()
+    if context is None:
+        return for_proxy
+    with suppress(NotImplementedError):  # truststore cannot list the system's authorities
+        for authority in context.get_ca_certs(binary_form=True):
+            for_proxy.load_verify_locations(cadata=authority)
+    return _delegating_to(lambda host: for_proxy if host == proxy_host else context)
+
+
+def _delegating_to(choose: Choose) -> ssl.SSLContext:
     context = _DelegatingContext(ssl.PROTOCOL_TLS_CLIENT)
     context.choose = choose
     return context
@@ -86,7 +99,7 @@ def _delegating_to(choose: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
 class _DelegatingContext(ssl.SSLContext):
     """Leaves each handshake to the context that `choose` returns. It trusts nothing itself."""
 
-    choose: Callable[[], ssl.SSLContext]
+    choose: Choose
 
     @property  # type: ignore[misc]
     def __class__(self) -> type[ssl.SSLContext]:  # type: ignore[override]
@@ -95,7 +108,11 @@ class _DelegatingContext(ssl.SSLContext):
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         """Start a connection."""
-        return self.choose().wrap_bio(*args, **kwargs)
+        return self.choose(kwargs.get("server_hostname")).wrap_bio(*args, **kwargs)
+
+    def get_ca_certs(self, binary_form: bool = False) -> Any:
+        """The authorities that it trusts now."""
+        return self.choose(None).get_ca_certs(binary_form)
 
 
 @lru_cache(maxsize=8)

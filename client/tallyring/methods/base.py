@@ -22,9 +22,10 @@ from tallyring.errors import TallyringError
 from tallyring.ids import Id
 from tallyring.pages import Pages
 from tallyring.ranks import MergedRanks
+from tallyring.request_kinds import is_write
 from tallyring.sender import Sender
 from tallyring.tls import trusting
-from tallyring.transport import Query, Transport, is_write, path_of
+from tallyring.transport import Query, Transport, path_of
 
 PAGE = 1_000
 

@@ -225,6 +225,15 @@ async def test_rejection_by_a_socks_proxy_fails_over_to_a_direct_region(run):
         ("http://game.test:7401", "game.test:7402,https://game.test", False),
         ("http://[::1]:7401", "::1", True),
         ("http://127.0.0.1:7401", "::1,[,127.0.0.1", True),
+        ("http://10.1.2.3:7401", "localhost,10.0.0.0/8", True),
+        ("http://10.1.2.3:7401", "10.1.2.200/24", True),
+        ("http://10.1.2.3:7401", "http://10.0.0.0/8", True),
+        ("http://10.1.2.3:7401", "https://10.0.0.0/8,10.2.0.0/16,::/0,10.0.0.0/99", False),
+        ("http://[fd00::7]:7401", "fd00::/8", True),
+        ("http://[fd00::7]:7401", "[fd00::]/8", True),
+        ("http://[fd00::7]:7401", "FD00:0::7", True),
+        ("http://[fd00::7]:7401", "fe80::/10,0.0.0.0/0", False),
+        ("http://game.test:7401", "0.0.0.0/0", False),
     ],
 )
 def test_no_proxy_excludes_hosts(monkeypatch, url, no_proxy, is_direct):

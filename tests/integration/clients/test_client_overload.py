@@ -385,3 +385,46 @@ async def test_calls_try_the_region_if_no_thread_can_start(game, regions, monkey
     eu.thaw()
     await offer(lambda number: game.add("b", number), 2, 6)
     assert (await game.add("b", "last")).region == eu.url
+
+
+@pytest.mark.parametrize("stall_s", [0, 0.25])
+async def test_no_like_fails_when_responses_slow_from_20_ms_to_a_second(regions, stall_s):
+    """The application also blocks its event loop for `stall_s` in every second."""
+    eu, loop = regions[0], asyncio.get_running_loop()
+    eu.cost_s, eu.delay_s = 0, 0.02
+
+    def stall():
+        loop.now_s += stall_s
+
+    for second in range(20):
+        loop.call_later(second, stall)
+    loop.call_later(2, setattr, eu, "delay_s", 1)
+    loop.call_later(3, eu.released.set)
+    eu.held = lambda request: request.path == "/held"
+    async with AsyncClient(eu.url) as game:
+        keeper = asyncio.create_task(game.request("POST", "/held", {}))  # idle lanes are discarded
+        outcomes = await offer(lambda number: game.like("b", number, "ann"), 40, 20)
+        await keeper
+    assert errors(outcomes) == []
+    assert outcomes[-1].wait_s < 1.5
+
+
+@pytest.mark.parametrize("after", [None, "1.1"])
+async def test_reads_that_need_no_redis_do_not_wait_for_those_that_do(regions, after):
+    eu, _ = regions
+    eu.cost_s, eu.held = 0, lambda request: "counters" not in request.path
+    async with AsyncClient(eu.url, merge=False) as game:
+        slow = []
+        for number in range(PLACES_MAX + 1):
+            slow += [
+                game.rank("b", number, after=after),
+                game.request("GET", f"/v1/explain/b/{number}", query={"after": after}),
+                game.request("POST", "/v1/boards/b/lookup", {}, {"after": after}),
+            ]
+        held = asyncio.gather(*slow)
+        await asyncio.sleep(0.1)
+        counter = await outcome_of(game.request("GET", "/v1/counters/c", query={"after": after}))
+        eu.released.set()
+        await held
+    assert counter.error is None
+    assert counter.wait_s < 0.1

@@ -1,0 +1,35 @@
+"""Tells from a request what it waits for in the agent: the disk, Redis or another region."""
+
+from __future__ import annotations
+
+import re
+
+from tallyring.exchange import Request
+from tallyring.lanes import WITH_AFTER, Kind
+
+POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
+_needs_redis = re.compile(
+    r"/v1/(ranks|explain/|boards/[^/]+/(entries|(rank|among|jumps|outliers|groups/[^/]+)$))"
+).match
+# These need Redis only in computed windows, such as sliding ones. Counters have none.
+_is_lookup = re.compile(r"/v1/boards/(?!counters/)[^/]+/lookup").fullmatch
+
+
+def is_write(method: str, path: str) -> bool:
+    """Whether a request needs the agent's disk."""
+    return method != "GET" and not (method == "POST" and path.endswith(POSTED_READS))
+
+
+def kind_of(request: Request) -> Kind:
+    """The lane of a request that is neither a stream nor from the outbox."""
+    if request.query.get("ack") == "replicated":
+        return Kind.REPLICATED
+    if is_write(request.method, request.path):
+        kind = Kind.WRITE
+    elif _needs_redis(request.path):
+        kind = Kind.RANKS
+    elif _is_lookup(request.path):
+        kind = Kind.LOOKUP
+    else:
+        kind = Kind.READ
+    return WITH_AFTER[kind] if "after" in request.query else kind
