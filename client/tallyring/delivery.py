@@ -10,7 +10,7 @@ import time
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
@@ -45,7 +45,7 @@ Name = tuple[str, str, str | None]
 Row = tuple[int, Entry]
 OnRefused = Callable[[Entry, TallyringError], Awaitable[None] | None]
 OnLate = Callable[[Entry, Written], Awaitable[None] | None]
-Send = Callable[[Sequence[Entry], Guard], Awaitable[Sequence[Written | Refused]]]
+Send = Callable[[Sequence[Entry], Guard], Coroutine[Any, Any, Sequence[Written | Refused]]]
 
 _log = logging.getLogger("tallyring")
 
@@ -335,7 +335,9 @@ class Delivery:
         ready = [row for row in part if row[1].actor is None or _name(row[1]) not in again]
         if not ready:
             return
-        answers = await self._send([entry for _, entry in ready], self._require_claim)
+        sending = self._send([entry for _, entry in ready], self._require_claim)
+        # This task has the trace and the baggage of whichever caller happened to start it.
+        answers = await asyncio.create_task(sending, context=Context())
         outcomes = [(*row, answer) for row, answer in zip(ready, answers, strict=True)]
         done = {place for place, _, answer in outcomes if isinstance(answer, Written)}
         for _, entry, answer in outcomes:

@@ -36,11 +36,18 @@ class TallyringError(Exception):
     entries: tuple[Entry, ...] = ()
     definite = True
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle and copy it without `__init__`, whose parameters differ from `args`."""
+        return _uninitialized, (type(self), self.args), vars(self)
+
+
+def _uninitialized(kind: type[TallyringError], args: tuple[object, ...]) -> TallyringError:
+    return kind.__new__(kind, *args)
+
 
 def copy_of(error: TallyringError) -> TallyringError:
     """An equal error for another caller, which shares no attribute or traceback with the first."""
-    copy = type(error).__new__(type(error), *error.args)
-    vars(copy).update(deepcopy(vars(error)))
+    copy = deepcopy(error)
     copy.__cause__ = error.__cause__
     return copy
 

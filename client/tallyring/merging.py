@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
 from time import monotonic
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
@@ -129,7 +130,9 @@ class _Queue:
             waiters[0].outcome.set_result(None)
         elif waiters:
             batch = _Batch(waiters)
-            task = self._loop.create_task(self._send(batch, self.depart(len(waiters))))
+            sending = self._send(batch, self.depart(len(waiters)))
+            # The current context has the trace and the baggage of only one of the callers.
+            task = self._loop.create_task(sending, context=Context())
             self._batches.add(task)
             task.add_done_callback(self._batches.discard)
             task.add_done_callback(batch.send_rest_alone)

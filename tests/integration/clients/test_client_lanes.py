@@ -2,10 +2,20 @@
 
 import asyncio
 import multiprocessing
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextvars import ContextVar
 
 import pytest
-from tallyring import AsyncClient, Client, Overloaded, Unreachable, Written
+from tallyring import (
+    AsyncClient,
+    Client,
+    NotRanked,
+    Overloaded,
+    TallyringError,
+    Unreachable,
+    Written,
+)
+from tallyring.exchange import Connections
 from tallyring.lanes import PLACES_MIN
 
 from cluster.local_ring.ring import LocalRing
@@ -111,3 +121,54 @@ async def test_an_agent_stores_no_write_that_failed_as_definite():
         total = (await operator.add("b", "ann", 1)).score["all"] - 1
     succeeded = len(outcomes) - len(errors)
     assert succeeded <= total <= succeeded + sum(not error.definite for error in errors)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_closing_a_blocking_client_reports_other_threads_writes_as_indefinite():
+    async with scripted_region() as eu:
+        eu.held = lambda _request: True
+        game, loop = Client(eu.url, timeout_s=600), asyncio.get_running_loop()
+        with ThreadPoolExecutor(THREADS) as threads:
+            likes = [
+                loop.run_in_executor(threads, game.like, "b", number, "ann")
+                for number in range(THREADS)
+            ]
+            await eventually(lambda: eu.in_flight, equals=PLACES_MIN)
+            await asyncio.to_thread(game.close)
+            errors = await asyncio.gather(*likes, return_exceptions=True)
+        eu.released.set()
+        await eventually(lambda: len(eu.stored), equals=PLACES_MIN)
+    assert not any(isinstance(each, Written) for each in errors)
+    definite = [each for each in errors if isinstance(each, TallyringError) and each.definite]
+    assert {error.entries[0].member for error in definite}.isdisjoint(eu.stored)
+
+
+async def test_queued_entries_are_sent_in_the_context_of_no_caller(monkeypatch):
+    caller, callers, send = ContextVar("caller", default=None), [], Connections.send
+
+    def traced(*arguments):
+        callers.append(caller.get())
+        return send(*arguments)
+
+    monkeypatch.setattr(Connections, "send", traced)
+    async with scripted_region() as eu, AsyncClient(eu.url, timeout_s=600) as game:
+        caller.set("ann")
+        game.tally.count("views")
+        await game.flush()
+    assert set(callers) == {None}
+
+
+def fail(url):
+    with Client(url, timeout_s=600) as game:
+        game.rank("b", "m")
+
+
+async def test_an_error_leaves_a_process_pool_usable():
+    loop, context = asyncio.get_running_loop(), multiprocessing.get_context("spawn")
+    async with scripted_region() as eu:
+        eu.errors["/v1/boards/b/entries/m"] = 404, "not_ranked"
+        with ProcessPoolExecutor(1, context) as pool:
+            for _ in range(2):
+                with pytest.raises(NotRanked) as raised:
+                    await loop.run_in_executor(pool, fail, eu.url)
+                assert (raised.value.code, raised.value.status) == ("not_ranked", 404)

@@ -5,6 +5,8 @@ test_merging_equivalence.py compares the outcomes on real agents.
 
 import asyncio
 import copy
+from collections import defaultdict
+from contextvars import ContextVar
 
 import pytest
 from tallyring import (
@@ -17,6 +19,7 @@ from tallyring import (
     ranks,
     sender,
 )
+from tallyring.exchange import Connections
 from tallyring.merging import CALLS_MAX, REQUESTS_MAX
 
 from agent.region.consistency import Position
@@ -248,3 +251,49 @@ async def test_a_write_that_gathers_ignores_later_changes_of_its_data(game, eu):
     await asyncio.sleep(0)
     data["lap"] = {"not JSON"}
     assert len(await asyncio.gather(*calls)) == len(eu.stored)
+
+
+async def test_a_batch_has_the_context_of_no_caller(game, eu, monkeypatch):
+    """Tracing libraries keep the current trace and its baggage in context variables."""
+    caller, callers_by_path = ContextVar("caller", default=None), defaultdict(set)
+    send = Connections.send
+
+    def traced(connections, url, request, timer):
+        callers_by_path[request.path].add(caller.get())
+        return send(connections, url, request, timer)
+
+    async def play(name):
+        caller.set(name)
+        await asyncio.gather(game.add("b", name), game.rank("b", "m"))
+
+    monkeypatch.setattr(Connections, "send", traced)
+    await asyncio.gather(*map(play, range(COUNT)))
+    assert len(eu.stored) == COUNT
+    assert callers_by_path["/v1/entries"] == callers_by_path["/v1/ranks"] == {None}
+    assert None not in callers_by_path["/v1/boards/b/entries"]
+
+
+@pytest.mark.parametrize("count", [1, COUNT, 40 * CALLS_MAX])
+async def test_close_reports_only_unsent_writes_as_definite(game, eu, count):
+    eu.held = lambda _request: True
+    writes = [asyncio.create_task(game.add("b", number)) for number in range(count)]
+    await asyncio.sleep(0.5)
+    await game.close()
+    errors = await asyncio.gather(*writes, return_exceptions=True)
+    eu.released.set()
+    await asyncio.sleep(0.5)
+    assert eu.stored
+    assert {error.entries[0].member for error in errors if not error.definite} == {*eu.stored}
+
+
+async def test_close_reports_a_received_request_as_indefinite(game, eu):
+    eu.held = lambda _request: True
+    calls = asyncio.gather(
+        game.like("b", "clip", "ann", after="1.1"),
+        game.set_score("b", "ann", 1, reason="refund"),
+        game.request("POST", "/v1/entries", {}),
+        return_exceptions=True,
+    )
+    await asyncio.sleep(0.5)
+    await game.close()
+    assert [error.definite for error in await calls] == [False] * 3
