@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -232,7 +233,7 @@ def _retired_regions(bucket: Bucket, stored: list[Scheduled], newest: Scheduled)
 
 
 def _versions(bucket: Bucket, backup: Scheduled) -> list[str]:
-    """The distinct versions of a backup's agents.
+    """The distinct versions of a backup's agents, oldest first.
 
     An agent can be upgraded between the uploads of two shards, so its first and last are both read.
     """
@@ -248,7 +249,13 @@ def _versions(bucket: Bucket, backup: Scheduled) -> list[str]:
             versions.add(read_manifest(bucket, part).version or "<=0.4.0")
         except StoreError:
             versions.add("unknown")
-    return sorted(versions)
+    return sorted(versions, key=_release_order)
+
+
+def _release_order(version: str) -> tuple[list[int], bool, str]:
+    """Sorts 0.9.0 before 0.10.0.dev0, and that before 0.10.0. Text order would reverse them."""
+    release, development, _ = version.partition(".dev")
+    return [int(number) for number in re.findall(r"\d+", release)], not development, version
 
 
 def _range_document(span: Range) -> dict[str, Any]:

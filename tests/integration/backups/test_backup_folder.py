@@ -248,12 +248,24 @@ def test_erasures_are_uploaded_at_the_agents_priority(machine):
 
 
 @pytest.mark.parametrize("shards", [(0, 1), (1, 0)])
-async def test_a_backup_that_spans_an_upgrade_lists_both_versions(machine, shards):
+@pytest.mark.parametrize(
+    "versions",
+    [
+        ["0.9.0", "0.10.0"],
+        ["0.10.0.dev0", "0.10.0"],
+        ["<=0.4.0", "0.10.0"],
+    ],
+    ids=" to ".join,
+)
+async def test_a_backup_that_spans_an_upgrade_lists_the_older_version_first(
+    machine, shards, versions
+):
     for shard in shards:
         machine.back_up(shard=shard, shards=2)
     (backup,) = machine.backups()
-    for shard, version in zip(shards, ("0.7.0", "0.8.0"), strict=True):
+    for shard, version in zip(shards, versions, strict=True):
         manifest = machine.store / backup.parts[shard].manifest_key
-        manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"version": version}))
+        stored = {"version": "" if version == "<=0.4.0" else version}
+        manifest.write_text(json.dumps(json.loads(manifest.read_text()) | stored))
     (listed,) = (await Cli().answers("backups", "list", machine.store))["backups"]
-    assert listed["versions"] == ["0.7.0", "0.8.0"]
+    assert listed["versions"] == versions
