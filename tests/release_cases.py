@@ -20,6 +20,7 @@ RELEASES = [
     "1380ced5",
     "c8f97a8e",
     "0fbbfb56",
+    "782378df",
 ]
 # These test the simulator's oracles. Its seeds on the unchanged product always run.
 PLANTED_BUGS = re.compile(r"/test_simulator\w*\.py::(\w+_is_detected|test_omitting_a_rule)")

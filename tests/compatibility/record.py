@@ -1,4 +1,4 @@
-"""Records a release's fixtures: `python -m tests.compatibility.record NAME SOURCE_TREE`."""
+"""Records a release's fixtures: `python -m tests.compatibility.record COMMIT`."""
 
 import json
 import shutil
@@ -17,8 +17,16 @@ from tests.compatibility import (
     record_counters,
     record_lifecycle,
     record_prizes,
+    record_sign_in,
 )
-from tests.compatibility.agent_process import INTERFACE, RELEASES, Agent, archive, wait_for
+from tests.compatibility.agent_process import (
+    INTERFACE,
+    RELEASES,
+    Agent,
+    archive,
+    export_release,
+    wait_for,
+)
 
 
 def record_interface(agent):
@@ -60,8 +68,7 @@ def has_exchanged(agent, peer):
     return any(each["name"] == peer and each["cursor"] for each in members)
 
 
-def main(name, source_tree):
-    target, tree = RELEASES / name, Path(source_tree).resolve()
+def record_release(tree: Path, target: Path) -> None:
     shutil.rmtree(target, ignore_errors=True)
     target.mkdir(parents=True)
     outboxes.record(tree, target)
@@ -75,6 +82,8 @@ def main(name, source_tree):
         record_chains.record(tree, target)
     if (tree / "agent/replica/member_merges.py").exists():  # as old as moved ends and deletions
         record_lifecycle.record(tree, target)
+    if (tree / "agent/crdt/past_sums.py").exists():  # as old as merges of tiers and seats
+        record_sign_in.record(tree, target)
     with (
         tempfile.TemporaryDirectory() as folder,
         Agent(Path(folder), "eu", history.TUESDAY, tree) as eu,
@@ -88,6 +97,12 @@ def main(name, source_tree):
             wait_for(lambda: eu.api.get("/v1/ring")["identity"]["complete"])
             wait_for(lambda: has_exchanged(eu, "ap"))  # otherwise the audit skips that peer
             cli_session.record(eu, ap, target / "cli.jsonl")
+
+
+def main(commit: str) -> None:
+    """Record an export of the commit, because a worktree would report the installed version."""
+    with tempfile.TemporaryDirectory() as folder:
+        record_release(export_release(commit, Path(folder)), RELEASES / commit)
 
 
 if __name__ == "__main__":

@@ -15,6 +15,7 @@ from tests.integration.api.test_api_auth import TOKENS
 
 # Each view is worth 1 when rounded. The members are in both shards.
 NEWEST_FIRST = ["p3", "p19", "p7", "p15"]
+SINCE_0_6 = ["1380ced5", "c8f97a8e", "0fbbfb56", "782378df"]
 
 
 @pytest_asyncio.fixture
@@ -26,8 +27,8 @@ async def redis_url(tmp_path):
 @pytest.mark.parametrize(
     ("agent_release", "reader_release"),
     [
-        *((release, "current") for release in ("b6e4c489", "1380ced5", "c8f97a8e", "0fbbfb56")),
-        *(("current", release) for release in ("1380ced5", "c8f97a8e", "0fbbfb56")),
+        *((release, "current") for release in ("b6e4c489", *SINCE_0_6)),
+        *(("current", release) for release in SINCE_0_6),
     ],
 )
 def test_reader_ranks_a_decaying_trend_and_writes(

@@ -74,6 +74,16 @@ await game.mergeMember(7, { into: "ann", boards: names, dryRun: true });
 await game.memberRanks(7, { prefix: "level-", limit: 10, cursor: null, exact: true });
 for await (const board of game.boards({ prefix: "level-" })) void board;
 """,
+    "782378df": """
+import { Overloaded, Unreachable } from "CLIENT";
+import type { Fetch } from "CLIENT";
+declare const send: Fetch, error: unknown;
+new Client("http://127.0.0.1:7401", { merge: false, fetch: send });
+await game.top("xp", { limit: 10, maxAgeMs: 1000 });
+const unsent: Unreachable | null = error instanceof Overloaded ? error : null;
+const isDefinite: boolean | undefined = unsent?.definite;
+const { tiers, unsearched } = await game.mergeMember(7, { into: "ann" });
+""",
 }
 # Whether today's type has every field that a program could read, with a type that it expects.
 READABLE = """
@@ -118,8 +128,8 @@ def test_programs_of_each_release_compile(releases, tmp_path):
     }
     for release, program in PROGRAMS.items():
         for name, tree in (("then", releases[release]), ("now", ROOT)):
-            preamble = PREAMBLE.replace("CLIENT", module_of(tree))
-            programs[f"{release}-{name}.mts"] = preamble + program
+            source = (PREAMBLE + program).replace("CLIENT", module_of(tree))
+            programs[f"{release}-{name}.mts"] = source
     for name, text in programs.items():
         (tmp_path / name).write_text(text)
     options = "--strict --noEmit --skipLibCheck --pretty --target es2022 --module nodenext"

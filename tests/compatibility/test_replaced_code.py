@@ -41,7 +41,7 @@ def kill_flusher(agent):
                 child.kill()
 
 
-@pytest.mark.parametrize("release", ["1380ced5", "c8f97a8e", "current"])
+@pytest.mark.parametrize("release", ["1380ced5", "c8f97a8e", "782378df", "current"])
 def test_agent_serves_until_its_restart_and_loses_nothing(release, tmp_path):
     if release == "current":
         shutil.copytree(ROOT / "agent", (tree := tmp_path / release) / "agent")

@@ -17,7 +17,13 @@ from tests.unit.documents import page, sections
 
 URL = "https://us.example.com:7401"
 TIME = "2026-11-30T14:05:00Z"
-VERSIONS = {"0fbbfb56": "0.8.0", "c8f97a8e": "0.7.0", "1380ced5": "0.6.0", "b6e4c489": "0.5.0"}
+VERSIONS = {
+    "782378df": "0.9.0",
+    "0fbbfb56": "0.8.0",
+    "c8f97a8e": "0.7.0",
+    "1380ced5": "0.6.0",
+    "b6e4c489": "0.5.0",
+}
 NEW_SETTINGS = "[api]\nplayer_reads_per_s = 100\n[archive]\nenabled = false\n"
 
 
@@ -76,6 +82,7 @@ def listed(agent, store):
 @pytest.mark.parametrize(
     ("release", "shards"),
     [
+        ("782378df", 2),
         ("0fbbfb56", 2),
         ("c8f97a8e", 2),
         ("1380ced5", 1),

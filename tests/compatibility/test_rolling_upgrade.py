@@ -57,7 +57,7 @@ def certified_rows(ring, board, day, version):
 BEFORE_DELETION = ["b6e4c489", "1380ced5", "c8f97a8e"]
 
 
-@pytest.mark.parametrize("release", [*BEFORE_DELETION, "0fbbfb56"])
+@pytest.mark.parametrize("release", [*BEFORE_DELETION, "0fbbfb56", "782378df"])
 def test_a_ring_with_an_agent_of_0_5_or_later_certifies_and_revises(release, tmp_path):
     with released_ring(tmp_path, release, shards=2) as ring:
         eu, us = ring

@@ -9,6 +9,7 @@ _MASKS = [
     ("TIME", r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?Z?)?|\b\d\d:\d\d:\d\d\b"),
     ("PATH", r"(?<![\w/])/(?:tmp|var)/[\w./-]*\w"),
     ("PORT", r"(?:(?<=127\.0\.0\.1:)|(?<=\.example\.com:)|(?<=\bport ))\d+"),
+    ("VERSION", r"(?<![\d.])\d+\.\d+\.\d+(?:\.dev\d+)?(?!\.?\d)"),
     ("SIZE", r"\b\d[\d,.]* (?:bytes?|[kKMGT]i?B)\b"),
     ("DURATION", r"\b\d[\d,.]* (?:ms|s|min|h|(?:second|minute|hour|day)s?)\b"),
     ("ID", r"\b(?:(?=\d*[a-f])[0-9a-f]{8,}|\d{12,})\b"),

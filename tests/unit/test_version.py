@@ -4,7 +4,10 @@ import json
 import re
 import tomllib
 
+import pytest
+
 from tests.unit.documents import ROOT, page, pages
+from tests.unit.shown_output import assert_shown
 
 VERSION = tomllib.loads(page("pyproject.toml"))["project"]["version"]
 SEMVER = VERSION.replace(".dev", "-dev.")  # as npm and Helm require
@@ -21,6 +24,16 @@ def test_changelog_has_this_version():
     assert f"## {heading}" in page("CHANGELOG.md").splitlines()
 
 
+def test_each_recording_reports_the_version_that_the_changelog_gives_its_commit():
+    rows = re.findall(r"(?m)^\| (\d+\.\d+\.\d+) \|(.*)", page("CHANGELOG.md"))
+    versions = {commit: version for version, row in rows for commit in re.findall(r"`(\w+)`", row)}
+    recordings = {path.name: path for path in (ROOT / "tests/compatibility/releases").iterdir()}
+    assert recordings.keys() == versions.keys()
+    for commit, path in recordings.items():
+        reported = re.findall(r'"version": "(\d[^"]*)"', (path / "cli.jsonl").read_text())
+        assert set(reported) <= {versions[commit]}, commit  # the first build reports none
+
+
 def test_manual_names_images_and_packages_of_this_version():
     artifact = re.compile(
         r'(?:tallyring(?:[-_]client)?[:-]|newTag: ")(\d+\.\d+\.\d+(?:\.dev\d+|-dev\.\d+)?)'
@@ -32,3 +45,11 @@ def test_manual_names_images_and_packages_of_this_version():
     }
     assert named
     assert {(name, version) for name, version in named if version not in (VERSION, SEMVER)} == set()
+
+
+@pytest.mark.parametrize("version", ["0.10.0", "0.10.0.dev0"])
+def test_output_in_the_manual_may_show_another_version_but_no_other_address(version):
+    assert_shown("eu  0.9.0  10.0.0.1", f"eu  {version}  10.0.0.1")
+    for address in ("10.0.0.2", "11.0.0.1"):
+        with pytest.raises(AssertionError):
+            assert_shown("eu  0.9.0  10.0.0.1", f"eu  {version}  {address}")

@@ -56,7 +56,7 @@ def installation(*regions):
 
 
 def _create_repository(folder, scratch):
-    """The last release and the checkout's sources, as two tagged commits."""
+    """The release to upgrade and the checkout's sources, as two tagged commits."""
     current, released = copy_sources(scratch / "current"), scratch / "released"
     names = " ".join(path.name for path in current.iterdir())
     script = f"""mkdir {released}

@@ -1,4 +1,4 @@
-"""A ring of the last release is upgraded and rolled back with the commands of upgrade.md."""
+"""A ring of 0.8.0 is upgraded and rolled back with the commands of upgrade.md."""
 
 import pytest
 
