@@ -11,6 +11,7 @@
 #   make test-all                     lint, and run both tiers
 #   make test-date [DATE="2028-02-29 12:00:00"]   run date-sensitive tests on boundary dates, or on DATE (needs faketime)
 #   make test-shards                  run the ring tests with four shards
+#   make durations [FROM=../clone]    refresh tests/durations.txt from the last .ci/run, and check the budgets
 #   make soak [MINUTES=10 ARGS="--seed 1000"]   run the simulator for MINUTES, then tests with random inputs, delays and date
 #   make bench [ARGS=...]             run the benchmarks
 #   make lint                         run ruff, import-linter and mypy
@@ -31,6 +32,7 @@ COMPILED_QUICK := $(VENV)/.compiled-quick
 ARGS ?=
 MINUTES ?= 10
 BASE ?= main
+FROM ?= .
 
 # Tests share nothing but the processor (own folders, own ports), so they run in four processes: some always wait.
 # A module stays in one process, which starts its ring once; tests/conftest.py orders the modules.
@@ -52,7 +54,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try puzzle demo check test test-changed test-slow test-all test-date test-shards bench soak lint format docs kubernetes typescript pictures clean distclean
+.PHONY: help try puzzle demo check test test-changed test-slow test-all test-date test-shards durations bench soak lint format docs kubernetes typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -105,6 +107,9 @@ SHARDED = $(addprefix tests/integration/scoring/test_,$(addsuffix .py,bans_ring 
 test-shards: PYTEST_WORKERS = 2
 test-shards: $(STAMP)
 	TALLYRING_RING_SHARDS=4 $(PYTEST) $(SHARDED)
+
+durations: $(RUN)
+	@$(BIN)/python -m tests.durations '$(FROM)'
 
 bench: $(STAMP)
 	$(BIN)/python -m bench $(ARGS)

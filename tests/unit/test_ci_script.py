@@ -141,7 +141,8 @@ def test_all_stages_run_and_only_their_failures_are_repeated(run_ci, tmp_path):
     assert "lint" in summary
     assert re.findall(r"test_x.py::.*", summary) == ["test_x.py::test_it[bad one]"] * 2
     assert "demo" in calls[-1]
-    assert not (tmp_path / "build/durations.txt").exists()
+    measured = durations.read(tmp_path / durations.MEASURED)
+    assert measured.keys() == {"unit/test_x.py"}
     repeat = re.search(r"\.ci/run (--failed) (\S+)", summary).groups()
     assert run_ci(*repeat)[0] == 1
 
@@ -149,11 +150,23 @@ def test_all_stages_run_and_only_their_failures_are_repeated(run_ci, tmp_path):
     code, _, repeated_calls, repeated_tests = run_ci(*repeat)
     assert (code, len(repeated_calls)) == (0, 3)
     assert repeated_tests == [line for line in tests if line.startswith("bad")]
+    assert durations.read(tmp_path / durations.MEASURED) == measured
 
     code, summary, all_calls, _ = run_ci()
     assert (code, all_calls) == (0, calls)
     assert "c0ffee" in summary
     assert not [*tmp_path.glob("tmp.*")]
+
+
+def test_an_interrupted_run_leaves_no_durations(run_ci, tmp_path):
+    run_ci()
+    assert (tmp_path / durations.MEASURED).exists()
+    script = (tmp_path / ".ci/run").read_text()
+    last_stage = '  stage "newest: demo"'
+    (tmp_path / ".ci/run").write_text(script.replace(last_stage, f"kill $$\n{last_stage}"))
+    code, _, calls, _ = run_ci()
+    assert (code, "demo" in calls[-1]) == (1, False)
+    assert not (tmp_path / durations.MEASURED).exists()
 
 
 def test_an_ordinary_run_omits_similar_cases_and_unlisted_ones_of_long_modules(run_ci, tmp_path):

@@ -1,8 +1,11 @@
 """The tiers stay within their budgets, and tiers.toml names tests that exist."""
 
+import re
+import shutil
 import subprocess
 import sys
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -12,8 +15,7 @@ from tests.durations import Duration
 
 @pytest.mark.parametrize("tier", ["quick", "slow"])
 def test_tier_is_within_its_budget(tier):
-    test_counts = {module: tiers.count_in_ci(module) for module in tiers.all_modules()}
-    seconds = durations.estimate(durations.read(), test_counts)[tier]
+    seconds = durations.estimate(durations.read(), durations.counts_in_ci())[tier]
     assert seconds <= tiers.BUDGET_S[tier], 'see "Budget" in tests/README.md'
 
 
@@ -39,6 +41,60 @@ def test_durations_of_stages_add_up(tmp_path):
     for seconds, is_quick in ((1.5, True), (2, False), (4, False)):
         durations.add(path, Counter({module: seconds}), is_quick=is_quick)
     assert durations.read(path) == {module: Duration(1.5, 6, len(tiers.defined_tests(module)))}
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    """Three modules, and the rows of two of them and of a deleted one."""
+    tests = tmp_path / "checkout/tests"
+    tests.mkdir(parents=True)
+    shutil.copy(tiers.TESTS.with_name("Makefile"), tests.parent)
+    for name in ("durations.py", "tiers.py"):
+        shutil.copy(tiers.TESTS / name, tests)
+    (tests / "tiers.toml").write_text("quick = []\nbudget = {quick = 10, slow = 100}\nlong = {}")
+    for name in "abc":
+        (tests / f"test_{name}.py").write_text("def test_it(): ...")
+    rows = dict.fromkeys(("test_a.py", "test_b.py", "test_deleted.py"), Duration(1, 20, 1))
+    durations.write(tests / "durations.txt", rows)
+    return tests.parent
+
+
+def make_durations(checkout: Path, *variables: str) -> subprocess.CompletedProcess[str]:
+    command = ["make", "durations", "RUN=", f"BIN={Path(sys.executable).parent}", *variables]
+    return subprocess.run(command, cwd=checkout, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("source", [None, "../a clone", "../a clone/build/durations.txt"])
+def test_refresh_takes_the_rows_of_a_run_and_keeps_unmeasured_ones(
+    checkout: Path, source: str | None
+) -> None:
+    build = (checkout.with_name("a clone") if source else checkout) / "build"
+    build.mkdir(parents=True)
+    measured = {"test_a.py": Duration(2, 30, 1), "test_c.py": Duration(0, 50, 1)}
+    durations.write(build / "durations.txt", measured)
+    run = make_durations(checkout, *([f"FROM={source}"] if source else []))
+    assert run.returncode == 0, run.stderr
+    recorded = durations.read(checkout / "tests/durations.txt")
+    assert recorded == measured | {"test_b.py": Duration(1, 20, 1)}
+    assert "test_b.py\nquick: 3 s of 10 s\nslow: 100 s of 100 s\n" in run.stdout
+
+
+def test_refresh_above_a_budget_fails_and_lists_the_largest_modules(checkout: Path) -> None:
+    measured = {"test_a.py": Duration(2, 30, 1), "test_c.py": Duration(0, 51, 1)}
+    durations.write(checkout / "run.txt", measured)
+    run = make_durations(checkout, "FROM=run.txt")
+    assert run.returncode != 0
+    largest = re.findall(r"(\d+) s  (\S+)", run.stdout)
+    assert largest == [("51", "test_c.py"), ("30", "test_a.py"), ("20", "test_b.py")]
+    assert durations.read(checkout / "tests/durations.txt").items() >= measured.items()
+
+
+def test_refresh_without_a_run_changes_nothing(checkout: Path) -> None:
+    before = (checkout / "tests/durations.txt").read_text()
+    run = make_durations(checkout)
+    assert run.returncode != 0
+    assert "build/durations.txt does not exist" in run.stderr
+    assert (checkout / "tests/durations.txt").read_text() == before
 
 
 def test_listed_paths_exist():
