@@ -1,4 +1,4 @@
-"""The queue consumer of the guide for backends works off a backlog with a bounded number of calls."""
+"""The queue consumer of the guide for backends clears a backlog with a bounded number of calls."""
 
 import time
 from collections import Counter, deque
