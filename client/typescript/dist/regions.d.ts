@@ -1,15 +1,19 @@
-// Made by `make typescript` from bef906e19bda535f
+// Made by `make typescript` from fbdbe5ae631d6d98
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "./errors.js";
 export declare const ELSEWHERE_MS = 50;
 /** A monotonic clock for all deadlines, since `Date` can be set back. */
 export declare const nowMs: () => number;
+/** Reads that may wait for the agent's Redis. Their failure says little about the region's other reads. */
+export type RedisRead = "ranks" | "lookup";
 export declare class Region {
     readonly url: string;
     readonly takesWrites: boolean;
     failures: number;
     failedAt: number;
     freeAt: number;
+    /** If set, `freeAt` delays only these reads. */
+    failedRead: RedisRead | undefined;
     /** Until then, rank reads prefer other regions. */
     ranksAt: number;
     /** Until then it is not tried as an alternative. */
@@ -21,7 +25,7 @@ export declare class Region {
     /** Reads and writes judge a region separately. */
     constructor(url: string, takesWrites?: boolean);
     /** Record a failed attempt that started at `began`. Concurrent failures count as one. */
-    failed(began: number, timedOut: boolean): void;
+    failed(began: number, timedOut: boolean, read?: RedisRead): void;
     /** Whether it is held off because of a failure after `since`. */
     wasHeldOff(since: number): boolean;
     /** Let a call try it, after a probe. */
@@ -53,6 +57,7 @@ export declare class Call {
     region: Region;
     /** Whether to wait for a rate limit, instead of throwing at once. */
     retryRateLimited: boolean;
+    redisRead: RedisRead | undefined;
     /**
      * The end of the call's time, in which it no longer waits in a queue. An attempt that began then would
      * probably be served too late, and waste the work.

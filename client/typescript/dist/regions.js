@@ -1,4 +1,4 @@
-// Made by `make typescript` from bef906e19bda535f
+// Made by `make typescript` from fbdbe5ae631d6d98
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, isRegional, passes } from "./errors.js";
 const BACKOFF_MIN_MS = 100;
@@ -19,6 +19,8 @@ export class Region {
     failures = 0;
     failedAt = -Infinity;
     freeAt = -Infinity;
+    /** If set, `freeAt` delays only these reads. */
+    failedRead;
     /** Until then, rank reads prefer other regions. */
     ranksAt = -Infinity;
     /** Until then it is not tried as an alternative. */
@@ -33,9 +35,10 @@ export class Region {
         this.takesWrites = takesWrites;
     }
     /** Record a failed attempt that started at `began`. Concurrent failures count as one. */
-    failed(began, timedOut) {
+    failed(began, timedOut, read) {
         if (began < this.failedAt)
             return;
+        this.failedRead = read;
         this.failedAt = nowMs();
         this.failures += 1;
         if (this.failures > 1 || timedOut) {
@@ -115,6 +118,7 @@ export class Call {
     region;
     /** Whether to wait for a rate limit, instead of throwing at once. */
     retryRateLimited = true;
+    redisRead;
     /**
      * The end of the call's time, in which it no longer waits in a queue. An attempt that began then would
      * probably be served too late, and waste the work.
@@ -131,6 +135,7 @@ export class Call {
         this.ranks = ranks;
         this.regions = first ? [...regions].sort((a, b) => +(b.url === first) - +(a.url === first)) : regions;
         this.region = this.regions[0];
+        this.redisRead = ranks ? "ranks" : undefined;
         this.#timeoutMs = endsAt - this.#began;
         this.reserveMs = Math.min(this.#timeoutMs / 10, RESERVE_MAX_MS);
         this.#latest = endsAt + IN_PROGRESS_MS;
@@ -146,7 +151,8 @@ export class Call {
         this.#isDefinite &&= batch.#isDefinite;
     }
     #freeAt(region, now) {
-        return Math.max(region.freeAt, this.#refusedUntil.get(region) ?? now, now);
+        const isExempt = region.failedRead !== undefined && region.failedRead !== this.redisRead;
+        return Math.max(isExempt ? now : region.freeAt, this.#refusedUntil.get(region) ?? now, now);
     }
     /** An attempt's share of the remaining time, which leaves as much for each other available region. */
     shareMs(leftMs) {
@@ -232,7 +238,7 @@ export class Call {
             // The region's own back-off may have ended meanwhile.
             if (timedOut)
                 this.#refusedUntil.set(region, now + ELSEWHERE_MS);
-            region.failed(this.#began, timedOut);
+            region.failed(this.#began, timedOut, this.redisRead);
         }
         else if (!passes(error) || !(this.repeatable || error.problem.definite)) {
             throw error;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4f65073285c56ccd
+// Made by `make typescript` from 06554a54b5df2101
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
 import { ActiveCalls } from "./active-calls.js";
@@ -96,6 +96,7 @@ export class Transport {
             where,
             send: ({ url }, abort) => send(this.#http, url + target, message, abort),
         };
+        call.redisRead = redisReadOf(method, where);
         for (;;) {
             const lane = await this.#takePlace(call, request.kind);
             const { region } = call;
@@ -147,7 +148,8 @@ export class Transport {
                 lane.leave();
             }
             else if (nowMs() >= givesUpAt) {
-                const isResponding = !region.needsProbe && !call.isFairTry(lane.silentMs);
+                const isSilent = lane.silentMs >= STALLED_MS || call.isFairTry(lane.silentMs);
+                const isResponding = !region.needsProbe && !isSilent;
                 throw call.note(unsent(region.url, isResponding));
             }
         }
@@ -384,11 +386,14 @@ function kindOf(method, where, query) {
     const suffix = query.after === undefined ? "" : "After";
     if (isWrite(method, where))
         return `write${suffix}`;
+    return `${redisReadOf(method, where) ?? "read"}${suffix}`;
+}
+function redisReadOf(method, where) {
+    if (isWrite(method, where))
+        return undefined;
     if (REDIS_PATHS.test(where))
-        return `ranks${suffix}`;
-    if (LOOKUP_PATHS.test(where))
-        return `lookup${suffix}`;
-    return `read${suffix}`;
+        return "ranks";
+    return LOOKUP_PATHS.test(where) ? "lookup" : undefined;
 }
 /** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */
 function overloadedAfter(error) {

@@ -15,10 +15,15 @@ const LACKS = ["rank_store_down", "too_stale"];
 /** A monotonic clock for all deadlines, since `Date` can be set back. */
 export const nowMs = (): number => Math.floor(performance.now());
 
+/** Reads that may wait for the agent's Redis. Their failure says little about the region's other reads. */
+export type RedisRead = "ranks" | "lookup";
+
 export class Region {
   failures = 0;
   failedAt = -Infinity;
   freeAt = -Infinity;
+  /** If set, `freeAt` delays only these reads. */
+  failedRead: RedisRead | undefined;
   /** Until then, rank reads prefer other regions. */
   ranksAt = -Infinity;
   /** Until then it is not tried as an alternative. */
@@ -35,8 +40,9 @@ export class Region {
   ) {}
 
   /** Record a failed attempt that started at `began`. Concurrent failures count as one. */
-  failed(began: number, timedOut: boolean): void {
+  failed(began: number, timedOut: boolean, read?: RedisRead): void {
     if (began < this.failedAt) return;
+    this.failedRead = read;
     this.failedAt = nowMs();
     this.failures += 1;
     if (this.failures > 1 || timedOut) {
@@ -115,6 +121,7 @@ export class Call {
   region: Region;
   /** Whether to wait for a rate limit, instead of throwing at once. */
   retryRateLimited = true;
+  redisRead: RedisRead | undefined;
   /**
    * The end of the call's time, in which it no longer waits in a queue. An attempt that began then would
    * probably be served too late, and waste the work.
@@ -135,6 +142,7 @@ export class Call {
   ) {
     this.regions = first ? [...regions].sort((a, b) => +(b.url === first) - +(a.url === first)) : regions;
     this.region = this.regions[0]!;
+    this.redisRead = ranks ? "ranks" : undefined;
     this.#timeoutMs = endsAt - this.#began;
     this.reserveMs = Math.min(this.#timeoutMs / 10, RESERVE_MAX_MS);
     this.#latest = endsAt + IN_PROGRESS_MS;
@@ -153,7 +161,8 @@ export class Call {
   }
 
   #freeAt(region: Region, now: number): number {
-    return Math.max(region.freeAt, this.#refusedUntil.get(region) ?? now, now);
+    const isExempt = region.failedRead !== undefined && region.failedRead !== this.redisRead;
+    return Math.max(isExempt ? now : region.freeAt, this.#refusedUntil.get(region) ?? now, now);
   }
 
   /** An attempt's share of the remaining time, which leaves as much for each other available region. */
@@ -238,7 +247,7 @@ export class Call {
       if (this.#untrusted.size === this.regions.length) throw error;
       // The region's own back-off may have ended meanwhile.
       if (timedOut) this.#refusedUntil.set(region, now + ELSEWHERE_MS);
-      region.failed(this.#began, timedOut);
+      region.failed(this.#began, timedOut, this.redisRead);
     } else if (!passes(error) || !(this.repeatable || error.problem.definite)) {
       throw error;
     } else if (error.code === "rate_limited" && !this.retryRateLimited) {

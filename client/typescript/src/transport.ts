@@ -7,7 +7,7 @@ import { type Http, type Reply, errorOf, events, isSuccess, send, unreachable } 
 import type { Id } from "./ids.js";
 import { type Kind, type Lane, Lanes } from "./lanes.js";
 import { startProbes } from "./probes.js";
-import { Call, ELSEWHERE_MS, Moves, Region, alternatives, nowMs } from "./regions.js";
+import { Call, ELSEWHERE_MS, Moves, type RedisRead, Region, alternatives, nowMs } from "./regions.js";
 import { Timer } from "./timer.js";
 import type { After, Reading, Schemas, Written } from "./types.js";
 
@@ -137,6 +137,7 @@ export class Transport {
       where,
       send: ({ url }, abort) => send(this.#http, url + target, message, abort),
     };
+    call.redisRead = redisReadOf(method, where);
     for (;;) {
       const lane = await this.#takePlace(call, request.kind);
       const { region } = call;
@@ -182,7 +183,8 @@ export class Transport {
         }
         lane.leave();
       } else if (nowMs() >= givesUpAt) {
-        const isResponding = !region.needsProbe && !call.isFairTry(lane.silentMs);
+        const isSilent = lane.silentMs >= STALLED_MS || call.isFairTry(lane.silentMs);
+        const isResponding = !region.needsProbe && !isSilent;
         throw call.note(unsent(region.url, isResponding));
       }
     }
@@ -407,9 +409,13 @@ function kindOf(method: string, where: string, query: Query): Kind {
   if (query.ack === "replicated") return "replicated";
   const suffix = query.after === undefined ? "" : "After";
   if (isWrite(method, where)) return `write${suffix}`;
-  if (REDIS_PATHS.test(where)) return `ranks${suffix}`;
-  if (LOOKUP_PATHS.test(where)) return `lookup${suffix}`;
-  return `read${suffix}`;
+  return `${redisReadOf(method, where) ?? "read"}${suffix}`;
+}
+
+function redisReadOf(method: string, where: string): RedisRead | undefined {
+  if (isWrite(method, where)) return undefined;
+  if (REDIS_PATHS.test(where)) return "ranks";
+  return LOOKUP_PATHS.test(where) ? "lookup" : undefined;
 }
 
 /** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */

@@ -275,6 +275,25 @@ virtual("reads that need no Redis do not wait for those that do", async () => {
   }
 });
 
+virtual("ranks that time out do not delay other reads from the only region", async () => {
+  const { game, eu } = ring({}, ["eu"]);
+  Object.assign(eu, { costMs: 0, holds: (url) => url.pathname.includes("/entries") });
+  const ranks = offer((number) => game.rank("b", number), 15, 15);
+  const others = await offer((number) => (number % 2 ? game.counter("c") : game.lookup("b", ["m"])), 1.5, 16);
+  assert.deepEqual(errors(others), []);
+  assert.ok(longestMs(others) < 100);
+  const thrown = errors(await ranks);
+  assert.equal(thrown.length, 225);
+  assert.ok(thrown.every((error) => !(error instanceof Overloaded)));
+});
+
+virtual("other reads prefer another region after ranks have timed out", async () => {
+  const { game, eu } = ring();
+  eu.holds = () => true;
+  await game.rank("b", "m");
+  assert.ok((await outcomeOf(game.counter("c"))).waitMs < 100);
+});
+
 virtual("counters do not wait for lookups, which need Redis in computed windows", async () => {
   const { game, eu } = ring({}, ["eu"]);
   eu.holds = (url) => url.pathname === "/v1/boards/b/lookup";
