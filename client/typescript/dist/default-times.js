@@ -1,42 +1,41 @@
-// Made by `make typescript` from feb364e896f7826e
-/**
- * Chooses `at` for the entries whose order matters. On a `latest` board the later `at` wins, and with
- * equal times the higher score, so two calls in one millisecond need different times.
- */
-/** Bounds how early an entry can enter the next window. Agents reject a lead of more than a minute. */
-const LEAD_MAX_MS = 1_000;
+// Made by `make typescript` from c7d1ec1af8968c5e
+const LEAD_MAX_MS = 10_000; // ahead of the clock; it orders the largest write, and agents allow a minute
 /** Remembers a member's last time only until the clock has passed it. */
 export class DefaultTimes {
-    #lastMs = new Map();
+    /** `groups` is JSON. */
+    #last = new Map();
     #prunedAtMs = 0;
     get size() {
-        return this.#lastMs.size;
+        return this.#last.size;
     }
-    /** The current time, or the millisecond after the member's last one if that is later. */
-    next(board, member) {
+    /** The time of a new entry. Only a score or a change of groups must be later than the last one. */
+    next(entry) {
         const nowMs = Date.now();
+        if (entry.score == null && entry.groups == null)
+            return nowMs;
         this.#prune(nowMs);
-        const name = nameOf(board, member);
-        const lastMs = this.#lastMs.get(name) ?? -Infinity;
-        const atMs = Math.min(Math.max(nowMs, lastMs + 1), nowMs + LEAD_MAX_MS);
-        this.#lastMs.set(name, atMs);
+        const name = nameOf(entry.board, entry.member);
+        const groups = JSON.stringify(entry.groups);
+        const last = this.#last.get(name);
+        const stepMs = entry.score != null || groups !== last?.groups ? 1 : 0;
+        const atMs = last ? limited(last.atMs + stepMs, nowMs) : nowMs;
+        this.#last.set(name, { atMs, groups });
         return atMs;
     }
-    /** The current time, or the member's last one if that is later. A correction then overrides that entry. */
+    /** The time of a correction, which must override the member's last entry. */
     current(board, member) {
-        const nowMs = Date.now();
-        const lastMs = this.#lastMs.get(nameOf(board, member)) ?? -Infinity;
-        return Math.min(Math.max(nowMs, lastMs), nowMs + LEAD_MAX_MS);
+        return limited(this.#last.get(nameOf(board, member))?.atMs ?? -Infinity, Date.now());
     }
     #prune(nowMs) {
         if (nowMs === this.#prunedAtMs)
             return;
         this.#prunedAtMs = nowMs;
-        for (const [name, lastMs] of this.#lastMs)
-            if (lastMs < nowMs)
-                this.#lastMs.delete(name);
+        for (const [name, { atMs }] of this.#last)
+            if (atMs < nowMs)
+                this.#last.delete(name);
     }
 }
 /** Shared by all clients of the process. */
 export const defaultTimes = new DefaultTimes();
 const nameOf = (board, member) => `${board}\n${member}`;
+const limited = (atMs, nowMs) => Math.min(Math.max(atMs, nowMs), nowMs + LEAD_MAX_MS);

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5ce483a83b799350
+// Made by `make typescript` from d6fa02f5c0641cc8
 import { type Entry, Refused, TallyringError } from "./errors.js";
 import { type Id, type WithIds } from "./ids.js";
 import type { Guard } from "./transport.js";

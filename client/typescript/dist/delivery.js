@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5ce483a83b799350
+// Made by `make typescript` from d6fa02f5c0641cc8
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/delivery.py and tally.py.
@@ -92,11 +92,10 @@ export function made(given) {
                 throw invalid(field, "a finite number", each);
     }
     const [board, member] = [toId("board", given.board), toId("member", given.member)];
-    // Increments and likes do not depend on the order of their times, so those never lead the clock.
-    const isOrdered = given.add == null && given.actor == null;
-    const at = given.at ?? (isOrdered ? defaultTimes.next(board, member) : Date.now());
-    const fixed = { board, member, at, key: given.key ?? randomKey() };
-    return withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
+    const fixed = { board, member, at: given.at, key: given.key ?? randomKey() };
+    const entry = withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
+    entry.at ??= defaultTimes.next(entry);
+    return entry;
 }
 /**
  * Aggregates increments and sends them once per second, one entry per member. Unsent increments are

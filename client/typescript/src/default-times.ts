@@ -1,42 +1,45 @@
 /**
- * Chooses `at` for the entries whose order matters. On a `latest` board the later `at` wins, and with
- * equal times the higher score, so two calls in one millisecond need different times.
+ * Chooses the default `at` of entries, by the rules of client/tallyring/default_times.py. On a `latest`
+ * board the later `at` wins, and with equal times the higher score. Groups behave alike. So two calls
+ * in one millisecond need different times.
  */
+import type { Entry } from "./errors.js";
 
-/** Bounds how early an entry can enter the next window. Agents reject a lead of more than a minute. */
-const LEAD_MAX_MS = 1_000;
+const LEAD_MAX_MS = 10_000; // ahead of the clock; it orders the largest write, and agents allow a minute
 
 /** Remembers a member's last time only until the clock has passed it. */
 export class DefaultTimes {
-  readonly #lastMs = new Map<string, number>();
+  /** `groups` is JSON. */
+  readonly #last = new Map<string, { atMs: number; groups: string | undefined }>();
   #prunedAtMs = 0;
 
   get size(): number {
-    return this.#lastMs.size;
+    return this.#last.size;
   }
 
-  /** The current time, or the millisecond after the member's last one if that is later. */
-  next(board: string, member: string): number {
+  /** The time of a new entry. Only a score or a change of groups must be later than the last one. */
+  next(entry: Entry): number {
     const nowMs = Date.now();
+    if (entry.score == null && entry.groups == null) return nowMs;
     this.#prune(nowMs);
-    const name = nameOf(board, member);
-    const lastMs = this.#lastMs.get(name) ?? -Infinity;
-    const atMs = Math.min(Math.max(nowMs, lastMs + 1), nowMs + LEAD_MAX_MS);
-    this.#lastMs.set(name, atMs);
+    const name = nameOf(entry.board, entry.member);
+    const groups = JSON.stringify(entry.groups);
+    const last = this.#last.get(name);
+    const stepMs = entry.score != null || groups !== last?.groups ? 1 : 0;
+    const atMs = last ? limited(last.atMs + stepMs, nowMs) : nowMs;
+    this.#last.set(name, { atMs, groups });
     return atMs;
   }
 
-  /** The current time, or the member's last one if that is later. A correction then overrides that entry. */
+  /** The time of a correction, which must override the member's last entry. */
   current(board: string, member: string): number {
-    const nowMs = Date.now();
-    const lastMs = this.#lastMs.get(nameOf(board, member)) ?? -Infinity;
-    return Math.min(Math.max(nowMs, lastMs), nowMs + LEAD_MAX_MS);
+    return limited(this.#last.get(nameOf(board, member))?.atMs ?? -Infinity, Date.now());
   }
 
   #prune(nowMs: number): void {
     if (nowMs === this.#prunedAtMs) return;
     this.#prunedAtMs = nowMs;
-    for (const [name, lastMs] of this.#lastMs) if (lastMs < nowMs) this.#lastMs.delete(name);
+    for (const [name, { atMs }] of this.#last) if (atMs < nowMs) this.#last.delete(name);
   }
 }
 
@@ -44,3 +47,4 @@ export class DefaultTimes {
 export const defaultTimes = new DefaultTimes();
 
 const nameOf = (board: string, member: string): string => `${board}\n${member}`;
+const limited = (atMs: number, nowMs: number): number => Math.min(Math.max(atMs, nowMs), nowMs + LEAD_MAX_MS);

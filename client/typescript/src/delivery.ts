@@ -125,11 +125,10 @@ export function made(given: WithIds<Entry>): Entry {
         throw invalid(field, "a finite number", each);
   }
   const [board, member] = [toId("board", given.board), toId("member", given.member)];
-  // Increments and likes do not depend on the order of their times, so those never lead the clock.
-  const isOrdered = given.add == null && given.actor == null;
-  const at = given.at ?? (isOrdered ? defaultTimes.next(board, member) : Date.now());
-  const fixed = { board, member, at, key: given.key ?? randomKey() };
-  return withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
+  const fixed = { board, member, at: given.at, key: given.key ?? randomKey() };
+  const entry: Entry = withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
+  entry.at ??= defaultTimes.next(entry);
+  return entry;
 }
 
 /**

@@ -635,19 +635,22 @@ test("the later change of a member's groups wins", async () => {
   await game.add("clans", "ann");
   const after = await game.write(["z", "a"].map((clan) => ({ board: "clans", member: "ann", groups: { clan } })));
   assert.equal((await game.top("clans", { group: "clan:a", after })).entries.length, 1);
+  const added = await game.write([..."zyxb"].map((clan) => ({ board: "clans", member: "bob", add: 1, groups: { clan } })));
+  assert.equal((await game.top("clans", { group: "clan:b", after: added })).entries.length, 1);
 });
 
 test("default times stay near the clock, and are forgotten when it passes them", (t) => {
   let nowMs = Date.now();
   t.mock.method(Date, "now", () => nowMs);
-  const timesOf = (fields) => Array.from({ length: 5_000 }, () => made({ board: "b", member: "hot", ...fields }).at);
-  assert.deepEqual(new Set([...timesOf({ add: 1 }), ...timesOf({ actor: "ann" })]), new Set([nowMs]));
-  const scored = timesOf({ score: 1 });
-  assert.deepEqual([scored[0], scored[1], scored.at(-1)], [nowMs, nowMs + 1, nowMs + 1_000]);
-  assert.equal(made({ board: "b", member: "other", score: 1 }).at, nowMs);
+  const timesOf = (fields) => Array.from({ length: 12_000 }, () => made({ board: "b", member: "hot", ...fields }).at);
+  for (const fields of [{ add: 1 }, { actor: "ann" }, { add: 1, groups: { clan: "a" } }])
+    assert.deepEqual(new Set(timesOf(fields)), new Set([nowMs]));
+  const scored = timesOf({ board: "scored", score: 1 });
+  assert.deepEqual([scored[0], scored[1], scored.at(-1)], [nowMs, nowMs + 1, nowMs + 10_000]);
+  assert.equal(made({ board: "scored", member: "other", score: 1 }).at, nowMs);
   const times = new DefaultTimes();
-  for (let member = 0; member < 1_000; member++) times.next("b", `${member}`);
+  for (let member = 0; member < 1_000; member++) times.next({ board: "b", member: `${member}`, score: 1 });
   nowMs += 1;
-  times.next("b", "ann");
+  times.next({ board: "b", member: "ann", score: 1 });
   assert.equal(times.size, 1);
 });
