@@ -18,6 +18,7 @@ import random
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
+from typing import Literal, TypeAlias
 
 from tallyring.endpoints import without_credentials
 from tallyring.errors import (
@@ -44,6 +45,9 @@ RESERVE_MAX_S = 5.0  # see `Call.reserve_s`
 RETURN_S = 4.0  # before a stream checks nearer regions, so that its first page does not wait
 FAILED_MOVE_S = 30.0  # in which a stream does not move to a region that has rejected it
 
+RedisRead: TypeAlias = Literal["ranks", "lookup"]
+"""Reads that may wait for the agent's Redis. Their failure says little about its other reads."""
+
 
 @dataclass(slots=True)
 class Region:
@@ -54,6 +58,7 @@ class Region:
     failures: int = 0  # consecutive
     failed_at: float = -inf
     free_at: float = -inf  # the end of its back-off
+    failed_read: RedisRead | None = None  # if set, the back-off delays only these reads
     ranks_at: float = -inf  # until then reads of ranks prefer other regions
     alternative_at: float = -inf  # until then it is not tried as an alternative
     needs_probe: bool = False  # calls prefer other regions until it responds
@@ -64,11 +69,13 @@ class Region:
         """Its URL for messages, without credentials."""
         return without_credentials(self.url)
 
-    def failed(self, now: float, began: float, *, timed_out: bool) -> None:
+    def failed(
+        self, now: float, began: float, *, timed_out: bool, read: RedisRead | None = None
+    ) -> None:
         """Record a failed attempt. Attempts that were in flight together count as one failure."""
         if began < self.failed_at:
             return
-        self.failed_at = now
+        self.failed_at, self.failed_read = now, read
         self.failures += 1
         if self.failures > 1 or timed_out:
             growing = min(BACKOFF_MIN_S * 2.0 ** min(self.failures, 30), BACKOFF_MAX_S)
@@ -165,6 +172,7 @@ class Call:
         self._wait_max_s = wait_max_s
         self.repeatable = repeatable  # may be changed between attempts
         self.ranks = ranks
+        self.redis_read: RedisRead | None = "ranks" if ranks else None  # set for each request
         self._retry_rate_limited = retry_rate_limited
         self._worse: list[Region] = []  # failed a read that another region may serve
         self._refused_until: dict[str, float] = {}  # by URL; it affects only this call
@@ -247,7 +255,9 @@ class Call:
         return due
 
     def _wait_s(self, region: Region, now: float) -> float:
-        return max(region.free_at, self._refused_until.get(region.url, now), now) - now
+        is_exempt = region.failed_read not in (None, self.redis_read)
+        free_at = now if is_exempt else region.free_at
+        return max(free_at, self._refused_until.get(region.url, now), now) - now
 
     def note(self, error: TallyringError) -> TallyringError:
         """Record an error without judging any region. Returns the error to raise for the call."""
@@ -279,7 +289,7 @@ class Call:
                     raise error
                 region.failed(now, self._began, timed_out=False)
             case Unreachable():
-                region.failed(now, self._began, timed_out=error.timed_out)
+                region.failed(now, self._began, timed_out=error.timed_out, read=self.redis_read)
                 if error.timed_out:  # the region's own back-off may have ended meanwhile
                     self._refused_until[region.url] = now + ELSEWHERE_S
             case RateLimited() if not self._retry_rate_limited:

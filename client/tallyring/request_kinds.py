@@ -6,6 +6,7 @@ import re
 
 from tallyring.exchange import Request
 from tallyring.lanes import WITH_AFTER, Kind
+from tallyring.regions import RedisRead
 
 POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
 _needs_redis = re.compile(
@@ -13,6 +14,7 @@ _needs_redis = re.compile(
 ).match
 # These need Redis only in computed windows, such as sliding ones. Counters have none.
 _is_lookup = re.compile(r"/v1/boards/(?!counters/)[^/]+/lookup").fullmatch
+_READS = {None: Kind.READ, "ranks": Kind.RANKS, "lookup": Kind.LOOKUP}
 
 
 def is_write(method: str, path: str) -> bool:
@@ -20,16 +22,18 @@ def is_write(method: str, path: str) -> bool:
     return method != "GET" and not (method == "POST" and path.endswith(POSTED_READS))
 
 
+def redis_read_of(request: Request) -> RedisRead | None:
+    """Which kind of read it is, if it may wait for the agent's Redis."""
+    if is_write(request.method, request.path):
+        return None
+    if _needs_redis(request.path):
+        return "ranks"
+    return "lookup" if _is_lookup(request.path) else None
+
+
 def kind_of(request: Request) -> Kind:
     """The lane of a request that is neither a stream nor from the outbox."""
     if request.query.get("ack") == "replicated":
         return Kind.REPLICATED
-    if is_write(request.method, request.path):
-        kind = Kind.WRITE
-    elif _needs_redis(request.path):
-        kind = Kind.RANKS
-    elif _is_lookup(request.path):
-        kind = Kind.LOOKUP
-    else:
-        kind = Kind.READ
+    kind = Kind.WRITE if is_write(request.method, request.path) else _READS[redis_read_of(request)]
     return WITH_AFTER[kind] if "after" in request.query else kind

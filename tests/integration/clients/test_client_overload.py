@@ -428,3 +428,29 @@ async def test_reads_that_need_no_redis_do_not_wait_for_those_that_do(regions, a
         await held
     assert counter.error is None
     assert counter.wait_s < 0.1
+
+
+async def test_ranks_that_time_out_do_not_delay_other_reads_from_the_only_region(regions):
+    eu, _ = regions
+    eu.cost_s, eu.held = 0, lambda request: request.path.endswith(("/ranks", "/m"))
+    async with AsyncClient(eu.url) as game:
+
+        def other(number):
+            if number % 2:
+                return game.request("GET", "/v1/counters/c")
+            return game.request("POST", "/v1/boards/b/lookup", {})
+
+        ranks, others = await asyncio.gather(
+            offer(lambda _number: game.rank("b", "m"), 15, 15), offer(other, 1.5, 16)
+        )
+    assert errors(others) == []
+    assert max(each.wait_s for each in others) < 0.1
+    assert len(errors(ranks)) == len(ranks)
+    assert not any(isinstance(error, Overloaded) for error in errors(ranks))
+
+
+async def test_other_reads_prefer_another_region_after_ranks_have_timed_out(game, regions):
+    eu, _ = regions
+    eu.held = lambda _request: True
+    await game.rank("b", "m")
+    assert (await outcome_of(game.request("GET", "/v1/counters/c"))).wait_s < 0.1
