@@ -1,4 +1,4 @@
-// Made by `make typescript` from 712c0f21a795b786
+// Made by `make typescript` from fab509b30a3b74d5
 import type { Http, Reply } from "./http.js";
 /** Like `Http`, and its replies list all their headers. */
 export type NodeHttp = (...request: Parameters<Http>) => Promise<Reply & {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 712c0f21a795b786
+// Made by `make typescript` from fab509b30a3b74d5
 /** As in Node's `fetch`: idle connections close before the 5 s after which many servers drop them. */
 const POOL_OPTIONS = { keepAlive: true, timeout: 4_000 };
 const CLOSED_CODES = ["ECONNRESET", "EPIPE"];
@@ -83,7 +83,7 @@ class NodeReply {
             const chunks = [];
             const body = this.chunks();
             body.on("data", (chunk) => chunks.push(chunk));
-            body.on("end", () => resolve((chunks.length === 1 ? chunks[0] : Buffer.concat(chunks)).toString()));
+            body.on("end", () => resolve(withoutBom((chunks.length === 1 ? chunks[0] : Buffer.concat(chunks)).toString())));
             body.on("error", reject);
         });
     }
@@ -103,4 +103,8 @@ class NodeReply {
         else
             this.#incoming.destroy();
     }
+}
+/** `fetch` drops a byte order mark too, which a gateway may add. */
+function withoutBom(text) {
+    return text.startsWith("\uFEFF") ? text.slice(1) : text;
 }

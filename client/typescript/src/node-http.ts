@@ -105,7 +105,7 @@ class NodeReply implements Reply {
       const chunks: Buffer[] = [];
       const body = this.chunks();
       body.on("data", (chunk) => chunks.push(chunk));
-      body.on("end", () => resolve((chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks)).toString()));
+      body.on("end", () => resolve(withoutBom((chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks)).toString())));
       body.on("error", reject);
     });
   }
@@ -124,4 +124,9 @@ class NodeReply implements Reply {
     if (this.#incoming.complete) this.#incoming.resume(); // keeps the connection
     else this.#incoming.destroy();
   }
+}
+
+/** `fetch` drops a byte order mark too, which a gateway may add. */
+function withoutBom(text: string): string {
+  return text.startsWith("\uFEFF") ? text.slice(1) : text;
 }
