@@ -1,7 +1,6 @@
 """The programs of the guide for backends run in real servers, through outages and false regions."""
 
 import asyncio
-import hashlib
 import os
 import re
 import shlex
@@ -11,7 +10,6 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from pathlib import Path
 
 import aiohttp
 import pytest
@@ -21,6 +19,7 @@ from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.certificates import certificates
+from tests.integration.fixtures.hosts import installed_hosts
 from tests.integration.fixtures.projection_rig import valkey
 from tests.integration.fixtures.scripted_region import scripted_region
 from tests.unit.client_types import FOLDER
@@ -124,17 +123,7 @@ JOB_ENDED = {"celery": "succeeded in", "rq": "Job OK"}
 
 @pytest.fixture(scope="module")
 def installed():
-    """A folder with the hosts' packages, which stays in the virtual environment."""
-    requirements, express = Path(__file__).with_name("hosts.txt"), "express@5.3.0"
-    digest = hashlib.sha256(requirements.read_bytes() + express.encode()).hexdigest()[:12]
-    folder = Path(sys.prefix, f"hosts-{digest}")
-    if not (folder / "complete").exists():
-        shutil.rmtree(folder, ignore_errors=True)
-        pip = sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile"
-        subprocess.run([*pip, "--target", folder, "-r", requirements], check=True)
-        subprocess.run(["npm", "install", "--silent", "--prefix", folder, express], check=True)  # noqa: S607
-        (folder / "complete").touch()
-    return folder
+    return installed_hosts()
 
 
 class Backend:

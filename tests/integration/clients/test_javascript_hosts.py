@@ -1,8 +1,7 @@
-"""On every JavaScript host of the backend guide, the client verifies certificates."""
+"""The TypeScript client verifies certificates on each transport. test_backends.py has Express."""
 
 import os
 import ssl
-import subprocess
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -11,11 +10,9 @@ from pathlib import Path
 from socketserver import ThreadingTCPServer
 from threading import Thread
 
-import aiohttp
 import pytest
 
 from cluster.certificate_authority import create_authority, issue
-from cluster.local_ring.agent import free_port
 from tests.integration.clients.test_serverless import (
     RECIPES,
     child_process,
@@ -27,7 +24,6 @@ from tests.unit.client_types import FOLDER
 from tests.waiting import eventually
 
 TOKEN = "backend-token"
-EXPRESS = "express@5.3.0"
 RECEIPT = b'{"position": "1-1-1", "entries": [{"member": "views"}]}'
 NODE_PROGRAM = """
 import { Client } from "tallyring-client";
@@ -138,29 +134,6 @@ async def test_node_verifies_certificates(regions, fetch):
     async with child_process(*command, cwd=FOLDER, env=environment) as process:
         assert await process.wait() == 0
     await regions.assert_only_genuine_is_used()
-
-
-@pytest.fixture
-def express_project(tmp_path):
-    subprocess.run(["npm", "install", "--silent", "--prefix", tmp_path, EXPRESS], check=True)  # noqa: S607
-    (tmp_path / "node_modules/tallyring-client").symlink_to(FOLDER)
-    return tmp_path
-
-
-@needs_node
-async def test_express_recipe_verifies_certificates(regions, express_project):
-    port = free_port()
-    (express_project / "server.mjs").write_text(RECIPES["server.mjs"].replace("8000", str(port)))
-    environment = os.environ | regions.variables | {"NODE_EXTRA_CA_CERTS": str(regions.ca_file)}
-
-    async def post_win():
-        with suppress(aiohttp.ClientConnectorError):
-            async with aiohttp.request("POST", f"http://127.0.0.1:{port}/wins/ann") as response:
-                return response.status
-
-    async with child_process("node", "server.mjs", cwd=express_project, env=environment):
-        await eventually(post_win, equals=200)
-        await regions.assert_only_genuine_is_used()
 
 
 @needs_workerd

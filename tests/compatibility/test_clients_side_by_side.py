@@ -1,0 +1,101 @@
+"""The released clients and today's run the same cases, and today's must never do worse.
+
+The table is in clients/cases.py.
+"""
+
+import asyncio
+import json
+import os
+import sys
+from asyncio.subprocess import PIPE
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.agent_process import export_release
+from tests.compatibility.clients.cases import CASES, PYTHON
+from tests.integration.fixtures.hosts import installed_hosts
+from tests.integration.fixtures.node_rig import NODE, needs_node
+from tests.release_cases import RELEASES
+from tests.unit.documents import ROOT
+
+pytestmark = needs_node
+
+PROBES = Path(__file__).with_name("clients")
+COMMITS = RELEASES[RELEASES.index("0fbbfb56") :]  # 0.8.0 is the last with the older transports
+
+
+@pytest.fixture(scope="module")
+def trees(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("clients")
+    released = {commit: export_release(commit, folder, ["client"]) for commit in COMMITS}
+    return released | {"current": ROOT}
+
+
+class Subject:
+    """One release of one client. `log` is what its last program wrote to standard error."""
+
+    def __init__(self, language, tree, folder):
+        self._language, self._tree, self.folder = language, tree, folder
+        self.log = ""
+        folder.mkdir()
+
+    async def run(self, program, *urls, variables=None, beside=None, **options):
+        """Return the outcomes of a probe's calls, or None if it crashed.
+
+        `beside` runs concurrently, and gets the program's standard input.
+        """
+        environment = self._environment() | {name: str(v) for name, v in (variables or {}).items()}
+        if self._language == PYTHON:
+            command = [sys.executable, PROBES / "probe.py"]
+        else:
+            command = [NODE, PROBES / "probe.mjs"]
+        command += [program, json.dumps(options, default=str), *urls]
+        process = await asyncio.create_subprocess_exec(
+            *command, env=environment, stdin=PIPE, stdout=PIPE, stderr=PIPE
+        )
+        companion = asyncio.create_task(beside(process.stdin) if beside else asyncio.sleep(0))
+        try:
+            output, log = await asyncio.gather(process.stdout.read(), process.stderr.read())
+        except BaseException:
+            process.kill()
+            raise
+        finally:
+            companion.cancel()
+            process.stdin.close()
+            await process.wait()
+        self.log = log.decode()
+        return json.loads(output) if process.returncode == 0 else None
+
+    def _environment(self):
+        inherited = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.lower().endswith("_proxy") and not name.startswith("SSL_CERT_")
+        }
+        path = os.pathsep.join(map(str, [self._tree / "client", installed_hosts()]))
+        return inherited | {"PYTHONPATH": path, "CLIENT_TREE": str(self._tree)}
+
+
+async def failure_of(case, subject):
+    try:
+        await case.check(subject)
+    except AssertionError as error:
+        return f"{error!r}\n{subject.log}"
+    return None
+
+
+@pytest.mark.parametrize(
+    ("name", "language"),
+    [(name, language) for name, case in CASES.items() for language in case.languages],
+)
+async def test_current_client_does_no_worse(name, language, trees, tmp_path):
+    case = CASES[name]
+    subjects = [Subject(language, tree, tmp_path / release) for release, tree in trees.items()]
+    failures = await asyncio.gather(*(failure_of(case, subject) for subject in subjects))
+    failure_by_release = dict(zip(trees, failures, strict=True))
+    passing = [release for release, failure in failure_by_release.items() if failure is None]
+    if passing or language not in case.lacking:
+        assert "current" in passing, f"passed in {passing}: {failure_by_release['current']}"
+    for release in passing:
+        assert (language, release) not in case.broken, "the case no longer detects this fault"
