@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 import redis
 from redis.asyncio.connection import Connection, parse_url
@@ -58,6 +58,8 @@ class RedisUrl(NamedTuple):
                         "url: needs the Sentinel service name as its path, for example /main"
                     )
             url = f"{scheme}://{credentials}@/{database}?{query}"
+        if scheme != "unix":
+            _split(url)
         options: dict[str, Any] = dict(parse_url(url))
         for name in (*_IGNORED, *(("host", "port") if kind else ())):
             options.pop(name, None)
@@ -102,8 +104,18 @@ def _check(options: dict[str, Any], *, may_hold_password: bool) -> None:
             ) from None
 
 
+def _split(url: str) -> SplitResult:
+    """The standard library's errors quote the host or the port, which may be part of a password."""
+    try:
+        parts = urlsplit(url)
+        _ = parts.port
+    except ValueError:
+        raise ValueError("url: invalid host or port; percent-encode any password") from None
+    return parts
+
+
 def _address(text: str, default_port: int) -> tuple[str, int]:
-    address = urlsplit(f"//{text}")
+    address = _split(f"//{text}")
     if not address.hostname:
         raise ValueError("url: a server address is empty")
     return address.hostname, address.port or default_port

@@ -104,6 +104,18 @@ async def test_unusable_ca_files(servers, tmp_path):
             AsyncClient(agent, ca_file=path)
 
 
+async def test_a_path_as_tls_names_the_right_option(servers):
+    ca_file, agent, _ = servers
+    with pytest.raises(TypeError, match="ca_file"):
+        AsyncClient(agent, tls=str(ca_file))
+
+
+async def test_false_as_tls_does_not_turn_verification_off(servers):
+    async with AsyncClient(servers[1], tls=False) as game:
+        with pytest.raises(BadCertificate):
+            await game.counter("unused")
+
+
 async def test_a_cancelled_handshake_closes_its_connection():
     accepted = asyncio.Queue()
     server = await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0)

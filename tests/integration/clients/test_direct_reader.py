@@ -192,6 +192,9 @@ async def test_unreachable_redis(url):
         ("redis://h?colour=red", "colour"),
         ("redis+cluster://h?colour=red", "colour"),
         ("redis://:1?hunter2=x@h", "option"),
+        ("redis://ann:hunter2/x@h", "percent-encode"),
+        ("redis+cluster://ann:hunter2/x@h", "percent-encode"),
+        ("redis://:[hunter2]@h", "percent-encode"),
     ],
 )
 async def test_unusable_urls_are_rejected_at_once(url, named):
