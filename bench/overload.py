@@ -35,6 +35,7 @@ WARM_UP, CAPACITY, ARRIVALS = 2, 3, 10  # durations, in `scale.seconds`
 CONCURRENCY = 32
 MEMBERS = 1_000
 GRACE_S = 20.0  # after the last arrival: twice the clients' default timeout
+AIMS_MULTIPLE_MAX = 2  # at ten times, merely starting the calls needs more than a core
 SHARE_AIM = Aim(80)
 LONGEST_AIM = Aim(11, at_least=False)
 
@@ -100,7 +101,7 @@ async def overload(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 stored = await _settled_total(url, board, pause_s=scale.seconds / 2)
                 name = f"overload, {client} at {multiple}x"
                 for figure in round_figures(name, offered, capacity, stored):
-                    yield figure
+                    yield figure if multiple <= AIMS_MULTIPLE_MAX else replace(figure, aim=None)
 
 
 async def run_round(command: Sequence[str], plan: Plan, folder: Path) -> Round:
