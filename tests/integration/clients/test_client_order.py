@@ -90,3 +90,12 @@ async def test_the_last_group_wins(game):
         Entry(board, "ann", add=1, groups={"country": "DE"}),
     )
     assert (await game.rank(board, "ann", group="country", after=written)).group == "country:DE"
+
+
+async def test_an_increment_counts_after_a_correction_that_leads_the_clock(game):
+    board = f"gems-{time.time_ns()}"
+    await game.define(board, rule="sum", groups=[{"name": "clan"}])
+    await game.write(*(Entry(board, "ann", add=1, groups={"clan": clan}) for clan in range(2_000)))
+    await game.set_score(board, "ann", 7, reason="refund")
+    await game.add(board, "ann", 3)
+    assert await scores_of(game, board) == {"ann": 10}
