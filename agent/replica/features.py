@@ -43,6 +43,7 @@ DELETION = "deletion"  # the window option `keep_finals`, and deleted generation
 MOVED_ENDS = "moved_ends"  # a changed `end` of a single season
 SIGN_IN = "sign_in"  # merges release seats, move closed buckets, and hide only what has moved
 PAST = "past"  # imported results in ended windows, which then get no final standings
+ACCOUNTS = "accounts"  # permanent merge records, and totals that include an account's history
 
 FEATURES = frozenset(
     {
@@ -82,5 +83,6 @@ FEATURES = frozenset(
         MOVED_ENDS,
         SIGN_IN,
         PAST,
+        ACCOUNTS,
     }
 )
