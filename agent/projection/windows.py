@@ -1,6 +1,6 @@
 """Materialised windows: decides which windows are in Redis, and writes their changes.
 
-An active board's window is materialised while it is open or, if it has entries, until it expires.
+An active board's window is materialised while it is open or, if it has cells, until it expires.
 Sliding windows always are. A window that starts without cells receives all its members through the
 log, so it is complete immediately. All others need a backfill.
 """
@@ -443,17 +443,20 @@ class MaterialisedWindows:
                 self._write_index(window.id[0], change)
 
     def changed_spaces(self, spaces: Iterable[bytes], before: Included, change: Change) -> None:
-        """Mark windows computed from these spaces as outdated; they still include `before`."""
+        """Create the windows of changed spaces, and mark computed ones as outdated.
+
+        A space needs its window even if its cells rank nobody, because reads take a space without
+        one for a pending rebuild. Computed windows still include `before`.
+        """
         for space in spaces:
             board_window = self.policy.catalog.window_of(space)
             if board_window is None:
                 continue
             for sliding in self._sliding_over(board_window):
                 self.fall_behind(sliding, before, change)
-            if board_window.board.scoring.sketched:
-                window = self._window_for_change(space, change)
-                if window is not None:
-                    self.fall_behind(window, before, change)
+            window = self._window_for_change(space, change)
+            if window is not None and board_window.board.scoring.sketched:
+                self.fall_behind(window, before, change)
 
     def fall_behind(self, window: MaterialisedWindow, before: Included, change: Change) -> None:
         """Mark a computed window as outdated, and write in its meta what it still includes."""
