@@ -323,7 +323,7 @@ def assemble(
         "overload": services.overload.run,
         "regions": partial(share_regions, services),
         "silent_shards": shards.silent.run,
-        "rank_reads": ranks.run,
+        "rank_reads": services.watch_reads,
         "disk_room": partial(
             services.disk.watch, async_store, committer, free_min_bytes, disk_users
         ),

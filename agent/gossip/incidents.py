@@ -62,6 +62,7 @@ AlarmName: TypeAlias = Literal[
     "archive_gap",
     "readers",
     "worker_stalled",
+    "window_unreadable",
 ]
 """Every alarm that an agent can raise (docs/operations/monitoring.md)."""
 

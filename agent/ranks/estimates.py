@@ -75,10 +75,10 @@ class EstimatingRanks(Ranks):
             lambda queue, steps: self._read_homes(queue[0], steps), READS_MAX, at_once=True
         )
 
-    async def run(self) -> None:
+    async def run(self, is_current: Callable[[BoardWindow], bool]) -> None:
         """Also refresh the samples of the windows that are being read."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(super().run())
+            tasks.create_task(super().run(is_current))
             while True:
                 await self._refresh(await self._due.get())
 

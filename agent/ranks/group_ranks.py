@@ -10,7 +10,7 @@ from typing import NamedTuple
 from agent.boards.catalog import BoardWindow
 from agent.boards.groupings import Grouping, parse_group
 from agent.ranks.group_index import group_name, layout_of
-from agent.ranks.reads import ROWS_MAX, Ranks, when_indexed
+from agent.ranks.reads import ROWS_MAX, Ranks
 from agent.ranks.steps import NoIndex, Reading, Selection, Step
 from agent.shards import NO_SHARD
 
@@ -49,7 +49,7 @@ async def group_sizes(
         return reading
 
     reading, totals, vacant = (
-        await when_indexed(board_window, read),
+        await ranks.when_indexed(board_window, read),
         Counter[bytes](),
         Counter[bytes](),
     )

@@ -73,9 +73,10 @@ class Ranks:
             lambda queue, steps: self._views(queue[0], steps), READS_MAX, at_once=True
         )
 
-    async def run(self) -> None:
-        """Do the background work of reads until cancelled."""
+    async def run(self, is_current: Callable[[BoardWindow], bool]) -> None:
+        """Do the background work of reads until cancelled; see `UnreadableWindows.run`."""
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.sets.unreadable.run(is_current))
             if self.replicas is not None:
                 tasks.create_task(self.replicas.run())
             await self.sets.health.run()
@@ -200,6 +201,18 @@ class Ranks:
         """Read only the size of this shard's set, and what it includes."""
         return self.sets.read(self.sets.source(board_window), (), shards=(self.sets.own,))
 
+    async def when_indexed(
+        self, board_window: BoardWindow, read: Callable[[], Awaitable[Result]]
+    ) -> Result:
+        """Run a read of groups, which may have to wait for the window's group index."""
+        retry = partial(_when_indexed, board_window, read)
+        try:
+            return await retry()
+        except Unavailable as error:
+            if error.code == "rebuilding":
+                self.sets.unreadable.failed(board_window, error, retry)
+            raise
+
     def _member_step(self, member: str, neighbors: int, group: Selection | None) -> Step:
         name, kind = member.encode(), "around" if neighbors else "rank"
         home = shard_of(name, len(self.sets.shards))
@@ -211,7 +224,7 @@ class Ranks:
         queue = source, _rows_of(step) > SMALL_ROWS_MAX, IN_BATCH.get()
         if step.group is None:
             return self._coalescer.ask(queue, step)
-        return when_indexed(board_window, partial(self._coalescer.ask, queue, step))
+        return self.when_indexed(board_window, partial(self._coalescer.ask, queue, step))
 
     async def _views(self, source: Source, steps: Sequence[Step]) -> list[View]:
         """Run the distinct steps in batches that do not block Redis for long."""
@@ -281,7 +294,7 @@ class Ranks:
         )
 
 
-async def when_indexed(board_window: BoardWindow, read: Callable[[], Awaitable[Result]]) -> Result:
+async def _when_indexed(board_window: BoardWindow, read: Callable[[], Awaitable[Result]]) -> Result:
     """Repeat a read of groups while it raises NoIndex, and finally fail with `rebuilding`."""
     for _ in range(INDEX_TRIES):
         try:

@@ -32,6 +32,7 @@ from agent.ranks.read_health import ReadHealth
 from agent.ranks.scripts import RANKS, ScriptCall, pack
 from agent.ranks.shard_set import NO_STAMP, Progress, ShardSet, rebuilding, shard_set_in
 from agent.ranks.steps import Reading, Step
+from agent.ranks.unreadable import UnreadableWindows
 from agent.shards import NO_SHARD, name_of_shard
 from agent.store.async_store import AsyncStore
 
@@ -188,6 +189,7 @@ class SortedSets:
         ring, count = config.ring.name, config.ring.shards
         self.own, self.shards = NO_SHARD if own is None else config.served[0], (*range(count),)
         self.health = ReadHealth(lambda: watermarks.watermark is not None)
+        self.unreadable = UnreadableWindows()
         self.must_split, self._has_details = client.is_cluster, config.redis.details
         self._sources: dict[object, Source] = {}  # the oldest first
         region = config.agent.region
@@ -238,7 +240,9 @@ class SortedSets:
                 for a connection, or a shard's process is needed and unreachable.
         """
         shards = shards or self.shards
-        for _ in range(TRIES_MAX):
+        tries_left = TRIES_MAX
+        while True:
+            tries_left -= 1
             try:
                 reading = await self._fetch_current(source, shards, steps, split)
             except (RedisError, OSError, Unavailable) as error:
@@ -248,9 +252,15 @@ class SortedSets:
                     break
             else:
                 return reading
-            if await self._is_complete(source.board_window, reading.sets):
-                return reading
-        raise rebuilding(f"{_name(source.board_window)} is being rebuilt")
+            try:
+                if await self._is_complete(source.board_window, reading.sets):
+                    return reading
+                if not tries_left:
+                    raise rebuilding(f"{_name(source.board_window)} is being rebuilt")
+            except Unavailable as error:
+                retry = partial(self.read, source, (), shards=shards)
+                self.unreadable.failed(source.board_window, error, retry)
+                raise
 
     def backlog_s(self, *, in_batch: bool) -> float:
         """How long reads wait for a connection to the primary or a replica."""

@@ -131,7 +131,7 @@ class ReaderGroup:
                 services.poller.loop.run,
                 services.overload.run,
                 services.shards.silent.run,
-                services.ranks.run,
+                services.watch_reads,
                 frontend.live.run,
                 site.report,
             )

@@ -154,6 +154,8 @@ class ReaderSite:
             return f"{error or NOT_LOADED}; check ring.machines and the TLS files"
         if services.ranks.sets.health.error:
             return f"cannot read ranks: {services.ranks.sets.health.error}"
+        if problem := services.ranks.sets.unreadable.problem():
+            return problem
         if services.overload.gives_way(Reads.FRIENDS):
             return "overloaded and shedding rank reads; raise agent.readers, or add machines"
         return ""

@@ -14,7 +14,7 @@ from agent.boards.erasures import Erasures
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.config import Config
 from agent.entry import rfc3339
-from agent.errors import NotFound
+from agent.errors import NotFound, Refused
 from agent.gossip.ring_secret import Secrets, name_of_secret
 from agent.ranks.reads import Ranks
 from agent.region.consistency import FreshnessCache
@@ -118,6 +118,20 @@ class RankRegion(ABC):
                 self.windows.clear()
             self.windows[name, text] = board_window
         return board_window
+
+    def is_current(self, board_window: BoardWindow) -> bool:
+        """Whether a window has neither expired nor moved, and its board was not redefined."""
+        old = board_window.board
+        try:
+            new = self.window(old.name, board_window.window.id)
+        except Refused:
+            return False
+        is_same_board = (new.board.generation, new.board.version) == (old.generation, old.version)
+        return is_same_board and new.window == board_window.window
+
+    async def watch_reads(self) -> None:
+        """Do the background work of rank reads until cancelled."""
+        await self.ranks.run(self.is_current)
 
 
 def window_of(region: RankRegion, state: Policy, board: Board, text: str | None) -> BoardWindow:

@@ -115,6 +115,8 @@ def region_alarms(services: Services) -> dict[AlarmName, str]:
         )
     elif error := services.ranks.sets.health.error:
         sentences["ranks"] = f"{who} cannot read ranks; entries are still accepted: {error}"
+    elif problem := services.ranks.sets.unreadable.problem():
+        sentences["window_unreadable"] = f"{who} {problem}"
     if services.ranks.replicas and (failing := services.ranks.replicas.failing()):
         replicas = ", ".join(f"{host}:{port} ({why})" for (host, port), why in failing.items())
         sentences["redis_replica"] = (
