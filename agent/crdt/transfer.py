@@ -13,6 +13,11 @@ Every region computes the same slots, and cells merge by maximum, so nothing mov
 follows from its debit alone. ADJUSTED marks amounts from corrections and imports, which sliding
 windows ignore. Hashes of names are keyed by the window, and `explain` omits them.
 
+On `sum` boards, an imported total includes the history of both members (boards/rules/history.py).
+The transfers of history therefore have the body HISTORY, and so does the pair INCLUDED_SLOTS, which
+cancels history on the user's side. One more debit, of the amount 0, says that a total has moved.
+Its body has a version, which is odd while that is true. Version 0.9 copies these bodies unread.
+
 A closed day must not change, but a sliding window may still read it as a bucket. A merge then
 writes the same cells with the prefix `l`, which only sliding windows read. They take the maximum of
 both forms, so a score moves once even if the day was still open for a concurrent merge.
@@ -35,6 +40,8 @@ DEBIT, CREDIT, ADJUSTED, TARGET = 1, 2, 4, 8
 OPPOSITE: dict[int, int] = {Kind.UP: Kind.DOWN, Kind.DOWN: Kind.UP, Kind.TRANSFER: Kind.TRANSFER}
 SLIDING_KINDS = frozenset({*OPPOSITE, Kind.BEST, Kind.LATEST})
 """The kinds that a merge may write for sliding windows only."""
+HISTORY = b"h"
+_TOTAL = b"t"
 _NO_INCARNATION = bytes(8)
 _SLIDING = int(Kind.SLIDING)
 
@@ -78,6 +85,28 @@ def as_bucket(cells: Sequence[tuple[bytes, Value]]) -> Sequence[tuple[bytes, Val
     return sorted(joined.items())
 
 
+def is_total_mark(value: Value) -> bool:
+    """Whether a counter slot's value says if a guest's imported total has moved."""
+    return value[2].startswith(_TOTAL)
+
+
+def has_total(mark: Value | None) -> bool:
+    """Whether a counter slot's value says that a guest's imported total has moved."""
+    return mark is not None and is_total_mark(mark) and mark[2][-1] % 2 == 1
+
+
+def total_mark(current: Value | None, *, is_moved: bool) -> Value:
+    """The next version of such a value."""
+    version = int.from_bytes(current[2][1:]) + 1 if current else 1
+    if version % 2 != is_moved:
+        version += 1
+    return 0, 0, _TOTAL + version.to_bytes(8)
+
+
 def _slot(kind: int, flags: int, space: bytes, text: bytes) -> bytes:
     digest = blake2b(text, digest_size=8, key=blake2b(space).digest()).digest()
     return bytes([kind]) + _NO_INCARNATION + bytes([flags]) + digest
+
+
+TOTAL_SLOT = debit_slot(Kind.UP, b"total", ADJUSTED)
+INCLUDED_SLOTS = {kind: _slot(kind, ADJUSTED, b"", b"included") for kind in (Kind.UP, Kind.DOWN)}

@@ -9,6 +9,7 @@ from itertools import product
 from agent.boards.catalog import Board
 from agent.boards.rules.base import BoardEntries, Note, ReadSet, Standing, errors_of
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.history import stored_history
 from agent.crdt import body, past_sums
 from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
@@ -21,7 +22,7 @@ from agent.crdt.adjustment import (
 )
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import Kind
-from agent.crdt.total import NEVER_MS, score_of
+from agent.crdt.total import NEVER_MS
 from agent.entry import Entry, Score, name_bytes, time_ms
 from agent.errors import Malformed, Refused
 from agent.replica.corrections import (
@@ -222,10 +223,9 @@ def _past_prefixes(board: Board) -> tuple[bytes, ...]:
 
 
 def _past_sum(batch: WriteBatch, board: Board, owner: MemberKey) -> int:
-    """What imports of past results have added to a member's score."""
+    """What imports of past results have added to a member's score, also through merges."""
     rows = [row for prefix in _past_prefixes(board) for row in batch.rows_of((*owner, prefix))]
-    cells = [(row.slot, row.value) for row in rows if past_sums.is_past_sum(row.slot)]
-    return score_of(cells) if cells else 0
+    return stored_history({row.slot: row.value for row in rows}) if rows else 0
 
 
 def _packed_data(state: State, board: Board, entry: Entry) -> bytes:

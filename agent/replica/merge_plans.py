@@ -27,7 +27,7 @@ from agent.crdt.total import score_of
 from agent.crdt.transfer import ADJUSTED, TARGET, credit_slot, flags_of, sliding_slot, target_slot
 from agent.errors import Conflict, OutOfRange
 from agent.limits import COUNTER_SLOT_MAX
-from agent.replica.features import SIGN_IN
+from agent.replica.features import ACCOUNTS, SIGN_IN
 from agent.replica.member_merges import CLOSED, Change, Pair, Skip, Stored, slidings_over
 from agent.replica.state import State
 
@@ -239,7 +239,8 @@ class Planner:
         """The cells of the guest and of the user that change when the whole score moves."""
         rule = window.board.scoring
         emptied = debited(rule, guest, is_shown=is_shown, is_legacy=self._is_legacy)
-        filled = credited(rule, window.space, self._pair.guest, emptied, user)
+        settles = is_shown and not self._state.ring.agents_lacking(ACCOUNTS)
+        filled = credited(rule, window.space, self._pair.guest, emptied, user, settles=settles)
         debit, credit = emptied.items() - guest.items(), filled.items() - user.items()
         return dict(sorted(debit)), dict(sorted(credit))
 

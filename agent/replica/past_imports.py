@@ -12,16 +12,11 @@ from typing import NamedTuple
 
 from agent.boards.catalog import Board, board_of
 from agent.boards.rules.base import BoardEntries, Counting, ReadSet, errors_of
+from agent.boards.rules.history import Source, source_of
 from agent.boards.rules.sum import Sum, SumCounting, only_grows
 from agent.boards.windows.routing import Route
 from agent.crdt import past_sums
-from agent.crdt.adjustment import (
-    ADJUSTMENT_SLOT,
-    MARKED,
-    PAST_MARKER,
-    REMOVALS_MARKER,
-    adjustment_in,
-)
+from agent.crdt.adjustment import MARKED, PAST_MARKER, REMOVALS_MARKER
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.past_sums import Overlap, Plan, Result, Span
 from agent.crdt.total import score_of
@@ -205,9 +200,7 @@ class _SumImporter:
     def _plan(self, member: _Member, route: Route) -> _WindowPlan:
         rows = self._batch.rows_of((route.space, member.name, b""))
         cells, results = {row.slot: row.value for row in rows}, member.by_window[route]
-        adjustment = adjustment_in(cells.get(ADJUSTMENT_SLOT))
-        # A merge only hides its guest, unless it has taken over an earlier adjustment's offset.
-        keeps_score = adjustment is not None and (not adjustment.is_merge or adjustment.offset != 0)
+        keeps_score = source_of(cells) is not Source.ENTRIES
         if keeps_score:
             cells = dict(as_bucket([*cells.items()]))
         plan = past_sums.plan(cells, results, member.replaced)

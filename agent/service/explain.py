@@ -53,7 +53,8 @@ class WriterPart(msgspec.Struct):
     with no contribution of their own, such as sketch registers and retracted results. The kinds
     `set`, `removed` and `imported` are adjustments; a correction may have a `reason`, and `by`, the
     name of the token that made it. A merge shows as `merged in` or `merged out`, and the merged
-    member's earlier adjustment as `adjusted`. `imported history` is a sum of past results.
+    member's earlier adjustment as `adjusted`. `imported history` is a sum of past results,
+    and `included in total` cancels history that an imported total of a merged account includes.
     """
 
     kind: str

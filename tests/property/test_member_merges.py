@@ -1,5 +1,6 @@
 """The table of concurrent merges, and seeded histories against plain integers."""
 
+import re
 from itertools import permutations
 from random import Random
 
@@ -13,9 +14,10 @@ from agent.errors import Refused
 from agent.replica.corrections import Correct
 from agent.replica.discounts import Discount
 from agent.replica.entries import Write
-from agent.replica.features import FEATURES, SIGN_IN
+from agent.replica.features import ACCOUNTS, FEATURES, SIGN_IN
 from agent.replica.imports import ImportScores
 from agent.replica.member_merges import Pair, WriteMerge
+from agent.replica.past_imports import ImportPast
 from agent.replica.rewind import Rewind
 from agent.replica.ring_changes import Announce
 from cluster.simulator.shards.merges import planned
@@ -57,6 +59,13 @@ class Merging(Regions):
     def imports(self, region, member, score):
         rows = BoardEntries("board", [Entry(member, score=score)], [0])
         self.run(region, ImportScores(rows, False, "all"))
+
+    def past(self, region, member, number, age_days=7):
+        entry = Entry(member, at=NOW_MS - age_days * 86_400_000, **{self._field: number})
+        self.run(region, ImportPast(BoardEntries("board", [entry], [0]), False))
+
+    def lacks(self, region, feature):
+        self.run(region, Announce(region, f"sim://{region}", features=FEATURES - {feature}))
 
     def discount(self, region, member, agent=None):
         self.run(region, Discount("board", member.encode(), agent, (self._window(region).space,)))
@@ -186,6 +195,62 @@ def test_table_of_outcomes(rule, steps, scores, repeated):
     regions.steps("ap merge, us merge")
     assert regions.scores("guest", "user") == (None, repeated)
     assert regions.merge("eu") == []
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ("imports guest 500, past user 480, merge", 500),
+        ("imports user 500, past guest 480, merge", 500),
+        ("imports guest 500, past guest 400, past user 80, merge", 500),
+        ("imports user 500, past guest 400, past user 80, merge", 500),
+        ("imports guest 0, past user 480, merge", 0),
+        ("imports guest 500, imports user 70, past user 480, merge", 570),
+        ("correct guest 5, past user 100000, merge", 100_005),
+        ("correct guest 5, past guest 480, imports user 500, merge", 505),
+        ("correct guest, past user 480, merge", 480),
+    ],
+)
+def test_a_total_includes_the_history_of_both_members_in_any_order(steps, expected):
+    for order in permutations(steps.split(", ")):
+        if any(re.match("(imports|correct) guest", s) for s in order[order.index("merge") :]):
+            continue  # the table has these
+        regions = Merging("sum")
+        regions.steps(", ".join(f"eu {step}" for step in ("add guest 1", *order, "merge")))
+        live = 0 if "correct" in steps else 1
+        assert regions.scores("guest", "user") == (None, expected + live), order
+        assert regions.merge("us") == []
+
+
+@pytest.mark.parametrize(
+    ("steps", "user", "repeated"),
+    [
+        (f"eu imports guest 500, eu past user 480, heal, {BOTH}", 500, 500),
+        (f"eu imports user 500, eu past guest 480, heal, {BOTH}", 500, 500),
+        ("eu imports guest 500, eu merge, us past user 480", 980, 500),
+        ("eu past guest 480, eu merge, us imports user 500", 980, 500),
+        ("eu past user 480, heal, eu imports guest 500, eu merge, us imports user 500", 520, 1000),
+        ("eu correct user 5, eu past guest 480, eu merge", 485, 485),
+        ("eu past user 480, eu correct user 5, eu imports guest 500, eu merge", 505, 505),
+        ("eu imports a 500, eu merge a guest, eu past user 480, eu merge", 500, 500),
+        ("eu past a 480, eu merge a guest, eu imports user 500, eu merge", 500, 500),
+    ],
+)
+def test_outcomes_of_totals_and_history(steps, user, repeated):
+    regions = Merging("sum")
+    regions.steps(steps)
+    assert regions.scores("guest", "user") == (None, user)
+    regions.steps("ap merge, us merge")
+    assert regions.scores("guest", "user") == (None, repeated)
+
+
+def test_a_merge_beside_an_older_agent_leaves_the_history_to_a_repeat():
+    regions = Merging("sum")
+    regions.lacks("us", ACCOUNTS)
+    regions.steps("heal, eu imports guest 500, eu past user 480, eu merge")
+    assert regions.scores("user") == (980,)
+    regions.steps("us lacks nothing, heal, eu merge")
+    assert regions.scores("user") == (500,)
 
 
 def test_partitioned_merges_into_two_users_credit_both():

@@ -5,7 +5,7 @@ from agent.boards.rules.merge import credited, debited
 from agent.crdt import group, max_register, tier
 from agent.crdt.adjustment import Action, Adjustment, MovedRecord, adjustment_in
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
-from agent.crdt.transfer import flags_of, sliding_slot, target_slot
+from agent.crdt.transfer import INCLUDED_SLOTS, TOTAL_SLOT, flags_of, sliding_slot, target_slot
 
 GUESTS = {
     "sum": {
@@ -32,6 +32,8 @@ def test_slots_are_frozen():
         "2b0000000000000000020da5f855d5815ada": (10, 5),
         "2d000000000000000002ce2b979f914f5482": (3, 0),
         "2b0000000000000000063ccbaa9065162c88": (500, 4),
+        "2b000000000000000005af9c66c0599aef41": (0, 0),
+        "2d000000000000000006497457b2eaf7e5a0": (0, 0),
     }
     assert transfers("best") == {
         "6d0000000000000000015fd659f073b9b8e6": (61, -5),
@@ -48,3 +50,20 @@ def test_the_cells_of_a_sign_in_are_frozen():
     removal = adjustment_in(guest[b"P"])
     assert removal.key == b"\xff800000000000003d7ffffffffffffffb"
     assert removal.moved_record == MovedRecord(0, b"", (61, -5))
+
+
+def test_the_records_of_history_and_totals_are_frozen():
+    past_sum = b"+" + bytes(32)
+    cells = {past_sum: (480, 5, b""), b"O": Adjustment(Action.IMPORTED, 9, 500, 20, 4).pack()}
+    guest = debited(check(Definition(rule="sum")).scoring, cells, is_shown=True)
+    assert adjustment_in(guest[b"O"]).key == b"\xff:t480"
+    assert guest[TOTAL_SLOT] == (0, 0, b"t" + (1).to_bytes(8))
+    assert {
+        slot.hex(): value[::2] for slot, value in guest.items() if flags_of(slot) and value[0]
+    } == {
+        "2d00000000000000000107f13d497ecade83": (480, b"h"),
+        "2b000000000000000005fb99f9ebbdbed12b": (480, b"h"),
+        "2d000000000000000005673162d92f00c031": (480, b""),
+        "2d0000000000000000059442081f110062a7": (20, b""),
+    }
+    assert INCLUDED_SLOTS[Kind.DOWN].hex() == "2d0000000000000000045633714aae046a6c"

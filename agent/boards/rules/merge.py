@@ -9,6 +9,14 @@ from typing import TypeAlias
 
 from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.history import (
+    Source,
+    basis_of,
+    counted_history,
+    is_history,
+    settled,
+    source_of,
+)
 from agent.crdt.adjustment import (
     ADJUSTMENT_KINDS,
     ADJUSTMENT_SLOT,
@@ -25,11 +33,16 @@ from agent.crdt.total import NEVER_MS, score_of
 from agent.crdt.transfer import (
     ADJUSTED,
     DEBIT,
+    HISTORY,
     OPPOSITE,
+    TOTAL_SLOT,
     as_bucket,
     credit_slot,
     debit_slot,
     flags_of,
+    has_total,
+    is_total_mark,
+    total_mark,
 )
 
 Cells: TypeAlias = dict[bytes, Value]
@@ -63,34 +76,57 @@ def debited(rule: ScoringRule, guest: Cells, *, is_shown: bool, is_legacy: bool 
         if is_shown and (standing := rule.standing_from(cells.get)):
             cells[OVERLAY_SLOT] = _hiding(rule, cells, standing, is_legacy=is_legacy).pack()
     elif rule.standing_of(cells.items()) or score_of(cells.items()):
-        _debit_counters(rule, cells)
+        _debit_counters(rule, cells, is_shown=is_shown)
         if is_shown and rule.standing_of(cells.items()):
             removal = _removal(adjustment_in(cells.get(ADJUSTMENT_SLOT)))
+            if ADJUSTMENT_SLOT in cells:
+                removal = removal._replace(key=MERGE_KEY + basis_of(cells).suffix)
             # A discount of version 0.2 counts differently after a correction.
             excess = score_of({**cells, ADJUSTMENT_SLOT: removal.pack()}.items())
             cells[ADJUSTMENT_SLOT] = removal._replace(offset=removal.offset - excess).pack()
     return cells
 
 
-def _debit_counters(rule: ScoringRule, cells: Cells) -> None:
+def _debit_counters(rule: ScoringRule, cells: Cells, *, is_shown: bool) -> None:
     """Cancel each counter slot, then the duplicates and discounts, then the adjustment.
 
     The last two can rise and fall, so each has a pair of slots. Their time is fixed, because a
     total requires that a slot's time never falls while its amount rises.
     """
+    source = source_of(cells)
+    moves_history = is_shown and source is not Source.CORRECTION
     for slot, value in [*cells.items()]:
-        if slot[0] in COUNTER_KINDS and not (flags := flags_of(slot)) & DEBIT:
-            _raise(cells, debit_slot(OPPOSITE[slot[0]], slot, flags), value)
+        flags = flags_of(slot)
+        if slot[0] in COUNTER_KINDS and not flags & DEBIT and not is_total_mark(value):
+            body = HISTORY if moves_history and is_history(slot, value) else b""
+            _raise(cells, debit_slot(OPPOSITE[slot[0]], slot, flags), (*value[:2], body))
     if rest := score_of(rule.pooled([[*cells.items()]])):
         _debit_rest(cells, rest, 0, 0)
     known = adjustment_in(cells.get(ADJUSTMENT_SLOT))
+    if moves_history:
+        _debit_basis(cells, known, is_total=source is Source.TOTAL)
     if (rest := score_of(cells.items())) or (known and known.target is not None):
         _debit_rest(cells, rest, max(0, known.reached_ms) if known else 0, ADJUSTED)
 
 
-def _debit_rest(cells: Cells, amount: int, at_ms: int, flags: int) -> None:
-    slot = debit_slot(Kind.UP if amount < 0 else Kind.DOWN, b"%d" % at_ms, flags)
-    cells[slot] = (cells.get(slot, (0,))[0] + abs(amount), at_ms, b"")
+def _debit_basis(cells: Cells, known: Adjustment | None, *, is_total: bool) -> None:
+    """Tell the user how much of the moved amount is history, and whether it has a total.
+
+    These debits add up to 0, so the others equal those of a concurrent merge by version 0.9.
+    """
+    if rest := counted_history(cells):
+        _debit_rest(cells, rest, 0, ADJUSTED, b"history", HISTORY)
+        _debit_rest(cells, -rest, 0, ADJUSTED, b"balance")
+    mark, is_repeat = cells.get(TOTAL_SLOT), known is not None and known.is_merge
+    if is_total != has_total(mark) or (is_total and not is_repeat):
+        cells[TOTAL_SLOT] = total_mark(mark, is_moved=is_total)
+
+
+def _debit_rest(
+    cells: Cells, amount: int, at_ms: int, flags: int, label: bytes = b"", body: bytes = b""
+) -> None:
+    slot = debit_slot(Kind.UP if amount < 0 else Kind.DOWN, label or b"%d" % at_ms, flags)
+    cells[slot] = (cells.get(slot, (0,))[0] + abs(amount), at_ms, body)
 
 
 def _debit_register(rule: Register, cells: Cells) -> None:
@@ -140,8 +176,21 @@ def _removal(known: Adjustment | None, from_ms: int = 0) -> Adjustment:
     return known._replace(action=Action.REMOVED, at_ms=at_ms, score=0, key=MERGE_KEY)
 
 
-def credited(rule: ScoringRule, space: bytes, name: bytes, guest: Cells, user: Cells) -> Cells:
-    """The user's cells once it has received all debits of the guest with this name."""
+def credited(
+    rule: ScoringRule,
+    space: bytes,
+    name: bytes,
+    guest: Cells,
+    user: Cells,
+    *,
+    settles: bool = False,
+) -> Cells:
+    """The user's cells once it has received all debits of the guest with this name.
+
+    Args:
+        settles: cancel the history that a total includes. Version 0.9 would cancel it again when
+            it imports a total.
+    """
     cells = dict(user)
     owed = {credit_slot(space, name, s): v for s, v in guest.items() if flags_of(s) & DEBIT}
     new = [value for slot, value in owed.items() if _raise(cells, slot, value)]
@@ -154,6 +203,8 @@ def credited(rule: ScoringRule, space: bytes, name: bytes, guest: Cells, user: C
                     _raise(cells, slot, max(new))
     elif new and (known := adjustment_in(user.get(ADJUSTMENT_SLOT))) and known.target is None:
         cells[ADJUSTMENT_SLOT] = known._replace(action=Action.RETURNED).pack()
+    if owed and settles and not isinstance(rule, Register):
+        cells |= settled(cells)
     return cells
 
 

@@ -48,7 +48,7 @@ from agent.crdt.own_counter import (
 from agent.crdt.past_sums import is_past_sum
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of, prefix_of_key, slot_of_replica
 from agent.crdt.total import REMOVED_FLAG, Total, grown, saturated, score_of
-from agent.crdt.transfer import CREDIT, DEBIT, flags_of
+from agent.crdt.transfer import CREDIT, DEBIT, INCLUDED_SLOTS, flags_of
 from agent.durations import duration_text
 from agent.entry import (
     Entry,
@@ -192,6 +192,9 @@ class Sum(ScoringRule):
         if is_past_sum(slot):
             amount = major if slot[0] == Kind.UP else -major
             return [ExplainedCell("imported history", row.inc, amount, minor)]
+        if slot in INCLUDED_SLOTS.values():
+            amount = major if slot[0] == Kind.UP else -major
+            return [ExplainedCell("included in total", row.inc, amount, None)]
         if slot[0] != Kind.COMPENSATION:
             up = slot[0] == Kind.UP
             word, amount = ("added", major) if up else ("taken away", -major)

@@ -127,6 +127,12 @@ async def test_a_merge_moves_a_guests_history_once(board, game):
         await board.shows("last:30d", user=110 + added)
         await board.shows("week", user=103 + added)
     await board.shows("previous:week", guest=7)
+    await board.cli.says(*board.command("user,500\n", header="member,score\n"))
+    await board.shows("all", user=500)
+    await board.load("2040-03-02,other,60\n")
+    await game.merge_member("other", into="user", boards=[board.name])
+    await board.shows("last:30d", user=190)
+    await board.shows("all", user=500)
     await board.cli.says("audit")
 
 
