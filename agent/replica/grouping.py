@@ -88,9 +88,10 @@ class GroupWriter:
         key, now_ms = (space, member, slot), self._writer.now_ms
         current = self.values.get(key) or self._cells.value(key)
         if grouping.size is not None:
-            if current is not None or grouping.tiers:
+            if groups.group_in(current) or grouping.tiers or (imports and current is not None):
                 return False
-            value: Value | None = groups.seat(self._take_seat(space, grouping, group), now_ms)
+            division = self._take_seat(space, grouping, group)
+            value: Value | None = groups.seat(division, now_ms, current)
         elif grouping.lock:
             value = groups.locked(current, group, now_ms)
         elif imports:
@@ -106,6 +107,8 @@ class GroupWriter:
         """Whether an entry of this time, or a later one, has decided the member's group."""
         key = (space, member, named[1])
         current = self.values.get(key) or self._cells.value(key)
+        if named[0].size is not None:  # even if a merge has released the seat since
+            return current is not None
         return current is not None and current[0] >= hybrid_clock.of_ms(at_ms)
 
     def seat_entrants(self, space: bytes, members: Sequence[bytes]) -> None:
@@ -125,13 +128,18 @@ class GroupWriter:
 
     def pass_seat(self, space: bytes, member: bytes, grouping: Grouping, division: bytes) -> None:
         """Give a member the seat that a merged guest has released, if it needs one in that tier."""
-        league = next(each for each in self._leagues if each.grouping.name == grouping.name)
-        if window := self._seatable_window(league, space):
-            key = space, member, grouping.slot
-            current = self._cells.value(key)
-            due = league.due_tier(window, self._cells.value(league.tier_key(member)), current)
-            if due == groups.tier_of_division(division.decode()):
-                self.values[key] = groups.seat(division, self._writer.now_ms, current)
+        key = space, member, grouping.slot
+        current = self._cells.value(key)
+        if grouping.tiers:
+            league = next(each for each in self._leagues if each.grouping.name == grouping.name)
+            window = self._seatable_window(league, space)
+            tier = self._cells.value(league.tier_key(member))
+            due = window and league.due_tier(window, tier, current)
+            needs_seat = due == groups.tier_of_division(division.decode())
+        else:
+            needs_seat = not groups.group_in(current)
+        if needs_seat:
+            self.values[key] = groups.seat(division, self._writer.now_ms, current)
 
     def _seatable_window(self, league: BoardLeague, space: bytes) -> Window | None:
         """The league's window of a space, if this agent knows the members' tiers for it."""

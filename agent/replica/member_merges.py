@@ -19,12 +19,13 @@ from agent.boards.rules.merge import Cells
 from agent.boards.windows.routing import WindowRouting
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT, REMOVALS_MARKER, adjustment_in
 from agent.crdt.cell import Key, Row
+from agent.crdt.group import is_division
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.space import PROFILES_SPACE, board_name
 from agent.crdt.tier import is_tiers_space
 from agent.errors import Conflict, MemberErased, Unavailable
 from agent.replica.corrections import mark_board, write_marker
-from agent.replica.features import MERGES
+from agent.replica.features import ACCOUNTS, MERGES
 from agent.replica.grouping import GroupWriter
 from agent.replica.join import Join
 from agent.replica.operation import Operation
@@ -32,6 +33,11 @@ from agent.replica.state import State, WorkingSet
 from agent.replica.write_batch import WriteBatch
 
 CLOSING_MS = 2_000  # between shards: a window must stay open for this long after the debit
+HAS_ACCOUNTS = b"accounts"
+"""An extra key among the spaces that a shard returns, if all its agents implement ACCOUNTS.
+
+Shards are upgraded separately, and an older one would reject an extra field of `Stored`.
+"""
 
 
 class Pair(NamedTuple):
@@ -86,8 +92,8 @@ class Stored(NamedTuple):
 class Change(NamedTuple):
     """The cells to write for one member in one space.
 
-    groups: pairs of a grouping and what the member gets in it: a group, the tier in which to take
-        a new seat, or in a league the division of the guest's seat.
+    groups: pairs of a grouping and what the member gets in it: a group, the division of the seat
+        that the guest has released, or the tier in which to take a new seat.
     """
 
     space: bytes
@@ -144,7 +150,7 @@ class MemberQuery(NamedTuple):
         """The member's verified cells, by space."""
         self.pair.check(state, ())
         groups = load(ReadSet(groups={(space, self.member, b"") for space in self.spaces})).groups
-        return {
+        stored = {
             space: Stored(
                 {row.slot: row.value for row in groups[space, self.member, b""]},
                 obstacles(state, space, self.pair.guest, now_ms + self.closing_ms),
@@ -152,6 +158,9 @@ class MemberQuery(NamedTuple):
             )
             for space in self.spaces
         }
+        if not state.ring.agents_lacking(ACCOUNTS):
+            stored[HAS_ACCOUNTS] = Stored({}, Obstacles(), [])
+        return stored
 
 
 def _undecided(
@@ -228,7 +237,7 @@ def _assign_groups(batch: WriteBatch, window: BoardWindow, credit: Change) -> No
     writer = GroupWriter(window.board, batch, batch.writer())
     for grouping in window.definition.groups:
         group = groups.get(grouping.name)
-        if group and grouping.tiers:
+        if group and grouping.size is not None and is_division(group.decode()):
             writer.pass_seat(space, user, grouping, group)
         elif group:
             writer.assign(space, user, (grouping, grouping.slot, group), None, imports=True)

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from agent.boards.bans import EVERYWHERE
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import COUNTERS
+from agent.boards.groupings import Grouping
 from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.rules.base import ScoringRule
 from agent.boards.rules.merge import Cells, bucket_cells, credited, debited, window_cells
@@ -27,8 +28,16 @@ from agent.crdt.total import score_of
 from agent.crdt.transfer import ADJUSTED, TARGET, credit_slot, flags_of, sliding_slot, target_slot
 from agent.errors import Conflict, OutOfRange
 from agent.limits import COUNTER_SLOT_MAX
-from agent.replica.features import ACCOUNTS, SIGN_IN
-from agent.replica.member_merges import CLOSED, Change, Pair, Skip, Stored, slidings_over
+from agent.replica.features import SIGN_IN
+from agent.replica.member_merges import (
+    CLOSED,
+    HAS_ACCOUNTS,
+    Change,
+    Pair,
+    Skip,
+    Stored,
+    slidings_over,
+)
 from agent.replica.state import State
 
 INTERRUPTED = Skip("interrupted", "the window closed after the score had left, before it arrived")
@@ -127,6 +136,7 @@ class Planner:
     ) -> None:
         self._state, self._pair = state, pair
         self._is_legacy = bool(state.ring.agents_lacking(SIGN_IN))
+        self._has_accounts = False
         chosen = [space for space in located if is_chosen(board_name(space))]
         windows = filter(None, map(state.catalog.window_of, chosen))
         self._windows = sorted(windows, key=lambda each: (each.board.name, each.window.id))
@@ -151,6 +161,7 @@ class Planner:
         copies_profile: bool,
     ) -> Plan:
         """The plan, which is safe to write even if `check_target` would reject it."""
+        self._has_accounts = HAS_ACCOUNTS in guest and HAS_ACCOUNTS in user
         windows = [
             WindowPlan(each, skip=skip)
             if (skip := unsupported(each.board))
@@ -210,16 +221,54 @@ class Planner:
             return WindowPlan(window, skip=INTERRUPTED if has_left else obstacle)
         if skip := _beyond_range(window, user, debit, credit):
             return WindowPlan(window, skip=skip)
-        released, skip = _released_seats(window, guest, has_score=bool(debit)), None
+        released, skip = self._released_seats(window, guest, has_score=bool(debit)), None
         if released and self._is_legacy:
             released, skip = {}, SEAT_STAYS
-        groups = tuple(_groups(window, guest, user, released, has_score=bool(credit)))
+        groups = tuple(self._groups(window, guest, user, released, has_score=bool(credit)))
         if not (debit or credit or released or groups):
             return WindowPlan(window, skip=skip)
         space, pair = window.space, self._pair
         debit |= released | {target_slot(space, pair.user): MARKED}
         changes = Change(space, pair.guest, debit), Change(space, pair.user, credit, groups)
         return WindowPlan(window, Transfer(*changes), skip=skip)
+
+    def _released_seats(self, window: BoardWindow, guest: Cells, *, has_score: bool) -> Cells:
+        """The cells by which the guest leaves the window's divisions.
+
+        A guest that still waits for a seat in a league releases it too, because another agent may
+        be seating it.
+        """
+        leagues = [it.grouping for it in leagues_of(window.board) if it.counted == window.counted]
+        divided = [it for it in window.definition.groups or () if it.size and not it.tiers]
+        released: Cells = {}
+        for grouping in leagues + divided if self._has_accounts else leagues:
+            seat = guest.get(grouping.slot)
+            if group_in(seat) or (grouping.tiers and has_score and seat is None):
+                released[grouping.slot] = released_seat(seat)
+            if group_in(seat) and self._has_accounts:
+                replacements, _, _ = released[grouping.slot]
+                released[self._former_seat(window, grouping)] = replacements, 0, group_in(seat)
+        return released
+
+    def _former_seat(self, window: BoardWindow, grouping: Grouping) -> bytes:
+        """The guest's slot that keeps a released seat's division, for a repeat after a crash."""
+        return target_slot(window.space, self._pair.user + b"\0" + grouping.slot)
+
+    def _groups(
+        self, window: BoardWindow, guest: Cells, user: Cells, released: Cells, *, has_score: bool
+    ) -> Iterator[tuple[str, bytes]]:
+        """The `Change.groups` of the user. It takes a seat only together with a score."""
+        for grouping in window.definition.groups or ():
+            if grouping.size is not None and not has_score:
+                continue
+            group, is_lacking = group_in(guest.get(grouping.slot)), grouping.slot not in user
+            if not group:
+                if is_lacking and (former := guest.get(self._former_seat(window, grouping))):
+                    yield grouping.name, group_in(former)
+            elif grouping.slot in released or (is_lacking and grouping.size is None):
+                yield grouping.name, group
+            elif is_lacking and not grouping.tiers:  # the guest keeps its seat for older agents
+                yield grouping.name, tier_of_division(group.decode()).encode()
 
     def _plan_bucket(self, window: BoardWindow, guest: Cells, user: Cells) -> Transfer | None:
         """Move whatever sliding windows would still count for the guest."""
@@ -239,7 +288,7 @@ class Planner:
         """The cells of the guest and of the user that change when the whole score moves."""
         rule = window.board.scoring
         emptied = debited(rule, guest, is_shown=is_shown, is_legacy=self._is_legacy)
-        settles = is_shown and not self._state.ring.agents_lacking(ACCOUNTS)
+        settles = is_shown and self._has_accounts
         filled = credited(rule, window.space, self._pair.guest, emptied, user, settles=settles)
         debit, credit = emptied.items() - guest.items(), filled.items() - user.items()
         return dict(sorted(debit)), dict(sorted(credit))
@@ -311,30 +360,3 @@ def _beyond_range(window: BoardWindow, user: Cells, debit: Cells, credit: Cells)
     except OutOfRange as error:
         return Skip("out_of_range", error.text)
     return None
-
-
-def _released_seats(window: BoardWindow, guest: Cells, *, has_score: bool) -> Cells:
-    """The cells by which the guest leaves the window's leagues.
-
-    A guest that still waits for a seat releases it too, because another agent may be seating it.
-    """
-    released: Cells = {}
-    for league in leagues_of(window.board):
-        seat = guest.get(league.grouping.slot)
-        if league.counted == window.counted and (group_in(seat) or (has_score and seat is None)):
-            released[league.grouping.slot] = released_seat(seat)
-    return released
-
-
-def _groups(
-    window: BoardWindow, guest: Cells, user: Cells, released: Cells, *, has_score: bool
-) -> Iterator[tuple[str, bytes]]:
-    """The `Change.groups` of the user. It takes a seat only together with a score."""
-    for grouping in window.definition.groups or ():
-        group, is_lacking = group_in(guest.get(grouping.slot)), grouping.slot not in user
-        if not group or (grouping.size is not None and not has_score):
-            continue
-        if grouping.slot in released or (is_lacking and grouping.size is None):
-            yield grouping.name, group
-        elif is_lacking and not grouping.tiers:
-            yield grouping.name, tier_of_division(group.decode()).encode()

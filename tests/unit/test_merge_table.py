@@ -21,9 +21,9 @@ KINDS = {
     "Kept results": {Kind.RESULT, Kind.RETRACTION},
     "Scores on `distinct`, `unique` and `trend`": {Kind.SKETCH, Kind.TOP},
     "Likes and visits that it gave": {Kind.FLAG, Kind.UNLIKE, Kind.HLL},
-    "Groups and divisions": {Kind.GROUP},
+    "Groups": {Kind.GROUP},
     "League tier": {Kind.TIER},
-    "League seat": {Kind.SEAT},
+    "Seat in a division": {Kind.SEAT},
     "Idempotency keys, and limits that use them": {Kind.RECORD, Kind.RECENT_KEYS},
     "Erasure": {Kind.ERASURE},
 }

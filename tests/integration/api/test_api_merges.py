@@ -231,6 +231,25 @@ async def test_only_one_seat_per_player_counts(api):
     assert [row["member"] for row in (await division(api, "guest0"))["entries"]] == ["guest0"]
 
 
+async def test_a_user_takes_the_guests_seat_without_a_league(api):
+    async def divisions():
+        await scores(api, "xp")
+        listed = await send(api, "GET", "boards/xp/groups/room")
+        return [each["size"] for each in listed["groups"]]
+
+    await api.define("xp", rule="sum", windows=named("week"), groups=[{"name": "room", "size": 4}])
+    for number in range(12):
+        entry = {"add": 1, "groups": {"room": "easy"}, "key": "match", "at": START_MS}
+        await play(api, "xp", f"guest{number}", **entry)
+        await merge(api, guest=f"guest{number}", into=f"user{number}")
+        await play(api, "xp", f"guest{number}", **entry)  # a retry takes no seat
+    assert await divisions() == [4, 4, 4]
+    await play(api, "xp", "guest0", add=1, groups={"room": "easy"})  # a queued entry
+    assert await divisions() == [4, 4, 4, 1]
+    await merge(api, guest="guest0", into="user0")
+    assert await divisions() == [4, 4, 4]
+
+
 async def test_a_moved_correction_stays_out_of_sliding_windows(api):
     await api.define("xp", rule="sum", windows=named("day", "last:7d"))
     await play(api, "xp", "guest", add=3)

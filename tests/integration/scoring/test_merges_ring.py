@@ -15,7 +15,7 @@ from agent.errors import Indefinite, Refused, Unavailable
 from agent.gossip import peers
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
-from agent.replica.features import FEATURES, MERGES, SIGN_IN
+from agent.replica.features import ACCOUNTS, FEATURES, MERGES, SIGN_IN
 from agent.replica.ring_changes import Announce
 from agent.service import member_merges
 from agent.service.finals.standings import show_final
@@ -237,6 +237,53 @@ async def test_beside_an_older_agent_a_merge_writes_only_what_it_can_read(region
     await announce(FEATURES)
     assert await merged() == [("recent", "closed", ["last:7d"])]
     assert not any(group_in(v) for slot, v in await store.read(read) if slot[0] == Kind.SEAT)
+
+
+async def seats(regions, member, board="rooms"):
+    """A member's divisions, by grouping."""
+    services = regions.rings[shard_of(member.encode(), 2)].agents["a"].services
+    space = services.window(board, None).space
+    cells = await services.async_store.read(lambda its: its.slots_of(space, member.encode()))
+    return {slot[1:].decode(): group_in(value) for slot, value in cells if slot[0] == Kind.SEAT}
+
+
+async def seat_guest(regions):
+    await regions.define("rooms", {"name": "day"}, groups=[{"name": "room", "size": 4}, LEAGUE])
+    await regions.wait()
+    await play(regions, "rooms", "guest", score=5, groups={"room": "easy"})
+    return await seats(regions, "guest")
+
+
+async def test_a_repeat_passes_on_the_seats_of_an_interrupted_merge(regions):
+    async def unreachable(*_):
+        raise Unavailable("busy", "the shard has crashed")
+
+    taken = await seat_guest(regions)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(member_merges.WRITE, "run_in", unreachable)
+        with pytest.raises(Indefinite):
+            await merge(regions)
+    await regions.wait()
+    await merge(regions, "b")
+    await regions.wait()
+    assert await seats(regions, "guest") == {"room": b"", "league": b""}
+    assert await seats(regions, "bob") == taken
+
+
+async def test_with_an_older_agent_only_league_seats_are_released(regions, monkeypatch):
+    taken = await seat_guest(regions)
+    monkeypatch.setattr(peers, "Announce", partial(Announce, features=FEATURES - {ACCOUNTS}))
+    await regions.wait()
+    await merge(regions)
+    assert await seats(regions, "guest") == {"room": taken["room"], "league": b""}
+    received = await seats(regions, "bob")
+    assert received["league"] == taken["league"]
+    assert received["room"].startswith(b"easy/")
+    monkeypatch.undo()
+    await regions.wait()
+    await merge(regions)
+    assert await seats(regions, "guest") == {"room": b"", "league": b""}
+    assert await seats(regions, "bob") == received
 
 
 async def test_a_board_that_one_shard_lacks_is_not_reported_as_closed(regions):
