@@ -109,4 +109,6 @@ def _slot(kind: int, flags: int, space: bytes, text: bytes) -> bytes:
 
 
 TOTAL_SLOT = debit_slot(Kind.UP, b"total", ADJUSTED)
+PAST_ROW_SLOT = _slot(Kind.TRANSFER, 0, b"", b"past")
+"""On `best` and `latest` boards, a copy of the greatest imported past row. It affects no score."""
 INCLUDED_SLOTS = {kind: _slot(kind, ADJUSTED, b"", b"included") for kind in (Kind.UP, Kind.DOWN)}

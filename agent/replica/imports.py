@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 
 from agent.boards.catalog import Board
@@ -23,6 +23,7 @@ from agent.crdt.adjustment import (
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.slot import Kind
 from agent.crdt.total import NEVER_MS
+from agent.crdt.transfer import PAST_ROW_SLOT
 from agent.entry import Entry, Score, name_bytes, time_ms
 from agent.errors import Malformed, Refused
 from agent.replica.corrections import (
@@ -241,13 +242,13 @@ def _packed_data(state: State, board: Board, entry: Entry) -> bytes:
 class ImportResults(_Import):
     """Count dated entries on a board whose entries are idempotent without expiring keys."""
 
-    def _board(self, state: State) -> Board:
-        return results_board(state, self.board_entries.board)
+    def _board(self, batch: WriteBatch) -> Board:
+        return replace(results_board(batch.state, self.board_entries.board), is_import=True)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The same data as for a write of these entries."""
         try:
-            board = self._board(batch.state)
+            board = self._board(batch)
         except Refused:  # `apply` reports it
             return ReadSet()
         return entry_reads(board, self.board_entries.entries, batch.writer())
@@ -255,11 +256,11 @@ class ImportResults(_Import):
     def apply(self, batch: WriteBatch) -> Imported:
         """Count each valid result in those of its windows that are open."""
         board_entries, writer = self.board_entries, batch.writer()
-        board = self._board(batch.state)
+        board = self._board(batch)
         effect = count_entries(board, board_entries, batch, writer, batch.state.hlc)
         summary, closed = Imported(refused=[*errors_of(effect.refused)]), Counter[str]()
         codes = {error.index: error.code for error in summary.refused}
-        changed = {member for _, member, _ in effect.values}
+        changed = {member for _, member, slot in effect.values if slot != PAST_ROW_SLOT}
         checker = GroupWriter(board, batch, writer)
         for position, (_, member, routes) in enumerate(writer.routed(board, board_entries.entries)):
             code, note = (

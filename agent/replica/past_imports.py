@@ -16,7 +16,14 @@ from agent.boards.rules.history import Source, source_of
 from agent.boards.rules.sum import Sum, SumCounting, only_grows
 from agent.boards.windows.routing import Route
 from agent.crdt import past_sums
-from agent.crdt.adjustment import MARKED, PAST_MARKER, REMOVALS_MARKER
+from agent.crdt.adjustment import (
+    ADJUSTMENT_SLOT,
+    MARKED,
+    PAST_MARKER,
+    REMOVALS_MARKER,
+    Action,
+    adjustment_in,
+)
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.past_sums import Overlap, Plan, Result, Span
 from agent.crdt.total import score_of
@@ -25,7 +32,7 @@ from agent.entry import name_bytes, rfc3339
 from agent.errors import Conflict, Malformed, OutOfRange, Refused
 from agent.limits import COUNTER_SLOT_MAX
 from agent.replica.corrections import write_marker
-from agent.replica.features import PAST
+from agent.replica.features import ACCOUNTS, PAST
 from agent.replica.grouping import EntryGroup, GroupWriter
 from agent.replica.imports import ImportResults, is_in_group, results_board
 from agent.replica.join import Join
@@ -70,12 +77,21 @@ class ImportPast(ImportResults):
         """Rows of different dates share no window, so each costs several ordinary entries."""
         return 1 + ROW_COST * len(self.board_entries.entries)
 
-    def _board(self, state: State) -> Board:
+    def _board(self, batch: WriteBatch) -> Board:
         """The board with its new ranges, which accept entries in this copy only."""
-        stored = past_board(state, self.board_entries.board)
+        stored = past_board(batch.state, self.board_entries.board)
         board = board_of(stored.name, {**stored.cells, **dict.fromkeys(self.markers, MARKED)})
-        return replace(
-            board, counted=tuple(each._replace(imports_past=True) for each in board.counted)
+        counted = tuple(each._replace(imports_past=True) for each in board.counted)
+        spaces = self._history_spaces(batch, stored)
+        return replace(board, counted=counted, is_import=True, history_spaces=spaces)
+
+    def _history_spaces(self, batch: WriteBatch, board: Board) -> frozenset[bytes]:
+        """The rows' windows that a rewind or an imported total can still change."""
+        if board.scoring.register is None or batch.state.ring.agents_lacking(ACCOUNTS):
+            return frozenset()
+        routed = batch.writer().routed(board, self.board_entries.entries)
+        return frozenset(
+            each.space for _, _, routes in routed for each in routes.open if each.shown
         )
 
     def reads(self, batch: WriteBatch) -> ReadSet:
@@ -93,7 +109,7 @@ class ImportPast(ImportResults):
                 write_marker(batch, stored, marker)
         if not stores_sums(stored):
             return ImportResults.apply(self, batch)
-        importer = _SumImporter(batch, self._board(batch.state), self.board_entries)
+        importer = _SumImporter(batch, self._board(batch), self.board_entries)
         return importer.run(replaces=self.replace, dry_run=self.dry_run)
 
 
@@ -213,6 +229,10 @@ class _SumImporter:
         if any(amount > COUNTER_SLOT_MAX for amount, _, _ in plan.cells.values()):
             text = f"the sum in window {route.window!r} is too large for a counter"
             raise OutOfRange("out_of_range", text, field="score")
+        known = adjustment_in(cells.get(ADJUSTMENT_SLOT))
+        is_rewound = known and known.action is Action.REMOVED and not known.is_merge
+        if known and is_rewound and plan.cells and not keeps_score:  # results of 0 rank it too
+            plan.cells[ADJUSTMENT_SLOT] = known._replace(action=Action.RETURNED).pack()
         return _WindowPlan(route, plan, keeps_score)
 
     def _check_range(self, score: int, plan: Plan, results: list[Result], route: Route) -> None:
@@ -230,14 +250,13 @@ class _SumImporter:
             if keeps_score and plan.new:
                 overridden.update(plan.new)
                 summary.scores_kept[route.window] = summary.scores_kept.get(route.window, 0) + 1
-            if keeps_score and not route.space.startswith(self._pooled):
-                continue
-            if keeps_score:  # sliding windows ignore adjustments, so they still need the results
+            if keeps_score and cells:  # for sliding windows, and for a rewind of that score
                 cells = {sliding_slot(slot): value for slot, value in cells.items()}
                 self._has_sliding_cells = True
             for slot, value in cells.items():
                 self._cells[route.space, member.name, slot] = value
-            new.update(plan.new)
+            if not keeps_score or route.space.startswith(self._pooled):
+                new.update(plan.new)
         assert self._board.definition is not None
         if self._board.definition.groups:
             self._assign_groups(member)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from agent.boards.catalog import Board
 from agent.boards.rules.base import ReadSet, Standing
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.history import after_rewind
 from agent.boards.rules.rewind import Cells, Interval, Plan, finished_rewinds, plan
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, OFFSET_MAX, Adjustment
 from agent.crdt.cell import MemberKey, Value
@@ -27,6 +28,7 @@ from agent.replica.corrections import (
     with_baseline,
     write_marker,
 )
+from agent.replica.features import ACCOUNTS
 from agent.replica.operation import Operation, Rewound
 from agent.replica.write_batch import WriteBatch
 
@@ -76,20 +78,26 @@ class Rewind(Operation):
         rule, counts = board.scoring, Counter[str]()
         from_text, to_text = rfc3339(self.interval.from_ms), rfc3339(self.interval.to_ms)
         reason, by = f"rewind of {from_text} to {to_text}", author(batch.state, self.by)
+        interval = self.interval._replace(has_suffix=not batch.state.ring.agents_lacking(ACCOUNTS))
         updates: list[_Update] = []
         for member, (start, end) in self.members.items():
             if batch.erased(member, board.scope):
                 counts["erased"] += 1
                 continue
             rows = batch.rows_of((self.space, member, b""))
-            live = {row[2]: row[3:6] for row in rows if row[2][0] in rule.kinds}
-            planned = plan(rule, self.interval, start, end, live)
+            live = {row[2]: row[3:6] for row in rows}
+            planned = plan(rule, interval, start, end, live)
             if isinstance(planned, Plan):
                 correction = planned.correction._replace(
                     accepted_ms=batch.now_ms, reason=reason, by=by
                 )
-                update = _update(batch, board, (self.space, member), correction, planned, live)
-                counts[update.outcome] += 1
+                history: Cells = {}
+                if interval.has_suffix and not isinstance(rule, Register):
+                    history = after_rewind(start, end, {**live, ADJUSTMENT_SLOT: correction.pack()})
+                planned = planned._replace(correction=correction)
+                update = _update(batch, board, (self.space, member), planned, live, history)
+                is_unchanged = planned.keeps_score and update.outcome == "superseded"
+                counts["unchanged" if is_unchanged else update.outcome] += 1
                 updates.append(update)
             else:
                 counts[planned] += 1
@@ -103,12 +111,16 @@ class Rewind(Operation):
 
 
 class _Update(NamedTuple):
-    """What a rewind writes for one member, and its effect. Only `sum` boards have a `total`."""
+    """What a rewind writes for one member, and its effect.
+
+    Only `sum` boards have a `total`, and cells of `history` to write.
+    """
 
     owner: MemberKey
     correction: Adjustment
     is_repeat: bool
     entry: Value | None
+    history: Cells
     total: Total | None
     before: Standing | None
     after: Standing | None
@@ -121,13 +133,9 @@ class _Update(NamedTuple):
 
 
 def _update(
-    batch: WriteBatch,
-    board: Board,
-    owner: MemberKey,
-    correction: Adjustment,
-    planned: Plan,
-    live: Cells,
+    batch: WriteBatch, board: Board, owner: MemberKey, planned: Plan, live: Cells, history: Cells
 ) -> _Update:
+    correction = planned.correction
     if abs(correction.score) > SCORE_MAX or abs(correction.offset) > OFFSET_MAX:
         raise OutOfRange("out_of_range", "a total is too large to correct", field="members")
     rule, entry, total = board.scoring, planned.entry, None
@@ -139,14 +147,16 @@ def _update(
         correction = with_baseline(batch.state, board, bare, planned.baseline)
         # A baseline is slow to decode, and matters only to discounts.
         counted = correction if any(map(is_discount, live)) else bare
-        total = total_of({**live, ADJUSTMENT_SLOT: counted.pack()}.items())
+        total = total_of({**live, **history, ADJUSTMENT_SLOT: counted.pack()}.items())
         before, after = rule.standing(batch.total(owner)), rule.standing(total)
-    return _Update(owner, correction, planned.is_repeat, entry, total, before, after)
+    return _Update(owner, correction, planned.is_repeat, entry, history, total, before, after)
 
 
 def _write(batch: WriteBatch, board: Board, updates: list[_Update]) -> None:
     mark_board(batch, board, removal=any(each.correction.target is None for each in updates))
-    for owner, correction, is_repeat, entry, total, _, _ in updates:
+    for owner, correction, is_repeat, entry, history, total, _, _ in updates:
+        for slot, value in history.items():
+            batch.replace((*owner, slot), value)
         if total is None:  # all of the member's cells are loaded, which saves a later lookup
             batch.loaded.cells.setdefault((*owner, correction.since_slot), None)
         else:

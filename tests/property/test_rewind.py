@@ -1,5 +1,6 @@
 """Rewinds on in-memory agents: the table of outcomes, then random histories against an oracle."""
 
+import re
 from itertools import count
 from random import Random
 
@@ -8,14 +9,17 @@ import pytest
 from agent.boards.definition import Definition
 from agent.boards.rules.base import BoardEntries, Standing
 from agent.boards.rules.rewind import Interval, finished_rewinds
+from agent.crdt.adjustment import adjustment_in
 from agent.crdt.total import NEVER_MS
 from agent.entry import Entry
 from agent.replica.corrections import Correct
 from agent.replica.discounts import Discount
+from agent.replica.features import ACCOUNTS
 from agent.replica.imports import ImportScores
 from agent.replica.rewind import Rewind
 from tests.property.rewind_oracle import expected_score
 from tests.property.test_corrections import RULES, projected, score
+from tests.property.test_member_merges import Merging
 from tests.unit.core_agents import NOW_MS, check_equal, keyed, meet, refusal, three, write
 from tests.unit.documents import page, rows, sections
 
@@ -299,3 +303,64 @@ def test_undoing_a_correction_never_returns_to_a_rewound_score(rule, is_rewound_
     assert history.merged_score() == 7
     history.rewind(start, end)
     assert history.merged_score() == 42
+
+
+def played(rule, steps):
+    regions = Merging(rule)
+    regions.steps(", ".join(f"eu {step}" for step in steps))
+    return regions
+
+
+@pytest.mark.parametrize(
+    ("rule", "before", "during", "expected"),
+    [
+        ("sum", "add user 5", "add user 99", 705),
+        ("sum", "add guest 5", "add user 99", 700),
+        ("sum", "add user 5", "imports user 900", 705),
+        ("sum", "add user 5", "correct user 900", 705),
+        ("sum", "imports user 900", "add user 99", 900),
+        ("sum", "correct user", "add user 99", None),
+        ("best", "add user 5", "add user 999", 700),
+        ("best", "add user 800", "add user 999", 800),
+        ("best", "add user 5", "correct user 1", 700),
+        ("best", "correct user 5", "add user 999", 5),
+        ("latest", "add guest 5", "add user 99", 700),
+        ("latest", "add user 5", "add user 99", 5),
+        ("latest", "past user 5 8", "add user 99", 700),
+        ("latest", "correct user", "add user 99", None),
+    ],
+)
+def test_a_rewind_and_history_ignore_each_other_in_any_order(rule, before, during, expected):
+    steps = [before, "save", during, "save", "rewind"]
+    for index in range(len(steps) + 1):
+        regions = played(rule, [*steps[:index], "past user 700", *steps[index:]])
+        assert regions.scores("user") == (expected,), index
+        regions.steps("us past user 700, us rewind")
+        assert regions.scores("user") == (expected,), index
+
+
+@pytest.mark.parametrize(
+    ("steps", "scores", "repeated"),
+    [
+        ("imports guest 500, past user 480, save, merge, save, rewind", (500, 480), 500),
+        ("imports user 500, past guest 480, save, merge, save, rewind", (480, 500), 500),
+        ("imports guest 500, save, merge, save, rewind, past user 480", (500, 480), 500),
+        ("past guest 480, save, merge, save, rewind, add other 1", (480, None), 480),
+        ("past user 480, save, imports guest 500, save, merge, rewind", (-500, 500), 480),
+        ("save, add guest 9, save, rewind, add guest 1, merge, past guest 480", (480, 1), 481),
+    ],
+)
+def test_a_rewound_merge_takes_its_total_and_history_back(steps, scores, repeated):
+    regions = played("sum", steps.split(", "))
+    assert regions.scores("guest", "user") == scores
+    regions.steps("ap merge, us merge")
+    assert regions.scores("guest", "user") == (None, repeated)
+
+
+@pytest.mark.parametrize(("rule", "expected"), [("sum", 705), ("best", 5)])
+def test_a_rewind_beside_an_older_agent_writes_a_key_that_it_can_read(rule, expected):
+    steps = [f"lacks {ACCOUNTS}", "add user 5", "save", "past user 700", "add user 999", "save"]
+    regions = played(rule, [*steps, "rewind"])
+    assert regions.scores("user") == (expected,)
+    cells = regions.cells("eu", "user")
+    assert re.fullmatch(rb"rewind(:\d+){3}", adjustment_in(cells.get(b"O") or cells[b"P"]).key)

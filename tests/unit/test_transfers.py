@@ -1,11 +1,20 @@
 """The slots of transfers are frozen: a change would make a repeated merge count twice."""
 
 from agent.boards.definition import Definition, check
+from agent.boards.rules.history import Basis, Source, since_suffix
 from agent.boards.rules.merge import credited, debited
 from agent.crdt import group, max_register, tier
 from agent.crdt.adjustment import Action, Adjustment, MovedRecord, adjustment_in
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
-from agent.crdt.transfer import INCLUDED_SLOTS, TOTAL_SLOT, flags_of, sliding_slot, target_slot
+from agent.crdt.transfer import (
+    INCLUDED_SLOTS,
+    PAST_ROW_SLOT,
+    TOTAL_SLOT,
+    flags_of,
+    sliding_slot,
+    target_slot,
+)
+from agent.limits import TIME_MS_MIN
 
 GUESTS = {
     "sum": {
@@ -67,3 +76,6 @@ def test_the_records_of_history_and_totals_are_frozen():
         "2d0000000000000000059442081f110062a7": (20, b""),
     }
     assert INCLUDED_SLOTS[Kind.DOWN].hex() == "2d0000000000000000045633714aae046a6c"
+    assert PAST_ROW_SLOT.hex() == "6d00000000000000000072589d2f6247d61b"
+    assert [Basis(source).suffix for source in Source] == [b":e", b":t", b":c"]
+    assert (since_suffix(TIME_MS_MIN), since_suffix(5)) == (b":s", b":s5")

@@ -86,6 +86,8 @@ class CountedBoard:
     has_adjusted_registers: whether a `best` or `latest` score was ever corrected or imported.
     has_removals: whether a score was ever removed.
     has_items: whether its members are items, to which erasures do not apply.
+    is_import: whether this is the copy with which an import counts its dated results.
+    history_spaces: the windows in which those results are recorded as past rows.
     """
 
     name: str
@@ -94,6 +96,8 @@ class CountedBoard:
     has_adjusted_registers: bool = field(default=False, kw_only=True)
     has_removals: bool = field(default=False, kw_only=True)
     has_items: bool = field(default=False, kw_only=True)
+    is_import: bool = field(default=False, kw_only=True)
+    history_spaces: frozenset[bytes] = field(default=frozenset(), kw_only=True)
     route_cache: RouteCache = field(
         default_factory=RouteCache, init=False, repr=False, compare=False
     )

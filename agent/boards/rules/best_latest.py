@@ -22,15 +22,16 @@ from agent.boards.rules.base import (
     Writer,
     refuse_fields,
 )
+from agent.boards.rules.history import since_ms_in
 from agent.boards.rules.kept_results import KeptResults
 from agent.crdt import body, hybrid_clock, max_register
 from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
-from agent.crdt.transfer import DEBIT, as_bucket, flags_of
+from agent.crdt.transfer import DEBIT, PAST_ROW_SLOT, as_bucket, flags_of
 from agent.entry import Entry, given_time, key_bytes, name_bytes
 from agent.errors import Malformed
-from agent.limits import DATA_BYTES_MAX
+from agent.limits import DATA_BYTES_MAX, TIME_MS_MIN
 
 ValueOf: TypeAlias = Callable[[bytes], Value | None]
 """Looks up one member's cells by slot."""
@@ -49,6 +50,8 @@ class Register(ScoringRule):
         reads = super().reads(board, entries, writer)
         if board.has_adjusted_registers:
             reads.cells |= {(space, member, OVERLAY_SLOT) for space, member, _ in reads.cells}
+        if spaces := board.history_spaces:
+            reads.cells |= {(*key[:2], PAST_ROW_SLOT) for key in reads.cells if key[0] in spaces}
         return reads
 
     def value(
@@ -77,7 +80,9 @@ class Register(ScoringRule):
             current = effect.values.get(key) or counting.cells.value(key)
             own = self.value(counting, current, score, at_ms, data)
             value = join(current, own)
-            if value is not current:
+            if counting.board.is_import:
+                self._count_imported(counting, key, own)
+            elif value is not current:
                 effect.values[key] = value
             if not route.shown:
                 continue
@@ -106,12 +111,53 @@ class Register(ScoringRule):
         known = adjustment_in(value_of(OVERLAY_SLOT))
         if known is None:
             return self.standing_in(counting.value(key) or own)
-        if known.is_correction and (at_ms is None or (at_ms >= known.at_ms and not retry)):
+        follows = at_ms is None or (at_ms >= known.at_ms and not retry)
+        if known.is_correction and follows and not counting.board.is_import:
             for slot in known.entry_slots:
                 since = value_of(slot)
                 if since is None or own > since:
                     counting.effect.values[key[0], key[1], slot] = own
         return self.adjusted(known, value_of)
+
+    def _count_imported(self, counting: Counting, key: Key, own: Value) -> None:
+        space, member, _ = key
+
+        def value_of(slot: bytes) -> Value | None:
+            if slot == OVERLAY_SLOT and not counting.board.has_adjusted_registers:
+                return None
+            return counting.value((space, member, slot))
+
+        is_past = space in counting.board.history_spaces
+        for slot, value in self.imported(own, value_of, is_past=is_past).items():
+            counting.effect.values[space, member, slot] = value
+
+    def imported(self, row: Value, value_of: ValueOf, *, is_past: bool) -> dict[bytes, Value]:
+        """The cells that an imported, dated result changes. Rewinds keep one that `is_past`."""
+        slots = [self.register.to_bytes(), *([PAST_ROW_SLOT] if is_past else [])]
+        known = adjustment_in(value_of(OVERLAY_SLOT))
+        if known and known.is_correction and self._follows(row, known, value_of, is_past=is_past):
+            slots += known.entry_slots
+        return {slot: row for slot in slots if (stored := value_of(slot)) is None or row > stored}
+
+    def _follows(self, row: Value, known: Adjustment, value_of: ValueOf, *, is_past: bool) -> bool:
+        """Whether an imported result counts in spite of a correction."""
+        at_ms, stored = self.standing_in(row).reached_ms, value_of(self.register.to_bytes())
+        since_ms = since_ms_in(known.key) if is_past else None
+        if since_ms is None:
+            return at_ms >= known.at_ms and row != stored
+        if known.is_merge:
+            rival = value_of(PAST_ROW_SLOT)
+        else:
+            standing = self.adjusted(known, value_of)
+            rival = None if standing is None else self.value_for(standing)
+        return at_ms >= since_ms and (rival is None or row > rival)
+
+    def past_since_ms(self, adjustment: Adjustment | None) -> int:
+        """The earliest date of a past row that an adjustment does not override."""
+        if adjustment is None or not adjustment.is_correction:
+            return TIME_MS_MIN
+        since_ms = since_ms_in(adjustment.key)
+        return adjustment.at_ms if since_ms is None else since_ms
 
     def standing_of(self, slots: Iterable[tuple[bytes, Value]]) -> Standing | None:
         """The standing of a member from all of its cells."""

@@ -11,8 +11,10 @@ that with its offset. A merge cannot rewrite the user's import, and uses the pai
 transfer.py describes. History that arrives when it is already included is stored where only sliding
 windows read it.
 
-A merge replaces its guest's adjustment with a removal, whose key ends in the `Basis` of that
-adjustment. The suffix is frozen: tests/unit/test_transfers.py.
+A member has one adjustment, which a merge or a rewind replaces with a correction of its own. Its
+key ends in the `Basis` of the adjustment that it stands for. On `best` and `latest` boards, a
+rewind's key ends in the time since which past rows count instead. The suffixes are frozen:
+tests/unit/test_transfers.py.
 """
 
 from __future__ import annotations
@@ -23,16 +25,27 @@ from enum import Enum
 from typing import NamedTuple, TypeAlias
 
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, adjustment_in
-from agent.crdt.cell import Value
+from agent.crdt.cell import Value, join
 from agent.crdt.past_sums import is_past_sum
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.total import score_of
-from agent.crdt.transfer import CREDIT, HISTORY, INCLUDED_SLOTS, flags_of, has_total
+from agent.crdt.transfer import (
+    CREDIT,
+    HISTORY,
+    INCLUDED_SLOTS,
+    flags_of,
+    has_total,
+    is_total_mark,
+    total_mark,
+)
+from agent.limits import TIME_MS_MIN
 
 Cells: TypeAlias = Mapping[bytes, Value]
 """One member's cells in one window, by slot."""
 
-_BASIS = re.compile(rb"\xff:(?P<source>[etc])(?P<cancelled>-?\d+)?")
+_REWIND = rb"rewind:\d+:\d+:\d+(?::open)?"
+_BASIS = re.compile(rb"(?:\xff|" + _REWIND + rb"):(?P<source>[etc])(?P<cancelled>-?\d+)?")
+_SINCE = re.compile(_REWIND + rb":s(?P<ms>-?\d+)?$")  # a merge's key may end in a rewind's
 
 
 class Source(Enum):
@@ -66,6 +79,17 @@ def basis_of(cells: Cells) -> Basis:
         return Basis(Source(match["source"]), int(match["cancelled"] or 0))
     only_hides = adjustment.is_merge and not adjustment.offset  # version 0.9 wrote no suffix
     return Basis(Source.ENTRIES if only_hides else Source.CORRECTION)
+
+
+def since_suffix(since_ms: int) -> bytes:
+    """The end of a rewind's key, if past rows count that are dated at this time or later."""
+    return b":s" if since_ms == TIME_MS_MIN else b":s%d" % since_ms
+
+
+def since_ms_in(key: bytes) -> int | None:
+    """The time in such a suffix; None if a key has none."""
+    match = _SINCE.search(key)
+    return None if match is None else int(match["ms"] or TIME_MS_MIN)
 
 
 def source_of(cells: Cells) -> Source:
@@ -106,3 +130,40 @@ def settled(cells: Cells) -> dict[bytes, Value]:
         return {}
     slot = INCLUDED_SLOTS[Kind.DOWN if excess > 0 else Kind.UP]
     return {slot: (cells.get(slot, (0,))[0] + abs(excess), 0, HISTORY)}
+
+
+def with_history_of(start: Cells, end: Cells) -> Cells:
+    """An earlier state of a member with the history of a later one, which a rewind keeps."""
+    kept = {s: v for s, v in end.items() if is_past_sum(s) or s in INCLUDED_SLOTS.values()}
+    return {**start, **kept} if kept else start
+
+
+def rewound_basis(start: Cells, end: Cells) -> Basis:
+    """The basis of a correction that returns from `end` to `start`, which has the same history.
+
+    Its offset also cancels the history that merges have moved in between.
+    """
+    source, cancelled = basis_of(start)
+    if source is Source.CORRECTION:
+        return Basis(source)
+    return Basis(source, cancelled + stored_history(end) - stored_history(start))
+
+
+def after_rewind(start: Cells, end: Cells, cells: Cells) -> dict[bytes, Value]:
+    """The cells to write with a rewind's correction, which `cells` already has.
+
+    A total that a merge brought in the interval no longer counts. If the rewind has removed what
+    included the history, that history adds again.
+    """
+    changes = {
+        slot: total_mark(value, is_moved=has_total(start.get(slot)))
+        for slot, value in end.items()
+        if flags_of(slot) & CREDIT and is_total_mark(value) and cells[slot] == value
+        if has_total(value) != has_total(start.get(slot))
+    }
+    if source_of({**cells, **changes}) is Source.ENTRIES:
+        for slot, value in cells.items():
+            plain = slot[1:]
+            if slot[0] == Kind.SLIDING and is_past_sum(plain) and cells.get(plain) != value:
+                changes[plain] = join(cells.get(plain), value)
+    return changes | settled({**cells, **changes})

@@ -3,7 +3,7 @@
 It takes the member's cells at the start of the interval, at its end, and now. The correction is
 the one that an agent would have written at the end to restore the score of the start. It depends on
 the two states and not on later entries, so every region writes the same one, and later entries
-count as they do after any correction.
+count as they do after any correction. Imported history counts as if the start already had it.
 
 docs/reference/rewinds.md has the table of outcomes.
 """
@@ -16,6 +16,13 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from agent.boards.rules.base import ScoringRule, Standing
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.history import (
+    basis_of,
+    rewound_basis,
+    since_suffix,
+    source_of,
+    with_history_of,
+)
 from agent.crdt import discount
 from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
@@ -29,6 +36,7 @@ from agent.crdt.adjustment import (
 from agent.crdt.cell import Value
 from agent.crdt.slot import COUNTER_KINDS, key_in
 from agent.crdt.total import NEVER_MS, total_of
+from agent.crdt.transfer import DEBIT, PAST_ROW_SLOT, flags_of
 
 Cells: TypeAlias = Mapping[bytes, Value]
 """One member's cells in one window, by slot."""
@@ -36,7 +44,7 @@ Cells: TypeAlias = Mapping[bytes, Value]
 Skip: TypeAlias = Literal["unchanged", "already_rewound", "superseded", "behind", "overlapping"]
 """Why a member gets no correction."""
 
-_KEY = re.compile(rb"rewind:(\d+):(\d+):(\d+)(:open)?")
+_KEY = re.compile(rb"rewind:(\d+):(\d+):(\d+)(:open)?(?::[etcs](?:-?\d+)?)?")  # see history.py
 
 
 class Interval(NamedTuple):
@@ -45,6 +53,7 @@ class Interval(NamedTuple):
     first_ms: `from_ms`, or the start of an earlier rewind that the correction includes.
     is_open: it ends when the rewind runs, so `to_ms` differs between attempts.
     unapplied_ms: the end of the last earlier rewind that had not finished in the start state, or 0.
+    has_suffix: its corrections record how they treat history, which version 0.9 cannot read.
     """
 
     first_ms: int
@@ -52,6 +61,7 @@ class Interval(NamedTuple):
     to_ms: int
     is_open: bool
     unapplied_ms: int = 0
+    has_suffix: bool = False
 
     @property
     def key(self) -> bytes:
@@ -81,18 +91,21 @@ class Plan(NamedTuple):
     entry: on `best` and `latest` boards, the entry that counts after the correction.
     is_repeat: the correction is already stored.
     baseline: on `sum` boards, the counters that the correction cancels.
+    keeps_score: the correction changes only what the score includes.
     """
 
     correction: Adjustment
     entry: Value | None = None
     is_repeat: bool = False
     baseline: Baseline = ()
+    keeps_score: bool = False
 
 
 def plan(
-    rule: ScoringRule, interval: Interval, start: Cells, end: Cells, live: Cells
+    rule: ScoringRule, interval: Interval, start: Cells, end: Cells, stored: Cells
 ) -> Plan | Skip:
-    """Decide what the rewind does to one member. All cells are of the rule's kinds."""
+    """Decide what the rewind does to one member. `start` and `end` are of the rule's kinds."""
+    live = {slot: value for slot, value in stored.items() if slot[0] in rule.kinds}
     slot = OVERLAY_SLOT if isinstance(rule, Register) else ADJUSTMENT_SLOT
     known = adjustment_in(live.get(slot))
     previous = _interval_in(known.key) if known else None
@@ -120,16 +133,42 @@ def plan(
 
     at_ms = max(interval.to_ms, known.at_ms + 1 if known and known.is_correction else 0)
     if isinstance(rule, Register):
-        target, bad = rule.standing_from(start.get), rule.standing_from(end.get)
+        past_row = stored.get(PAST_ROW_SLOT)
+        target, bad = (_standing_with(rule, cells, past_row) for cells in (start, end))
         if target == bad and not is_after_end:
             return "unchanged"
-        correction = _correction(interval, target, max(at_ms, bad.reached_ms if bad else 0))
+        at_ms, restored = max(at_ms, bad.reached_ms if bad else 0), adjustment_in(start.get(slot))
+        # The rows of a guest that was already merged have moved, and must not rank it again.
+        is_merged = restored is not None and restored.is_merge
+        suffix = b"" if is_merged else since_suffix(rule.past_since_ms(restored))
+        correction = _correction(interval, target, at_ms, suffix)
         return _restore(rule, interval, correction, target, end, live)
+    start = with_history_of(start, end)
+    basis = rewound_basis(start, end)
     target = rule.standing(total_of(_with_live_discounts(start, live).items()))
     bad = rule.standing(total_of(end.items()))
-    if (target and target.score) == (bad and bad.score) and not is_after_end:
+    keeps_score = (target and target.score) == (bad and bad.score) and not is_after_end
+    keeps_basis = basis == basis_of(end) and source_of(start) is source_of(end)
+    if keeps_score and (keeps_basis or not interval.has_suffix):
         return "unchanged"
-    return _subtract(_correction(interval, target, at_ms), end, live)
+    planned = _subtract(_correction(interval, target, at_ms, basis.suffix), end, live)
+    return planned._replace(keeps_score=keeps_score)
+
+
+def was_merged(start: Cells, end: Cells) -> bool:
+    """Whether a member was merged into another between two states of a window."""
+    changed = {slot: value for slot, value in end.items() if start.get(slot) != value}
+    known = adjustment_in(changed.get(ADJUSTMENT_SLOT) or changed.get(OVERLAY_SLOT))
+    if known and known.is_merge and known.action is Action.REMOVED:
+        return True
+    return any(flags_of(slot) & DEBIT for slot in changed)
+
+
+def _standing_with(rule: Register, cells: Cells, past_row: Value | None) -> Standing | None:
+    if past_row is not None:
+        cells = {**cells, PAST_ROW_SLOT: past_row}
+        cells |= rule.imported(past_row, cells.get, is_past=True)
+    return rule.standing_from(cells.get)
 
 
 def _includes(later: Cells, earlier: Cells) -> bool:
@@ -157,10 +196,13 @@ def _order(adjustment: Adjustment | None) -> tuple[bool, int, bytes] | None:
     return adjustment and (adjustment.is_correction, adjustment.at_ms, adjustment.key)
 
 
-def _correction(interval: Interval, target: Standing | None, at_ms: int) -> Adjustment:
+def _correction(
+    interval: Interval, target: Standing | None, at_ms: int, suffix: bytes
+) -> Adjustment:
+    key = interval.key + suffix if interval.has_suffix else interval.key
     if target is None:
-        return Adjustment(Action.REMOVED, at_ms, 0, 0, at_ms, interval.key)
-    return Adjustment(Action.SET, at_ms, target.score, 0, target.reached_ms, interval.key)
+        return Adjustment(Action.REMOVED, at_ms, 0, 0, at_ms, key)
+    return Adjustment(Action.SET, at_ms, target.score, 0, target.reached_ms, key)
 
 
 def _subtract(correction: Adjustment, end: Cells, live: Cells) -> Plan:
