@@ -8,6 +8,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 
 from agent.boards.catalog import Board
+from agent.boards.finals.protocol import certifiable
 from agent.boards.possible import is_possible
 from agent.boards.rules.base import Standing
 from agent.boards.rules.rewind import Cells, Interval, finished_rewinds
@@ -49,6 +50,7 @@ class CellsAnswer(msgspec.Struct):
     `space` identifies the window's storage, and `read_ms` is the agent's clock before the read.
     `backup_to` is the location of its scheduled backups, or empty.
     `rewinds` lists the board's finished rewinds, of which shard 0 learns first.
+    `has_finals` is false for a window that never gets final standings, such as an imported one.
     `next` is null after the last page. Binary values are base64-encoded in JSON.
     """
 
@@ -62,6 +64,7 @@ class CellsAnswer(msgspec.Struct):
     members: list[StoredMember]
     next: str | None
     max_lag_ms: int | None
+    has_finals: bool = True
 
 
 class ListCells(Request):
@@ -106,6 +109,7 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
         members=members,
         next=page[-1][0].decode() if page else None,
         max_lag_ms=services.freshness.of(state).max_lag_ms,
+        has_finals=certifiable(board_window),
     )
 
 

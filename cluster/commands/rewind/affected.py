@@ -7,11 +7,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from agent.boards.rules.base import ScoringRule
+from agent.boards.rules.history import Cells, with_history_of
 from agent.entry import Score
 from agent.score_text import to_text
 from cluster.commands.api import Api, segment
 from cluster.commands.rewind.job import RewindJob
-from cluster.commands.rewind.states import Cell, LiveState
+from cluster.commands.rewind.states import LiveState, by_slot
 from cluster.commands.rewind.windows import is_sliding, was_open
 from cluster.commands.terminal import CommandError
 from cluster.commands.transfer.retries import Progress, with_retries
@@ -37,8 +38,8 @@ def write_affected(job: RewindJob, rule: ScoringRule, output: Path, progress: Pr
 def _rows(
     job: RewindJob, rule: ScoringRule, progress: Progress
 ) -> Iterator[tuple[str, str, str, Score | None, Score | None]]:
-    def score_of(cells: list[Cell]) -> Score | None:
-        standing = rule.standing_of((cell[0], cell[1:]) for cell in cells)
+    def score_of(cells: Cells) -> Score | None:
+        standing = rule.standing_of(cells.items())
         return None if standing is None else rule.format.show(standing.score)
 
     live = LiveState(job.api, job.board)
@@ -53,7 +54,8 @@ def _rows(
         for name, earlier, later in job.changes(end, window, f"Listing {window}", progress):
             while stored is not None and stored < name:
                 stored = next(names, None)
-            before, after = score_of(earlier), score_of(later)
+            at_end = by_slot(later)
+            before, after = score_of(with_history_of(by_slot(earlier), at_end)), score_of(at_end)
             if before != after and (end is live or stored == name or not _is_erased(job.api, name)):
                 yield window, each["state"], name.decode(), before, after
 

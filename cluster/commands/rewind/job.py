@@ -11,11 +11,12 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
+from agent.boards.rules.rewind import was_merged
 from agent.entry import rfc3339
 from agent.limits import REWIND_MEMBERS_MAX
 from agent.shards import shard_of
 from cluster.commands.api import Api, segment
-from cluster.commands.rewind.states import BackupState, Cell, LiveState
+from cluster.commands.rewind.states import BackupState, Cell, LiveState, by_slot
 from cluster.commands.rewind.windows import Skipped, is_sliding, skipped, was_open
 from cluster.commands.terminal import CommandError
 from cluster.commands.transfer.retries import Progress, with_retries
@@ -56,7 +57,11 @@ class WindowSummary:
 
 @dataclass(slots=True)
 class Summary:
-    """The outcome. `already_finished`: an earlier run without `--to` has ended the interval."""
+    """The outcome.
+
+    already_finished: an earlier run without `--to` has ended the interval.
+    merged_guests: how many guests were merged in the interval, in a window that is rewound.
+    """
 
     board: str
     start: str
@@ -66,6 +71,7 @@ class Summary:
     windows: list[WindowSummary] = field(default_factory=list)
     skipped: list[Skipped] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    merged_guests: int = 0
 
     def total(self, outcome: str) -> int:
         """The number of scores with an outcome, in all windows."""
@@ -91,14 +97,22 @@ class RewindJob:
         if self.end is None and any(it.is_open and it.from_ms == from_ms for it in live.rewinds):
             summary.already_finished = True
             return summary
+        guests = set[bytes]()
         for each in live.windows:
             if not was_open(each, from_ms, to_ms):
                 continue
             window, state = each["window"], "sliding" if is_sliding(each) else each["state"]
-            if state == "open" and (done := self._rewind(live, window, progress, dry_run=dry_run)):
+            done = None
+            if state == "open":
+                done = self._rewind(live, window, guests, progress, dry_run=dry_run)
+            if done:
                 summary.windows.append(done)
             else:
-                summary.skipped.append(skipped(self.board, window, state))
+                has_finals = state == "certified" or (
+                    state != "sliding" and live.has_finals(window)
+                )
+                summary.skipped.append(skipped(self.board, window, state, has_finals=has_finals))
+        summary.merged_guests = len(guests)
         if self.end is None and live.lag_ms > LAG_WARNING_MS:
             summary.warnings.append(
                 "this agent lags behind another region, and bad entries that it has not received"
@@ -128,9 +142,9 @@ class RewindJob:
         return self.api.send("POST", path, msgspec.to_builtins(batch), query)
 
     def _rewind(
-        self, live: LiveState, window: str, progress: Progress, *, dry_run: bool
+        self, live: LiveState, window: str, guests: set[bytes], progress: Progress, *, dry_run: bool
     ) -> WindowSummary | None:
-        """Rewind one window; None if it closed meanwhile."""
+        """Rewind one window; None if it closed meanwhile. Adds its merged guests to `guests`."""
         interval = self._interval(live, window)
         query = {"window": window, "dry_run": "true" if dry_run else None}
 
@@ -147,6 +161,9 @@ class RewindJob:
         try:
             for batch, response in pipelined(_batches(changes, live.shards), send):
                 counts.update(response["counts"])
+                for name, earlier, later in batch.changes:
+                    if was_merged(by_slot(earlier), by_slot(later)):
+                        guests.add(name)
                 largest = nlargest(CHANGES_SHOWN, largest + response["largest"], itemgetter("size"))
                 positions[batch.shard] = response["position"]
         except CommandError as error:

@@ -45,6 +45,11 @@ def report(summary: Summary, definition: dict[str, Any]) -> str:
     lines += [
         f"{each.window}: NOT rewound ({each.reason}): {each.remedy}" for each in summary.skipped
     ]
+    if summary.merged_guests:
+        lines.append(
+            f"The interval has the merges of {plural(summary.merged_guests, 'guest')}, which the"
+            " rewind undoes: afterwards, repeat every merge since its start."
+        )
     if definition.get("groups"):
         lines.append("Members keep their current groups and divisions.")
     lines.append(f"Good results from the interval are removed too: {RESEND[definition['rule']]}.")

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from agent.boards.catalog import Catalog
-from agent.boards.rules.rewind import Interval, finished_rewinds
+from agent.boards.rules.rewind import Cells, Interval, finished_rewinds
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARDS_SPACE
 from agent.errors import NotFound
@@ -33,6 +33,11 @@ SCAN_CELLS = 2_000
 Cell: TypeAlias = tuple[bytes, int, int, bytes]
 Member: TypeAlias = tuple[bytes, list[Cell]]
 """A name, and the cells of its score in the order of their slots."""
+
+
+def by_slot(cells: list[Cell]) -> Cells:
+    """A member's cells as the scoring rules take them."""
+    return {cell[0]: cell[1:] for cell in cells}
 
 
 class BackupState:
@@ -138,6 +143,10 @@ class LiveState:
     def space(self, window: str) -> bytes:
         """Where a window is stored."""
         return msgspec.convert(self._page(window, 0)["space"], bytes)
+
+    def has_finals(self, window: str) -> bool:
+        """Whether a window that is not sliding gets final standings."""
+        return bool(self._page(window, 0).get("has_finals", True))
 
     def members(self, window: str) -> Iterator[Member]:
         """A window's members."""

@@ -66,13 +66,17 @@ def was_open(window: dict[str, Any], from_ms: int, to_ms: int) -> bool:
     return has_begun and (is_sliding(window) or window["closes_at"] > rfc3339(from_ms))
 
 
-def skipped(board: str, window: str, state: str) -> Skipped:
+def skipped(board: str, window: str, state: str, *, has_finals: bool) -> Skipped:
     """Explain a window that is `sliding`, or whose state is not `open`."""
     if state == "sliding":
         return Skipped(window, state, SLIDING_REMEDY)
     where = f"{board} {shlex.quote(window)}"
     remedy = (
         f"for each member that --affected FILE lists, run: tallyring disqualify {where} MEMBER"
-        f" --reason TEXT; then run: tallyring certify {where} --revise"
+        " --reason TEXT"
     )
+    if has_finals:
+        remedy += f"; then run: tallyring certify {where} --revise"
+    else:
+        remedy = f"it has no final standings; to hide bad scores, {remedy}"
     return Skipped(window, state if state == "certified" else "closed", remedy)

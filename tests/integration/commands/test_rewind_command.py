@@ -305,3 +305,24 @@ async def test_closed_window_is_named_and_unchanged(game):
     assert f"tallyring disqualify hourly {hour} MEMBER" in remedy
     assert f"tallyring certify hourly {hour} --revise" in remedy
     await game.holds({"hourly": {"all": {"ann": 42}, hour: {"ann": 1_042, "=bot": 5}}})
+
+
+async def test_history_stays_and_undone_merges_are_reported(game):
+    windows = [{"name": "all"}, {"name": "hour", "keep": "1d"}]
+    await game.advance(minutes=200)
+    await game.define("past", rule="sum", windows=windows)
+    await game.play("past", {"ann": 5, "guest": 1})
+    start = await game.backup()
+    await game.send("a", "POST", "/v1/members/guest/merge", {"into": "ann", "boards": ["past"]})
+    await game.advance(minutes=360)
+    rows = [{"member": "ann", "score": 700, "at": at(minutes=250)}]
+    await game.send("a", "POST", path("boards", "past", "import", "past"), {"entries": rows})
+    end = await game.backup()
+
+    text = await game.cli.says("board", "rewind", "past", "--from", start, "--to", end, "--dry-run")
+    assert "1 guest" in text
+    summary = await game.rewind("past", start, "--to", end)
+    assert summary["merged_guests"] == 1
+    revised = {each["window"][-2:]: "--revise" in each["remedy"] for each in summary["skipped"]}
+    assert revised == {"15": True, "16": False}
+    await game.holds({"past": {"all": {"ann": 705, "guest": 1}}})
