@@ -126,7 +126,7 @@ ERASED_SPACE = own_space("~erased")
 """Tombstones of erased names; a member is a keyed hash of one."""
 
 PROFILES_SPACE = own_space("~profiles")
-"""Profiles; a member is a board's member. Unlike the others, it is divided among the shards."""
+"""Profiles and merge records, by member. Unlike the others, it is divided among the shards."""
 
 TIES_SPACE = own_space("~ties")
 """Positions of erased rows in per-shard final standings; only their conversion reads them."""

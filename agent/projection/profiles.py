@@ -91,12 +91,14 @@ class ProfileHash:
         self, rows: Iterable[Row], erased_names: Collection[bytes], erased: Erasures
     ) -> None:
         """Write the profile cells among changed rows, and remove newly erased names."""
+        rows = [row for row in rows if row.space == PROFILES_SPACE]
         profiles = {
             row.member: None if erased.closed(row.member) else as_json(row.body)
             for row in rows
-            if row.space == PROFILES_SPACE and row.slot == PROFILE_SLOT
+            if row.slot == PROFILE_SLOT
         }
-        if profiles and not self.is_used:  # every profile will arrive through the log
+        # As in `adopt`, even a merge's record counts. Every profile will arrive through the log.
+        if rows and not self.is_used:
             await self._create(self._keys.served)
             self.is_used = self._is_served = True
         await self._store(profiles | dict.fromkeys(erased_names))

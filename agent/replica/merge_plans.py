@@ -21,6 +21,7 @@ from agent.boards.rules.sum import Sum
 from agent.crdt import tier
 from agent.crdt.adjustment import MARKED
 from agent.crdt.group import group_in, released_seat, tier_of_division
+from agent.crdt.merge_record import ALL_BOARDS, RECEIVED, merged_into, scopes_in
 from agent.crdt.profile import PROFILE_SLOT
 from agent.crdt.slot import COUNTER_KINDS
 from agent.crdt.space import PROFILES_SPACE, board_name
@@ -42,6 +43,7 @@ from agent.replica.state import State
 
 INTERRUPTED = Skip("interrupted", "the window closed after the score had left, before it arrived")
 SEAT_STAYS = Skip("unsupported", "the league seat stays until every agent is upgraded")
+TAKEN = Skip("already_merged", "on this board, the member was merged into another member")
 
 
 class Transfer(NamedTuple):
@@ -79,12 +81,17 @@ class TierPlan(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """A whole merge. `records` note it on the boards where a score stays with the guest."""
+    """A whole merge.
+
+    records: the missing cells that record it.
+    is_empty: the guest has nothing that the merge covers, so it is not recorded.
+    """
 
     windows: list[WindowPlan]
     tiers: list[TierPlan]
     profile: Transfer | None
     records: list[Transfer]
+    is_empty: bool
 
     def moves(self) -> list[Transfer]:
         """The transfers that users can see. Tiers come first, because they decide the seats."""
@@ -93,8 +100,8 @@ class Plan(NamedTuple):
         return [each for each in (*in_leagues, *in_windows, self.profile) if each]
 
     def transfers(self) -> list[Transfer]:
-        """Everything to write, in order."""
-        return self.moves() + self.records
+        """Everything to write, in order. Even an interrupted merge has its records."""
+        return self.records + self.moves()
 
 
 def unsupported(board: Board) -> Skip | None:
@@ -134,23 +141,25 @@ class Planner:
     def __init__(
         self, state: State, pair: Pair, located: Collection[bytes], is_chosen: Callable[[str], bool]
     ) -> None:
-        self._state, self._pair = state, pair
+        self._state, self._pair, self._is_chosen = state, pair, is_chosen
         self._is_legacy = bool(state.ring.agents_lacking(SIGN_IN))
         self._has_accounts = False
+        self._recorded: dict[str, bool] = {}  # by scope, whether the guest's record names the user
         chosen = [space for space in located if is_chosen(board_name(space))]
         windows = filter(None, map(state.catalog.window_of, chosen))
         self._windows = sorted(windows, key=lambda each: (each.board.name, each.window.id))
         movable = [each for each in self._windows if not unsupported(each.board)]
         pair.check(state, [EVERYWHERE, *(each.board.scope for each in movable)])
         boards = filter(None, map(state.catalog.find, sorted({*map(board_name, chosen)})))
+        self._boards = [*filter(_has_players, boards)]
         self._leagues = [
             league
-            for board in boards
+            for board in self._boards
             for league in leagues_of(board)
-            if _has_players(board) and not state.bans.hides(pair.guest, board.scope)
+            if not state.bans.hides(pair.guest, board.scope)
         ]
-        spaces = [each.space for each in movable] + [each.space for each in self._leagues]
-        self.spaces = [*dict.fromkeys(spaces), PROFILES_SPACE]
+        self._board_spaces = [each.space for each in movable] + [*map(_tiers_space, self._boards)]
+        self.spaces = [*self._board_spaces, PROFILES_SPACE]
 
     def plan(
         self,
@@ -158,38 +167,91 @@ class Planner:
         user: Mapping[bytes, Stored],
         now_ms: int,
         *,
-        copies_profile: bool,
+        is_unlimited: bool,
     ) -> Plan:
-        """The plan, which is safe to write even if `check_target` would reject it."""
+        """The plan, which is safe to write even if `check_target` would reject it.
+
+        Args:
+            is_unlimited: the merge covers the profile and all boards, even future ones.
+        """
         self._has_accounts = HAS_ACCOUNTS in guest and HAS_ACCOUNTS in user
+        guest_account, user_account = guest[PROFILES_SPACE].cells, user[PROFILES_SPACE].cells
+        self._recorded = {
+            scope: merged_into(*self._pair, scope).keys() <= guest_account.keys()
+            for scope in scopes_in(guest_account)
+        }
+        is_unlimited = is_unlimited and not self._is_taken(ALL_BOARDS)
         windows = [
             WindowPlan(each, skip=skip)
-            if (skip := unsupported(each.board))
+            if (skip := TAKEN if self._is_taken(each.board.name) else unsupported(each.board))
             else self._plan_window(each, guest[each.space], user[each.space], now_ms)
             for each in self._windows
         ]
-        tiers = (
+        tier_plans = (
             self._plan_tier(each, guest[each.space], user[each.space].cells, windows, now_ms)
             for each in self._leagues
+            if not self._is_taken(each.board.name)
         )
-        profile = self._plan_profile(guest[PROFILES_SPACE].cells, user[PROFILES_SPACE].cells)
-        return Plan(
-            windows,
-            [each for each in tiers if each],
-            profile if copies_profile else None,
-            [*self._records(windows)],
+        tiers = [each for each in tier_plans if each]
+        _, _, profile = guest_account.get(PROFILE_SLOT, (0, 0, b""))
+        scopes = self._found_boards(windows, tiers, guest)
+        if is_unlimited and (scopes or profile):
+            scopes = [ALL_BOARDS]
+        if self._has_accounts:
+            records = [*self._records(scopes, guest_account, user_account)]
+        else:
+            records = [*self._board_records(windows)]
+        copy = self._plan_profile(profile, user_account) if is_unlimited else None
+        return Plan(windows, tiers, copy, records, is_empty=not scopes)
+
+    def check_target(
+        self, plan: Plan, guest: Mapping[bytes, Stored], user: Mapping[bytes, Stored]
+    ) -> None:
+        """Unless the merge is a repeat, reject it if either member was merged away on its boards.
+
+        An empty merge has no record by which to recognize its repeat, so it accepts any user.
+        """
+        is_recorded = any(it for scope, it in self._recorded.items() if self._covers(scope))
+        if is_recorded or self._repeated_boards(guest):
+            return
+        if self._is_merged_away(guest):
+            field = "member"
+        elif self._is_merged_away(user) and not plan.is_empty:
+            field = "into"
+        else:
+            return
+        hint = "a merge is permanent; use the member that remained"
+        text = "was already merged into another member"
+        raise Conflict("already_merged", text, field=field, hint=hint)
+
+    def _covers(self, scope: str) -> bool:
+        return scope == ALL_BOARDS or self._is_chosen(scope)
+
+    def _is_taken(self, scope: str) -> bool:
+        """Whether the guest's most specific record for a scope names only other users."""
+        return not self._recorded.get(scope, self._recorded.get(ALL_BOARDS, True))
+
+    def _is_merged_away(self, member: Mapping[bytes, Stored]) -> bool:
+        """Whether the permanent record says so, or the boards, where older versions recorded it."""
+        return any(map(self._covers, scopes_in(member[PROFILES_SPACE].cells))) or any(
+            _was_merged_away(member[space].cells) for space in self._board_spaces
         )
 
-    def check_target(self, guest: Mapping[bytes, Stored], user: Mapping[bytes, Stored]) -> None:
-        """Unless the merge is a repeat, reject it if a score of either member was merged away."""
-        spaces = [each.space for each in self._windows if each.space in guest]
-        if any(target_slot(space, self._pair.user) in guest[space].cells for space in spaces):
-            return
-        for field, stored in (("member", guest), ("into", user)):
-            if any(_was_merged_away(stored[space].cells) for space in spaces):
-                hint = "a merge is permanent; use the member that remained"
-                text = "was already merged into another member"
-                raise Conflict("already_merged", text, field=field, hint=hint)
+    def _repeated_boards(self, guest: Mapping[bytes, Stored]) -> set[str]:
+        """The boards whose own cells show an earlier merge of the same members."""
+        return {
+            board_name(space)
+            for space in self._board_spaces
+            if target_slot(space, self._pair.user) in guest[space].cells
+        }
+
+    def _found_boards(
+        self, windows: list[WindowPlan], tiers: list[TierPlan], guest: Mapping[bytes, Stored]
+    ) -> list[str]:
+        """The boards on which something of the guest's moves, stays, or has moved before."""
+        names = {it.window.board.name for it in windows if it.transfer or it.sliding or it.skip}
+        names |= {each.league.board.name for each in tiers} | self._repeated_boards(guest)
+        return [it.name for it in self._boards if it.name in names and not self._is_taken(it.name)]
 
     def _transfer(self, space: bytes, debit: Cells, credit: Cells) -> Transfer:
         guest, user = self._pair
@@ -321,23 +383,33 @@ class Planner:
         transfer = self._transfer(league.space, {}, {slot: value})
         return TierPlan(league, league.tier_in(value), transfer, is_pending)
 
-    def _plan_profile(self, guest: Cells, user: Cells) -> Transfer | None:
-        _, _, profile = guest.get(PROFILE_SLOT, (0, 0, b""))
-        if user or not profile:
+    def _plan_profile(self, profile: bytes, user: Cells) -> Transfer | None:
+        if PROFILE_SLOT in user or not profile:
             return None
         oldest = (0, 0, profile)  # loses to any profile of the user's own
         return self._transfer(PROFILES_SPACE, {}, {PROFILE_SLOT: oldest})
 
-    def _records(self, windows: list[WindowPlan]) -> Iterator[Transfer]:
-        boards = {plan.window.board.name: plan.window.board for plan in windows if plan.skip}
-        for board in filter(_has_players, boards.values()):
-            space = tier.tiers_space(board.name, board.generation)
+    def _records(self, scopes: list[str], guest: Cells, user: Cells) -> Iterator[Transfer]:
+        """The permanent records that are missing. One for all boards makes others unnecessary."""
+        for scope in [ALL_BOARDS] if self._recorded.get(ALL_BOARDS) else scopes:
+            record = merged_into(*self._pair, scope)
+            if record.keys() - guest.keys() or RECEIVED.keys() - user.keys():
+                yield self._transfer(PROFILES_SPACE, record, RECEIVED)
+
+    def _board_records(self, windows: list[WindowPlan]) -> Iterator[Transfer]:
+        """The records of version 0.9, which would take a permanent one for the user's profile."""
+        skipped = {plan.window.board.name for plan in windows if plan.skip not in (None, TAKEN)}
+        for space in (_tiers_space(board) for board in self._boards if board.name in skipped):
             target = target_slot(space, self._pair.user)
             yield self._transfer(space, {target: MARKED}, {self._receipt(space): MARKED})
 
     def _receipt(self, space: bytes) -> bytes:
         """The user's slot that records the merge. It ends in a hash of both members."""
         return credit_slot(space, self._pair.guest, target_slot(space, self._pair.user))
+
+
+def _tiers_space(board: Board) -> bytes:
+    return tier.tiers_space(board.name, board.generation)
 
 
 def _was_merged_away(cells: Cells) -> bool:

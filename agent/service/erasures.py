@@ -13,6 +13,7 @@ from agent.boards.bans import ITEM_SCOPE, board_scope
 from agent.boards.erasures import KEY_BYTES, PURGED, id_of, is_of_item
 from agent.crdt.cell import Value
 from agent.crdt.fingerprint import is_value
+from agent.crdt.profile import PROFILE_SLOT
 from agent.crdt.slot import Kind, name_of
 from agent.crdt.space import (
     BANS_SPACE,
@@ -36,6 +37,7 @@ from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot
 
 CELLS_COUNTED_MAX = 10_001  # of a board: a count beyond this says "many", and stays cheap
+MERGES = "~merges"
 BANS = "~bans"
 
 
@@ -266,8 +268,9 @@ async def count_cells(services: Services, member: bytes) -> dict[str, int]:
 def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
     """Count the cells of a member by board, each up to a limit.
 
-    `~bans`, which no board is called, counts what is kept of its bans, and `~profiles` its profile.
-    What it did to others as their actor is not counted: that can't be found by name.
+    `~bans`, which no board is called, counts what is kept of its bans, `~profiles` its profile, and
+    `~merges` its records of merges. What it did to others as their actor is not counted: that
+    can't be found by name.
     """
     counts: dict[str, int] = {}
     for space, _ in sorted(snapshot.locate([member])):
@@ -279,6 +282,7 @@ def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
         board = BANS if space == BANS_SPACE else decoded.board
         left = CELLS_COUNTED_MAX - counts.get(board_scope(board, items=holds_items(space)), 0)
         for row in snapshot.rows_of_member(space, member, left) if left > 0 else ():
-            scope = board_scope(board, items=is_of_item(row))
+            is_record = space == PROFILES_SPACE and row.slot != PROFILE_SLOT
+            scope = MERGES if is_record else board_scope(board, items=is_of_item(row))
             counts[scope] = counts.get(scope, 0) + 1
     return counts

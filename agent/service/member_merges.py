@@ -58,7 +58,8 @@ class MovedScore(msgspec.Struct):
 class SkippedScore(msgspec.Struct):
     """A window whose score did not move.
 
-    reason: `closed`, `disqualified`, `out_of_range`, `unsupported` or `interrupted`.
+    reason: `closed`, `disqualified`, `out_of_range`, `unsupported`, `interrupted` or
+        `already_merged`.
     sliding: the sliding windows in which this request has moved that score nevertheless.
     """
 
@@ -132,10 +133,10 @@ async def merge_member(context: Context, request: MergeMember) -> MergeAnswer:
     if pair.guest == pair.user:
         raise Malformed("must differ from the member that is merged", field="into")
     is_chosen = _chosen_boards(context, request.merge)
-    copies_profile = request.merge.boards is None and context.caller.boards == "*"
+    is_unlimited = request.merge.boards is None and context.caller.boards == "*"
     async with services.process_state(_Locks).setdefault(pair.guest, asyncio.Lock()):
         merge = _Merge(services, pair)
-        plan = await merge.plan(is_chosen, copies_profile=copies_profile)
+        plan = await merge.plan(is_chosen, is_unlimited=is_unlimited)
         if request.dry_run:
             position = services.position(services.queue.state)
         else:
@@ -195,7 +196,7 @@ class _Merge:
         self._guest: dict[bytes, Stored] = {}
         self._user: dict[bytes, Stored] = {}
 
-    async def plan(self, is_chosen: Callable[[str], bool], *, copies_profile: bool) -> Plan:
+    async def plan(self, is_chosen: Callable[[str], bool], *, is_unlimited: bool) -> Plan:
         """Read both members, and plan every window before anything is written."""
         services, pair = self._services, self._pair
         located = await services.async_store.read(lambda snapshot: snapshot.locate([pair.guest]))
@@ -207,9 +208,10 @@ class _Merge:
             self._user |= await READ.run_in(
                 services, self._shard, MemberQuery(pair, pair.user, step)
             )
-        planner.check_target(self._guest, self._user)
         now_ms = services.board_now_ms()
-        return planner.plan(self._guest, self._user, now_ms, copies_profile=copies_profile)
+        plan = planner.plan(self._guest, self._user, now_ms, is_unlimited=is_unlimited)
+        planner.check_target(plan, self._guest, self._user)
+        return plan
 
     def moved(self, plan: Plan) -> Iterator[MovedScore]:
         """The windows that the plan changes, with the scores that were read for it."""

@@ -1,7 +1,8 @@
 """Tells moderators whether members took part in a merge, from their transfer cells.
 
-A closed window has no such cells, so all spaces of a member's shard are searched. The cells show
-only the direction of a merge. The other member's name cannot be derived, because it may be erased.
+The permanent record (agent/crdt/merge_record.py) is one of them. Versions 0.8 and 0.9 left theirs
+only in boards, and any member may have those, so all spaces of its shard are searched. The cells
+show only the direction of a merge, and not the other member's name, because that may be erased.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 
 def has_profiles(snapshot: SqliteSnapshot) -> bool:
-    """Whether this shard has any profile cell, even a deleted one."""
+    """Whether this shard has any cell among the profiles, even a deletion or a merge's record."""
     return bool(snapshot.spaces_of(PROFILES_SPACE))
 
 

@@ -3,7 +3,7 @@
 from agent.boards.definition import Definition, check
 from agent.boards.rules.history import Basis, Source, since_suffix
 from agent.boards.rules.merge import credited, debited
-from agent.crdt import group, max_register, tier
+from agent.crdt import group, max_register, merge_record, tier
 from agent.crdt.adjustment import Action, Adjustment, MovedRecord, adjustment_in
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica
 from agent.crdt.transfer import (
@@ -79,3 +79,12 @@ def test_the_records_of_history_and_totals_are_frozen():
     assert PAST_ROW_SLOT.hex() == "6d00000000000000000072589d2f6247d61b"
     assert [Basis(source).suffix for source in Source] == [b":e", b":t", b":c"]
     assert (since_suffix(TIME_MS_MIN), since_suffix(5)) == (b":s", b":s5")
+
+
+def test_merge_records_are_frozen_and_link_no_guests():
+    record = merge_record.merged_into(b"guest", b"user", "xp")
+    assert {slot.hex(): value for slot, value in (record | merge_record.RECEIVED).items()} == {
+        "6d00000000000000000873f56dc1fd90fe0a": (1, 0, b"xp"),
+        "6d000000000000000002ca6419df610f4379": (1, 0, b""),
+    }
+    assert merge_record.merged_into(b"second", b"user", "xp").keys() != record.keys()

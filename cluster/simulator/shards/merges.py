@@ -39,7 +39,7 @@ def planned(pair: Pair, board: str, guest: MemoryStore, user: MemoryStore, now_m
         MemberQuery(pair, member, planner.spaces).read(store.load, store.state(), now_ms)
         for member, store in zip(pair, (guest, user), strict=True)
     )
-    return planner.plan(of_guest, of_user, now_ms, copies_profile=False)
+    return planner.plan(of_guest, of_user, now_ms, is_unlimited=False)
 
 
 class MergeWorld(KeeperWorld):

@@ -297,8 +297,9 @@ async def test_the_user_gets_only_the_profile_and_groups_that_it_lacks(api):
     for member in ("guest", "second"):
         await send(api, "PUT", f"profiles/{member}", name=member.title())
     assert not (await merge(api, boards=["xp"]))["profile_copied"]
-    assert (await merge(api))["profile_copied"]
+    assert (await merge(api))["profile_copied"]  # although the user has the record of a merge
     assert not (await merge(api, guest="second"))["changed"]
+    assert (await merge(api, guest="second", into="other"))["code"] == "already_merged"
     assert (await send(api, "GET", "profiles/user"))["name"] == "Guest"
     for name, group in {"country": "DE", "clan": "b", "room": "easy", "league": "silver"}.items():
         listed = await page(api, "xp", f"group={name}&group_of=user")
@@ -326,6 +327,18 @@ async def test_invalid_merges_change_nothing(api):
         assert (await merge(api, **request))["code"] == code, request
     await send(api, "DELETE", "members/guest")
     assert await scores(api, "xp") == {"user": 9_530, "other": 1}
+
+
+async def test_the_record_survives_a_reset_and_is_no_profile(api):
+    await weekly(api)
+    await merge(api)
+    await send(api, "POST", "boards/xp/reset")
+    await play(api, "xp", "guest", add=1)
+    assert (await merge(api, into="other"))["code"] == "already_merged"
+    await merge(api)
+    assert await scores(api, "xp") == {"user": 1}
+    assert (await api.get("/v1/profiles/user")).status == 404
+    assert api.services.projector.has_profiles  # or an audit would wait for their hash
 
 
 async def test_a_token_merges_only_its_boards(api):
