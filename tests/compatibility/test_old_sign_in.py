@@ -33,9 +33,7 @@ def upgraded(name: str, shards: int, tmp_path: Path) -> Iterator[Agent]:
 
 
 def test_repeated_imports_and_merges_count_only_new_rows(upgraded: Agent) -> None:
-    # A `best` board would rank a merged guest again for a repeated row that was not its best.
-    laps = [row for row in history.PAST["laps"] if row.member not in history.MERGES]
-    for board, rows in (("xp", history.PAST["xp"]), ("laps", laps)):
+    for board, rows in history.PAST.items():
         assert history.import_past(upgraded, board, rows)["imported"] == 0
     for guest in history.MERGES:
         assert not history.merge(upgraded, guest)["changed"]

@@ -244,6 +244,16 @@ def test_outcomes_of_totals_and_history(steps, user, repeated):
     assert regions.scores("guest", "user") == (None, repeated)
 
 
+@pytest.mark.parametrize("rule", ["best", "latest"])
+@pytest.mark.parametrize("between", ["", "eu save, eu add guest 99, eu save, eu rewind, "])
+def test_a_repeated_import_does_not_rank_a_merged_guest(rule, between):
+    regions, rows = Merging(rule), "eu past guest 40 8, eu past guest 45, eu past guest 50"
+    regions.steps(f"{rows}, {between}eu merge, {rows}")
+    assert regions.scores("guest", "user") == (None, 50)
+    regions.steps("eu past guest 60 6")
+    assert regions.scores("guest", "user") == (60, 50)
+
+
 def test_a_merge_beside_an_older_agent_leaves_the_history_to_a_repeat():
     regions = Merging("sum")
     regions.lacks("us", ACCOUNTS)

@@ -140,9 +140,13 @@ class Register(ScoringRule):
         return {slot: row for slot in slots if (stored := value_of(slot)) is None or row > stored}
 
     def _follows(self, row: Value, known: Adjustment, value_of: ValueOf, *, is_past: bool) -> bool:
-        """Whether an imported result counts in spite of a correction."""
+        """Whether an imported result counts in spite of a correction, or of a merge's removal."""
         at_ms, stored = self.standing_in(row).reached_ms, value_of(self.register.to_bytes())
-        since_ms = since_ms_in(known.key) if is_past else None
+        since_ms, moved = since_ms_in(known.key) if is_past else None, known.moved_record
+        if moved or (known.is_merge and since_ms is None):
+            record = value_of(moved.slot) if moved else stored
+            if record is not None and row <= record:
+                return False
         if since_ms is None:
             return at_ms >= known.at_ms and row != stored
         if known.is_merge:

@@ -12,9 +12,9 @@ transfer.py describes. History that arrives when it is already included is store
 windows read it.
 
 A member has one adjustment, which a merge or a rewind replaces with a correction of its own. Its
-key ends in the `Basis` of the adjustment that it stands for. On `best` and `latest` boards, a
-rewind's key ends in the time since which past rows count instead. The suffixes are frozen:
-tests/unit/test_transfers.py.
+key ends in the `Basis` of the adjustment that it stands for. On `best` and `latest` boards, the
+key of a rewind, or of a merge after one, ends in the earliest date of past rows that still count.
+The suffixes are frozen: tests/unit/test_transfers.py.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ Cells: TypeAlias = Mapping[bytes, Value]
 
 _REWIND = rb"rewind:\d+:\d+:\d+(?::open)?"
 _BASIS = re.compile(rb"(?:\xff|" + _REWIND + rb"):(?P<source>[etc])(?P<cancelled>-?\d+)?")
-_SINCE = re.compile(_REWIND + rb":s(?P<ms>-?\d+)?$")  # a merge's key may end in a rewind's
+_SINCE = re.compile(rb"(?:\xff|" + _REWIND + rb"):s(?P<ms>-?\d+)?$")  # also after a MovedRecord
 
 
 class Source(Enum):
@@ -82,7 +82,7 @@ def basis_of(cells: Cells) -> Basis:
 
 
 def since_suffix(since_ms: int) -> bytes:
-    """The end of a rewind's key, if past rows count that are dated at this time or later."""
+    """The end of a correction's key, if past rows count that are dated at this time or later."""
     return b":s" if since_ms == TIME_MS_MIN else b":s%d" % since_ms
 
 

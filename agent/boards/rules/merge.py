@@ -15,6 +15,8 @@ from agent.boards.rules.history import (
     counted_history,
     is_history,
     settled,
+    since_ms_in,
+    since_suffix,
     source_of,
 )
 from agent.crdt.adjustment import (
@@ -160,6 +162,9 @@ def _hiding(rule: Register, cells: Cells, standing: Standing, *, is_legacy: bool
     moved = _last_correction(known)
     removal = _removal(known, standing.reached_ms if rule.register is Kind.LATEST else 0)
     removal = removal._replace(offset=moved.corrected_ms, baseline=None)
+    if rule.register is Kind.LATEST and known and since_ms_in(known.key) is not None:
+        since_ms = max(rule.past_since_ms(known), standing.reached_ms + 1)
+        return removal._replace(key=MERGE_KEY + since_suffix(since_ms))
     if rule.register is Kind.LATEST or is_legacy:
         return removal
     if record := cells.get(moved.slot):
