@@ -102,7 +102,8 @@ class Adjustment(NamedTuple):
     """A decoded adjustment.
 
     score: the requested score; 0 for a removal.
-    offset: what it adds to the counters of a `sum` board.
+    offset: what it adds to the counters of a `sum` board. For an import on a `latest` board, the
+        hybrid time of the last past row that it overrides, or 0.
     reached_ms: the time that breaks ties; `NEVER_MS` for an undated import.
     key: contains no NUL.
     by: the name of the token that requested a correction; empty if it was not recorded.
@@ -139,6 +140,11 @@ class Adjustment(NamedTuple):
             return None
         order = int(match["major"], 16) + INT64_MIN, int(match["minor"], 16) + INT64_MIN
         return MovedRecord(self.offset, match["key"], order)
+
+    @property
+    def date_ms(self) -> int:
+        """The date of an imported score: its own, or else the time of the import."""
+        return self.at_ms if self.reached_ms == INT64_MIN else self.reached_ms
 
     @property
     def target(self) -> int | None:

@@ -10,6 +10,8 @@ them like the score.
 
 An empty group means that the member has left. An imported group has the earliest possible time,
 and the time of its import as the minor, so it loses to every entry and replaces earlier imports.
+The group of a past row has the minor 1. An import replaces it and keeps its major, so that a later
+entry still wins.
 A locked group has the latest possible time, and a minor that falls with the time of its write.
 Once the lock is off, later groups have that major too, and a higher minor that rises with time. A
 seat that replaces another has a positive major, which counts the replacements. A seat that is given
@@ -38,6 +40,7 @@ DIVISIONS_MEMBER = SKETCH_MEMBER
 """The pseudo-member of the open divisions, which is not a valid member name."""
 
 _IMPORTED = hybrid_clock.of_ms(TIME_MS_MIN)
+_PAST_ROW = 1
 _PROVISIONAL = -CLOCK_MS_MAX
 _UNDIVIDED = "/all"
 _DIVISION = re.compile(r".+/(all|[0-9a-f]{1,16}-[1-9][0-9]*)", re.DOTALL)
@@ -74,7 +77,22 @@ def imported(current: Value | None, group: bytes, now_ms: int) -> Value | None:
     """The value after an import named a group; None if an entry has named one."""
     if current is None:
         return _IMPORTED, now_ms, group
-    return (_IMPORTED, max(now_ms, current[1] + 1), group) if current[0] == _IMPORTED else None
+    if not current[1] or current[0] == hybrid_clock.LATEST:
+        return None
+    return current[0], max(now_ms, current[1] + 1), group
+
+
+def of_past_row(current: Value | None, value: Value) -> Value:
+    """What to store instead of a `named` value, if a past row has named the group.
+
+    An imported group stays, unless the row is dated after its import.
+    """
+    if value[0] == hybrid_clock.LATEST:
+        return value
+    is_imported = current is not None and current[1] > _PAST_ROW
+    if current is not None and is_imported and hybrid_clock.ms_of(value[0]) <= current[1]:
+        return value[0], *current[1:]
+    return value[0], _PAST_ROW, value[2]
 
 
 def seat(division: bytes, now_ms: int, replaced: Value | None = None) -> Value:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import product
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import BoardEntries, Note, ReadSet, Standing, errors_of
+from agent.boards.rules.base import BoardEntries, Effect, Note, ReadSet, Standing, errors_of
 from agent.boards.rules.best_latest import Register
 from agent.boards.rules.history import stored_history
 from agent.crdt import body, past_sums
@@ -91,6 +91,8 @@ class ImportScores(_Import):
         assert board.definition is not None
         register = board.scoring.register
         slots = [ADJUSTMENT_SLOT] if register is None else [OVERLAY_SLOT, register.to_bytes()]
+        if register is not None and PAST_MARKER in board.cells:
+            slots.append(PAST_ROW_SLOT)
         slots += [grouping.slot for grouping in board.definition.groups or ()]
         cells = {(*owner, slot) for owner in owners for slot in slots}
         sums = {(*owner, prefix) for owner in owners for prefix in _past_prefixes(board)}
@@ -166,6 +168,7 @@ class ImportScores(_Import):
         past_sum = _past_sum(batch, board, (space, member))  # a current score includes its history
         offset = 0 if rule.register else score - past_sum
         new = Adjustment(Action.IMPORTED, at_ms, score, offset, reached_ms, data=data)
+        new = _over_past_row(batch, board, (space, member), new)
         if not self.dry_run:  # even an unchanged row must replace imports not yet received
             write_adjustment(join, key, new)
         winner = score
@@ -218,6 +221,14 @@ def _live_standing(
     return None
 
 
+def _over_past_row(
+    batch: WriteBatch, board: Board, owner: MemberKey, total: Adjustment
+) -> Adjustment:
+    if isinstance(board.scoring, Register) and PAST_MARKER in board.cells:
+        return board.scoring.over_past_row(total, batch.value((*owner, PAST_ROW_SLOT)))
+    return total
+
+
 def _past_prefixes(board: Board) -> tuple[bytes, ...]:
     has_sums = PAST_MARKER in board.cells and board.scoring.register is None
     return past_sums.SLOT_PREFIXES if has_sums else ()
@@ -245,6 +256,9 @@ class ImportResults(_Import):
     def _board(self, batch: WriteBatch) -> Board:
         return replace(results_board(batch.state, self.board_entries.board), is_import=True)
 
+    def _count(self, batch: WriteBatch, board: Board) -> Effect:
+        return count_entries(board, self.board_entries, batch, batch.writer(), batch.state.hlc)
+
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The same data as for a write of these entries."""
         try:
@@ -257,10 +271,14 @@ class ImportResults(_Import):
         """Count each valid result in those of its windows that are open."""
         board_entries, writer = self.board_entries, batch.writer()
         board = self._board(batch)
-        effect = count_entries(board, board_entries, batch, writer, batch.state.hlc)
+        effect = self._count(batch, board)
         summary, closed = Imported(refused=[*errors_of(effect.refused)]), Counter[str]()
         codes = {error.index: error.code for error in summary.refused}
-        changed = {member for _, member, slot in effect.values if slot != PAST_ROW_SLOT}
+        changed = {
+            member
+            for _, member, slot in effect.values
+            if slot != PAST_ROW_SLOT and slot[0] != Kind.GROUP  # `is_moved` has the groups
+        }
         checker = GroupWriter(board, batch, writer)
         for position, (_, member, routes) in enumerate(writer.routed(board, board_entries.entries)):
             code, note = (

@@ -11,11 +11,11 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from agent.boards.catalog import Board, board_of
-from agent.boards.rules.base import BoardEntries, Counting, ReadSet, errors_of
+from agent.boards.rules.base import BoardEntries, Counting, Effect, ReadSet, errors_of
 from agent.boards.rules.history import Source, source_of
 from agent.boards.rules.sum import Sum, SumCounting, only_grows
 from agent.boards.windows.routing import Route
-from agent.crdt import past_sums
+from agent.crdt import group, past_sums
 from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,
     MARKED,
@@ -26,6 +26,7 @@ from agent.crdt.adjustment import (
 )
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.past_sums import Overlap, Plan, Result, Span
+from agent.crdt.slot import Kind
 from agent.crdt.total import score_of
 from agent.crdt.transfer import as_bucket, sliding_slot
 from agent.entry import name_bytes, rfc3339
@@ -94,6 +95,11 @@ class ImportPast(ImportResults):
             each.space for _, _, routes in routed for each in routes.open if each.shown
         )
 
+    def _count(self, batch: WriteBatch, board: Board) -> Effect:
+        effect = ImportResults._count(self, batch, board)
+        _date_groups(batch, effect.values, effect.values)
+        return effect
+
     def reads(self, batch: WriteBatch) -> ReadSet:
         """Past sums load their cells themselves, so that their windows are found only once."""
         board = batch.state.catalog.find(self.board_entries.board)
@@ -111,6 +117,13 @@ class ImportPast(ImportResults):
             return ImportResults.apply(self, batch)
         importer = _SumImporter(batch, self._board(batch), self.board_entries)
         return importer.run(replaces=self.replace, dry_run=self.dry_run)
+
+
+def _date_groups(batch: WriteBatch, values: dict[Key, Value], keys: Iterable[Key]) -> None:
+    """Turn the new groups with these keys into those of past rows, which a total overrides."""
+    for key in keys:
+        if key[2][0] == Kind.GROUP and key in values:
+            values[key] = group.of_past_row(batch.value(key), values[key])
 
 
 class _Member(NamedTuple):
@@ -273,6 +286,8 @@ class _SumImporter:
                 for named in self._groups.get(result.row, ()):
                     assigner.assign(route.space, member.name, named, result.at_ms)
                     last_named[named[1]] = named, result.row
+            keys = [(route.space, member.name, slot) for slot in last_named]
+            _date_groups(self._batch, assigner.values, keys)
             for slot, (named, row) in last_named.items():
                 key = route.space, member.name, slot
                 if not is_in_group(assigner.values.get(key) or self._batch.value(key), named):

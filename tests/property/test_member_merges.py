@@ -56,8 +56,9 @@ class Merging(Regions):
     def correct(self, region, member, score=None):
         self.run(region, Correct("board", member.encode(), score))
 
-    def imports(self, region, member, score):
-        rows = BoardEntries("board", [Entry(member, score=score)], [0])
+    def imports(self, region, member, score, age_days=None):
+        at_ms = None if age_days is None else NOW_MS - age_days * 86_400_000
+        rows = BoardEntries("board", [Entry(member, score=score, at=at_ms)], [0])
         self.run(region, ImportScores(rows, False, "all"))
 
     def past(self, region, member, number, age_days=7):

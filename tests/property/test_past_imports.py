@@ -2,6 +2,7 @@
 
 from collections import Counter
 from datetime import UTC, datetime
+from itertools import permutations
 
 import msgspec
 import pytest
@@ -12,6 +13,7 @@ from agent.boards.definition import Definition, check
 from agent.boards.rules.base import BoardEntries
 from agent.boards.windows.past import PastRange
 from agent.crdt import past_sums
+from agent.crdt.group import group_in
 from agent.crdt.space import board_prefix
 from agent.crdt.total import total_of
 from agent.entry import Entry
@@ -21,9 +23,11 @@ from agent.replica.board_changes import Define
 from agent.replica.corrections import Correct
 from agent.replica.entries import Write
 from agent.replica.exchange import ChunkLimits, build_chunk
+from agent.replica.features import ACCOUNTS
 from agent.replica.imports import ImportScores
 from agent.replica.past_imports import ImportPast
 from agent.replica.received import Merge
+from tests.property.test_member_merges import Merging
 from tests.property.three_regions import NOW_MS, MemoryAgent
 
 DAY_MS = 86_400_000
@@ -242,6 +246,62 @@ def test_live_entries_cannot_use_a_past_range(eu):
     eu.load(TWO_DAYS)
     eu.run(Write((rows_of(Entry("ann", add=5, at=NOW_MS - 2 * DAY_MS)),)))
     assert eu.scores() - plain_sums(TWO_DAYS) == {"all": 5, "month:2025-10": 5}
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ("imports user 1500, past user 1200", 1500),
+        ("imports user 1500 3, past user 1200, past user 1100 8", 1500),
+        ("imports user 1500 7, past user 1600", 1500),
+        ("imports user 1500 9, past user 1200", 1200),
+        ("imports user 1500, past user 1200, add user 7", 7),
+    ],
+)
+def test_the_later_of_a_total_and_a_past_row_wins_in_any_order(steps, expected):
+    for order in permutations(steps.split(", ")):
+        regions = Merging("latest")
+        for _ in range(2):
+            regions.steps(", ".join(f"eu {step}" for step in order))
+            assert regions.scores("user") == (expected,), order
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ("eu imports guest 1500, eu past guest 1200, eu merge", 1500),
+        ("eu imports guest 1500 7, eu past guest 1600, eu merge", 1500),
+        ("eu imports guest 1500, eu merge, eu past user 1200", 1500),
+        ("eu imports user 1500, eu save, eu add user 9, eu save, eu rewind, eu past user 12", 1500),
+        ("eu save, eu imports user 1500, eu past user 1200, eu save, eu rewind", 1200),
+        ("eu imports user 1500, us past user 1200", 1200),
+        ("eu imports user 1500, us past user 1200, heal, us past user 1200", 1500),
+        (f"eu lacks {ACCOUNTS}, eu imports user 1500, eu past user 1200", 1200),
+    ],
+)
+def test_outcomes_of_a_total_and_a_past_row_on_latest(steps, expected):
+    regions = Merging("latest")
+    regions.steps(steps)
+    assert regions.scores("guest", "user") == (None, expected)
+
+
+@pytest.mark.parametrize("rule", ["sum", "latest"])
+def test_a_past_row_does_not_replace_the_group_of_a_total(rule):
+    def entry(clan, field="add" if rule == "sum" else "score", **fields):
+        return rows_of(Entry("ann", groups={"clan": clan}, **{field: 5}, **fields))
+
+    operations = {
+        "old": ImportPast(entry("old", at=NOW_MS - 7 * DAY_MS), False),
+        "total": ImportScores(entry("total", "score"), False, "all"),
+        "live": Write((entry("live", at=NOW_MS - DAY_MS),)),
+    }
+    for order in permutations(operations):
+        region = Region("eu", rule=rule, windows=WINDOWS[:1], groups=[{"name": "clan"}])
+        for count, name in enumerate(order * 2, 1):
+            region.run(operations[name])
+            cells = dict(region.store.snapshot().slots_of(region.board.space, b"ann"))
+            expected = max(order[:count], key=[*operations].index)
+            assert group_in(cells[b"Qclan"]).decode() == expected, order
 
 
 def test_the_encodings_are_frozen():

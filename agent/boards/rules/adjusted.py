@@ -19,7 +19,7 @@ from agent.crdt.cell import Row
 from agent.crdt.own_counter import (
     total_part,
 )
-from agent.crdt.total import NEVER_MS, REMOVED_FLAG, with_adjustment
+from agent.crdt.total import REMOVED_FLAG, with_adjustment
 from agent.crdt.transfer import CREDIT, DEBIT
 
 MERGE_PARTS = {DEBIT: "merged out", CREDIT: "merged in"}
@@ -39,14 +39,13 @@ def adjustment_parts(row: Row, *, additive: bool) -> list[ExplainedCell]:
         return []
     kind = "removed" if adjustment.target is None else adjustment.action.name.lower()
     amount = adjustment.offset if additive else adjustment.target
-    at_ms = adjustment.at_ms if adjustment.reached_ms == NEVER_MS else adjustment.reached_ms
     key = adjustment.key.decode(errors="replace")
     reason, by = adjustment.reason or None, adjustment.by or None
     if adjustment.is_merge:  # it holds the offset of the correction or import that it replaced
         return (
             [ExplainedCell("adjusted", row.inc, amount, None, None, reason, by)] if amount else []
         )
-    return [ExplainedCell(kind, row.inc, amount, at_ms, key or None, reason, by)]
+    return [ExplainedCell(kind, row.inc, amount, adjustment.date_ms, key or None, reason, by)]
 
 
 def restore_removed(counting: Counting, slot: bytes) -> None:

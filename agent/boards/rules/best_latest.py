@@ -137,7 +137,16 @@ class Register(ScoringRule):
         known = adjustment_in(value_of(OVERLAY_SLOT))
         if known and known.is_correction and self._follows(row, known, value_of, is_past=is_past):
             slots += known.entry_slots
-        return {slot: row for slot in slots if (stored := value_of(slot)) is None or row > stored}
+        cells = {slot: row for slot in slots if (stored := value_of(slot)) is None or row > stored}
+        if is_past and known and not known.is_correction:
+            total = self.over_past_row(known, row)
+            if total != known:
+                cells[OVERLAY_SLOT] = total.pack()
+        return cells
+
+    def over_past_row(self, total: Adjustment, row: Value | None) -> Adjustment:  # noqa: ARG002
+        """An imported total that overrides a past row, if the rule would not prefer it anyway."""
+        return total
 
     def _follows(self, row: Value, known: Adjustment, value_of: ValueOf, *, is_past: bool) -> bool:
         """Whether an imported result counts in spite of a correction, or of a merge's removal."""
@@ -303,12 +312,25 @@ class Latest(Register):
         """The newest score, and its time."""
         return Standing(value[1], hybrid_clock.ms_of(value[0]), value[2])
 
+    def over_past_row(self, total: Adjustment, row: Value | None) -> Adjustment:
+        """An imported total that overrides a past row, unless that row has a later date."""
+        if row is None or hybrid_clock.ms_of(row[0]) > total.date_ms:
+            return total
+        return total._replace(offset=max(total.offset, row[0], 1))
+
+    def past_since_ms(self, adjustment: Adjustment | None) -> int:
+        """An imported total overrides past rows too."""
+        if adjustment is not None and not adjustment.is_correction:
+            return adjustment.date_ms + 1
+        return super().past_since_ms(adjustment)
+
     def adjusted(self, adjustment: Adjustment, value_of: ValueOf) -> Standing | None:
         """The newest entry that the adjustment does not override, or else the adjustment."""
         value = value_of(Kind.LATEST.to_bytes())
-        if adjustment.is_correction and (
-            value is None or hybrid_clock.ms_of(value[0]) <= adjustment.at_ms
-        ):
+        if not adjustment.is_correction:
+            if value is not None and adjustment.offset and value[0] <= adjustment.offset:
+                value = None
+        elif value is None or hybrid_clock.ms_of(value[0]) <= adjustment.at_ms:
             value = value_of(adjustment.since_slot)
         return standing_set_by(adjustment) if value is None else self.standing_in(value)
 

@@ -19,6 +19,7 @@ from agent.boards.rules.history import (
     since_suffix,
     source_of,
 )
+from agent.crdt import hybrid_clock
 from agent.crdt.adjustment import (
     ADJUSTMENT_KINDS,
     ADJUSTMENT_SLOT,
@@ -136,11 +137,15 @@ def _debit_register(rule: Register, cells: Cells) -> None:
 
     An earlier merge's removal may hide such entries.
     """
-    corrected_ms = _last_correction(adjustment_in(cells.get(OVERLAY_SLOT))).corrected_ms
+    known = adjustment_in(cells.get(OVERLAY_SLOT))
+    corrected_ms = _last_correction(known).corrected_ms
     entries = {s: v for s, v in cells.items() if s[0] in rule.kinds and s != OVERLAY_SLOT}
     moved = [v for s, v in entries.items() if int.from_bytes(s[1:9], signed=True) >= corrected_ms]
     if standing := rule.standing_from(cells.get):
         adjusted = rule.value_for(standing._replace(reached_ms=max(0, standing.reached_ms)))
+        if rule.register is Kind.LATEST and known and not known.is_correction:
+            # A total takes its date along, so that it still wins over older past rows.
+            adjusted = (max(hybrid_clock.of_ms(known.date_ms), known.offset + 1), *adjusted[1:])
         equal = (value for value in entries.values() if rule.standing_in(value) == standing)
         moved.append(max(equal, default=adjusted))
     for value in moved:
@@ -160,7 +165,10 @@ def _hiding(rule: Register, cells: Cells, standing: Standing, *, is_legacy: bool
     """The removal that hides a guest's `standing`, but no entry that would replace it."""
     known = adjustment_in(cells.get(OVERLAY_SLOT))
     moved = _last_correction(known)
-    removal = _removal(known, standing.reached_ms if rule.register is Kind.LATEST else 0)
+    from_ms = standing.reached_ms if rule.register is Kind.LATEST else 0
+    if known and not known.is_correction:
+        from_ms = max(from_ms, hybrid_clock.ms_of(known.offset))
+    removal = _removal(known, from_ms)
     removal = removal._replace(offset=moved.corrected_ms, baseline=None)
     if rule.register is Kind.LATEST and known and since_ms_in(known.key) is not None:
         since_ms = max(rule.past_since_ms(known), standing.reached_ms + 1)
