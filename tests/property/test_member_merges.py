@@ -8,6 +8,7 @@ import pytest
 
 from agent.boards.rules.base import BoardEntries
 from agent.boards.rules.rewind import Interval
+from agent.boards.windows.spec import WindowSpec
 from agent.crdt.total import total_of
 from agent.entry import Entry
 from agent.errors import Refused
@@ -23,12 +24,14 @@ from agent.replica.ring_changes import Announce
 from cluster.simulator.shards.merges import planned
 from tests.property.three_regions import NAMES, NOW_MS, Regions
 
+DAY_MS = 86_400_000
+
 
 class Merging(Regions):
     """Plays steps such as `eu add guest 5`. Regions replicate only in `heal`."""
 
-    def __init__(self, rule):
-        super().__init__(rule=rule)
+    def __init__(self, rule, **options):
+        super().__init__(rule=rule, **options)
         self._field = "add" if rule in ("sum", "mean") else "score"
         self.now_ms, self._saved = NOW_MS, []
         for name in NAMES:
@@ -57,12 +60,12 @@ class Merging(Regions):
         self.run(region, Correct("board", member.encode(), score))
 
     def imports(self, region, member, score, age_days=None):
-        at_ms = None if age_days is None else NOW_MS - age_days * 86_400_000
+        at_ms = None if age_days is None else NOW_MS - age_days * DAY_MS
         rows = BoardEntries("board", [Entry(member, score=score, at=at_ms)], [0])
         self.run(region, ImportScores(rows, False, "all"))
 
     def past(self, region, member, number, age_days=7):
-        entry = Entry(member, at=NOW_MS - age_days * 86_400_000, **{self._field: number})
+        entry = Entry(member, at=NOW_MS - age_days * DAY_MS, **{self._field: number})
         self.run(region, ImportPast(BoardEntries("board", [entry], [0]), False))
 
     def lacks(self, region, feature):
@@ -253,6 +256,29 @@ def test_a_repeated_import_does_not_rank_a_merged_guest(rule, between):
     assert regions.scores("guest", "user") == (None, 50)
     regions.steps("eu past guest 60 6")
     assert regions.scores("guest", "user") == (60, 50)
+
+
+@pytest.mark.parametrize("windows", [("all", "last:7d"), ("day", "last:7d")])
+def test_a_sliding_window_prefers_the_users_own_latest_score(windows):
+    regions = Merging("latest", windows=tuple(map(WindowSpec, windows)))
+
+    def sliding(member, at_ms):
+        store = regions.agents["eu"].store
+        board = store.state().catalog.board("board")
+        spaces = board.place(board.resolve("last:7d", at_ms)).spaces(at_ms)
+        cells = board.scoring.pooled(store.snapshot().slots_of(it, member) for it in spaces)
+        return (standing := board.scoring.standing_of(cells)) and standing.score
+
+    regions.steps("eu add user 50")
+    regions.now_ms += DAY_MS
+    regions.steps("eu add guest 3, eu correct other 9, eu add second 4")
+    regions.steps("eu merge, eu merge second other")
+    names = b"guest", b"user", b"other"
+    assert [sliding(name, regions.now_ms) for name in names] == [None, 50, 4]
+    assert sliding(b"user", NOW_MS + 7 * DAY_MS) == 3
+    regions.steps("eu add user 8")
+    assert sliding(b"user", regions.now_ms) == 8
+    assert regions.merge("eu", "second", "other") == []
 
 
 def test_a_merge_beside_an_older_agent_leaves_the_history_to_a_repeat():

@@ -28,7 +28,7 @@ from agent.crdt import body, hybrid_clock, max_register
 from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
-from agent.crdt.transfer import DEBIT, PAST_ROW_SLOT, as_bucket, flags_of
+from agent.crdt.transfer import CREDIT, DEBIT, PAST_ROW_SLOT, as_bucket, flags_of
 from agent.entry import Entry, given_time, key_bytes, name_bytes
 from agent.errors import Malformed
 from agent.limits import DATA_BYTES_MAX, TIME_MS_MIN
@@ -311,6 +311,15 @@ class Latest(Register):
     def standing_in(self, value: Value) -> Standing:
         """The newest score, and its time."""
         return Standing(value[1], hybrid_clock.ms_of(value[0]), value[2])
+
+    def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
+        """As in any window, a merged guest's score counts only if the member has none itself."""
+        own, received = list[Slots](), list[Slots]()
+        for bucket in map(as_bucket, buckets):
+            value = dict(bucket).get(_SLOTS[Kind.LATEST]) if len(bucket) > 1 else None
+            is_received = value and any(v == value and flags_of(s) == CREDIT for s, v in bucket)
+            (received if is_received else own).append(bucket)
+        return super().pooled(own) or super().pooled(received)
 
     def over_past_row(self, total: Adjustment, row: Value | None) -> Adjustment:
         """An imported total that overrides a past row, unless that row has a later date."""

@@ -207,6 +207,9 @@ def credited(
     cells = dict(user)
     owed = {credit_slot(space, name, s): v for s, v in guest.items() if flags_of(s) & DEBIT}
     new = [value for slot, value in owed.items() if _raise(cells, slot, value)]
+    if rule.register is Kind.LATEST and rule.kinds.isdisjoint(slot[0] for slot in user):
+        # In a bucket: the user's correction or total kept the entry out of the window itself.
+        new += [value for value in owed.values() if value == guest.get(Kind.LATEST.to_bytes())]
     if new and isinstance(rule, Register):
         received = [rule.standing_in(user[slot]) for slot in owed if slot in user]
         if rule.register is Kind.BEST or rule.standing_from(user.get) in (None, *received):
