@@ -323,6 +323,7 @@ def played(rule, steps):
         ("best", "add user 5", "add user 999", 700),
         ("best", "add user 800", "add user 999", 800),
         ("best", "add user 5", "correct user 1", 700),
+        ("best", "add guest 5", "correct user", 700),
         ("best", "correct user 5", "add user 999", 5),
         ("latest", "add guest 5", "add user 99", 700),
         ("latest", "add user 5", "add user 99", 5),

@@ -135,14 +135,18 @@ def plan(
     if isinstance(rule, Register):
         past_row = stored.get(PAST_ROW_SLOT)
         target, bad = (_standing_with(rule, cells, past_row) for cells in (start, end))
-        if target == bad and not is_after_end:
-            return "unchanged"
-        at_ms, restored = max(at_ms, bad.reached_ms if bad else 0), adjustment_in(start.get(slot))
+        restored = adjustment_in(start.get(slot))
         # The rows of a guest that was already merged have moved, and must not rank it again.
-        is_merged = restored is not None and restored.is_merge
-        suffix = b"" if is_merged else since_suffix(rule.past_since_ms(restored))
+        has_suffix = interval.has_suffix and not (restored and restored.is_merge)
+        since_ms, keeps_score = rule.past_since_ms(restored), target == bad and not is_after_end
+        hides_rows = at_end and at_end.is_correction and rule.past_since_ms(at_end) > since_ms
+        if keeps_score and not (has_suffix and hides_rows):
+            return "unchanged"
+        at_ms = max(at_ms, bad.reached_ms if bad else 0)
+        suffix = since_suffix(since_ms) if has_suffix else b""
         correction = _correction(interval, target, at_ms, suffix)
-        return _restore(rule, interval, correction, target, end, live)
+        planned = _restore(rule, interval, correction, target, end, live)
+        return planned._replace(keeps_score=keeps_score)
     start = with_history_of(start, end)
     basis = rewound_basis(start, end)
     target = rule.standing(total_of(_with_live_discounts(start, live).items()))
