@@ -24,6 +24,9 @@ from tallyring.entry import Entry
 
 # These blame the request or its credentials. After any other proxy status, try another region.
 _FINAL_PROXY_STATUSES = frozenset({400, 401, 403, 407, 414, 431})
+# An `Authorization` header, which some gateways quote in their errors, or a URL's password. The
+# second form starts only after a delimiter, so that a long body takes linear time.
+_CREDENTIALS = re.compile(r"\b(?:Bearer|Basic) \S+|(^|[\s/])[^\s/:]*:[^\s/]+(?=@)")
 
 
 class TallyringError(Exception):
@@ -123,9 +126,10 @@ def error_of(status: int, headers: Mapping[str, str], body: bytes) -> Refused | 
     # API gateways also return JSON with a `code`; only an agent adds `definite`.
     if isinstance(document, dict) and document.keys() >= {"code", "definite"}:
         return refusal(document, status, retry_after_s)
-    text = body[:200].decode(errors="replace")
+    text = body.decode(errors="replace")
     if "Location" in headers:
         text = f"redirect to {headers['Location']}"
+    text = _CREDENTIALS.sub(r"\1[hidden]", text)[:200]  # truncating first could hide a match
     detail = f"HTTP {status} from a server that is not an agent: {text}"
     if status >= 500:
         return Unreachable(detail)

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 74c4aed306d6d88c
+// Made by `make typescript` from fc6d76a8e9d72e9c
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import type { Abort } from "./abort.js";
 import { type TallyringError, Unreachable } from "./errors.js";

@@ -4,7 +4,7 @@ import { BadCertificate, Refused, type TallyringError, Unreachable } from "./err
 
 const REDIRECTS_MAX = 20;
 /** An `Authorization` header, which some gateways quote in their errors, or a URL's password. */
-const CREDENTIALS = /\b(Bearer|Basic) \S+|[^\s/]+:[^\s/]+(?=@)/g;
+const CREDENTIALS = /\b(?:Bearer|Basic) \S+|(^|[\s/])[^\s/:]*:[^\s/]+(?=@)/g;
 /** By Node's error code. Browsers do not reveal why a connection failed. */
 const CERTIFICATE_CAUSES: [RegExp, string][] = [
   [/CERT_HAS_EXPIRED/, "has expired; renew it"],
@@ -98,8 +98,9 @@ export async function errorOf(reply: Reply): Promise<TallyringError> {
     if (problem.code && "definite" in problem) return new Refused(problem, status, retryAfterMs);
   } catch {} // not JSON
   // Browsers hide a redirect's location and report status 0.
-  const cause = status < 400 ? `redirect to ${reply.header("location") ?? "another URL"}` : text.slice(0, 200);
-  const detail = `HTTP ${status} from a server that is not an agent: ${cause.replace(CREDENTIALS, "[hidden]")}`;
+  const cause = status < 400 ? `redirect to ${reply.header("location") ?? "another URL"}` : text;
+  const quoted = cause.replace(CREDENTIALS, "$1[hidden]").slice(0, 200); // truncating first could hide a match
+  const detail = `HTTP ${status} from a server that is not an agent: ${quoted}`;
   if (status >= 500) return new Unreachable(detail);
   // The proxy's size limit is lower than the agent's, so smaller batches may pass.
   const code = status === 413 && { code: "too_large" as const };

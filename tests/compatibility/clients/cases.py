@@ -171,6 +171,16 @@ async def hides_the_token(client):
     assert_no_credentials(client)
 
 
+async def hides_what_a_gateway_quotes(client):
+    """The last password ends at the limit of the quoted text, which would cut off its `@`."""
+    quoted = b"Authorization: Bearer secret-token".ljust(181) + b"https://ann:hunter2@a.test"
+    location = "Location: https://ann:hunter2@a.test/"
+    for reply in (response(quoted, status="403 No"), response(b"", location, status="302 Found")):
+        async with server(lambda _body, reply=reply: reply) as eu:
+            assert await client.run("once", eu.url) != ["ok"]
+        assert_no_credentials(client)
+
+
 # Certificates
 
 
@@ -274,6 +284,7 @@ CASES = {
     "invalid proxy": Case(partial(hides_the_proxys_password, "http://ann:hunter2/@127.0.0.1:1")),
     "password in a region's URL": Case(hides_the_regions_password),
     "invalid response": Case(hides_the_token),
+    "quoted credentials": Case(hides_what_a_gateway_quotes, broken=IN_PYTHON + IN_TYPESCRIPT),
     "authority from the environment": Case(partial(verifies, "environment", "play")),
     "authority from a file": Case(partial(verifies, "ca_file", "play")),
     "gevent, environment": under("gevent", "after", "environment"),
