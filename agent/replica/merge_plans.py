@@ -274,8 +274,9 @@ class Planner:
         self, window: BoardWindow, guest: Cells, user: Cells, obstacle: Skip | None
     ) -> WindowPlan:
         """Move the score, the groups and the seats in the window itself."""
-        guest, user = window_cells(guest), window_cells(user)
+        guest = window_cells(guest)
         debit, credit = self._scores(window, guest, user, is_shown=window.counted.shown)
+        user = window_cells(user)  # only now, because a credit can release its withheld history
         if obstacle and not (debit or credit):
             return WindowPlan(window)
         if obstacle:

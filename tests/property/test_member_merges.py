@@ -248,6 +248,14 @@ def test_outcomes_of_totals_and_history(steps, user, repeated):
     assert regions.scores("guest", "user") == (None, repeated)
 
 
+def test_history_counts_again_once_the_merged_total_that_included_it_is_rewound():
+    regions = Merging("sum")
+    regions.steps("eu save, eu imports guest 500, eu save, eu merge, eu past user 480")
+    assert regions.scores("user") == (500,)
+    regions.steps("eu rewind, eu merge, us merge")
+    assert regions.scores("guest", "user") == (None, 480)
+
+
 @pytest.mark.parametrize("rule", ["best", "latest"])
 @pytest.mark.parametrize("between", ["", "eu save, eu add guest 99, eu save, eu rewind, "])
 def test_a_repeated_import_does_not_rank_a_merged_guest(rule, between):

@@ -123,13 +123,24 @@ def settled(cells: Cells) -> dict[bytes, Value]:
     if source is Source.CORRECTION:
         return {}
     if source is Source.TOTAL:
-        excess = counted_history(cells)
+        changes, excess = {}, counted_history(cells)
     else:
+        changes = _withheld_history(cells)
         excess = score_of((slot, cells[slot]) for slot in INCLUDED_SLOTS.values() if slot in cells)
-    if not excess:
-        return {}
-    slot = INCLUDED_SLOTS[Kind.DOWN if excess > 0 else Kind.UP]
-    return {slot: (cells.get(slot, (0,))[0] + abs(excess), 0, HISTORY)}
+    if excess:
+        slot = INCLUDED_SLOTS[Kind.DOWN if excess > 0 else Kind.UP]
+        changes[slot] = (cells.get(slot, (0,))[0] + abs(excess), 0, HISTORY)
+    return changes
+
+
+def _withheld_history(cells: Cells) -> dict[bytes, Value]:
+    """The past sums that only sliding windows read, in the form that counts in the window too."""
+    withheld = {slot[1:]: value for slot, value in cells.items() if slot[0] == Kind.SLIDING}
+    return {
+        slot: join(cells.get(slot), value)
+        for slot, value in withheld.items()
+        if is_past_sum(slot) and cells.get(slot) != value
+    }
 
 
 def with_history_of(start: Cells, end: Cells) -> Cells:
@@ -161,9 +172,4 @@ def after_rewind(start: Cells, end: Cells, cells: Cells) -> dict[bytes, Value]:
         if flags_of(slot) & CREDIT and is_total_mark(value) and cells[slot] == value
         if has_total(value) != has_total(start.get(slot))
     }
-    if source_of({**cells, **changes}) is Source.ENTRIES:
-        for slot, value in cells.items():
-            plain = slot[1:]
-            if slot[0] == Kind.SLIDING and is_past_sum(plain) and cells.get(plain) != value:
-                changes[plain] = join(cells.get(plain), value)
     return changes | settled({**cells, **changes})
