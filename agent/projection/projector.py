@@ -277,10 +277,12 @@ class Projector:
         return self._includes(id_, lsn, stamp)
 
     async def wait_for_copies(self, timeout_s: float) -> None:
-        """Wait until today's copies for `keep_yesterday` are taken, if this agent projects."""
+        """Wait until today's copies for `keep_yesterday` are taken or overdue, if it projects."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while self.follows and self._follower and not self._follower.yesterday.is_complete:
+                    if self._follower.yesterday.is_overdue:
+                        return
                     await self.moved.wait()
 
     @property

@@ -56,6 +56,13 @@ class YesterdayCopies:
         copies = (self._copies.get(id_) for id_ in expected)
         return all(copy is not None and copy.filling is None for copy in copies)
 
+    @property
+    def is_overdue(self) -> bool:
+        """Whether today's copies still wait for another region, and can no longer be on time."""
+        now_ms, is_same_day = self._parts.now_ms(), self._parts.clock.now_ms() < self._next_day_ms
+        waits_ms = [now_ms - due.since_ms for due in self._due.values()]
+        return is_same_day and min(waits_ms, default=0) >= ON_TIME_MS
+
     async def update(self) -> None:
         """Replace the copies after a day has begun or a definition has changed."""
         await self._plan()

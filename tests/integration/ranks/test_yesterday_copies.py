@@ -1,5 +1,6 @@
 """The copy for `keep_yesterday` survives what it can, and never keeps an erased name."""
 
+import asyncio
 import time
 
 import pytest
@@ -113,6 +114,18 @@ async def test_scores_beyond_the_declared_range_are_copied_exactly(agent, tmp_pa
         await agent.serving({"ann": 2 * limit})
         await next_day(agent)
         assert await copied(agent) == ({"ann": 2 * limit}, 0)
+
+
+async def test_a_clock_step_does_not_wait_for_a_copy_that_is_already_late(server, agent, tmp_path):
+    async with rig(tmp_path / "us", server.url, agent="us") as unreachable:
+        unreachable.run(Announce("us", "http://us"))
+        agent.pull(unreachable)
+    agent.define("points", rule="sum", windows=(SPEC,))
+    async with agent.projecting():
+        await agent.projected("points")
+        async with asyncio.timeout(50):  # half of the wait's own limit
+            await next_day(agent)
+        assert await copied(agent) is None
 
 
 async def test_an_option_that_is_added_after_a_clock_jump_is_late(agent):
