@@ -120,6 +120,7 @@ RANDOM_DELAYS = --delay-seed=$$($(BIN)/python -c 'import random; print(random.ra
 
 soak: $(STAMP)
 	$(BIN)/tallyring simulate --soak $(MINUTES) $(ARGS)
+	$(BIN)/python -m tests.property.product.run --minutes $(MINUTES)
 	$(PYTEST) -m hypothesis --hypothesis-profile=random tests/property tests/unit
 	$(PYTEST) -m virtual_time $(RANDOM_DELAYS)
 	$(PYTEST) -m "not virtual_time" $(RANDOM_DELAYS) $(IN_PROCESS)

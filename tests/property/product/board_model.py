@@ -1,0 +1,234 @@
+"""One generation of one board: its windows, groups, tiers and final standings."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from math import inf
+from typing import NamedTuple
+
+from tests.property.product.boards import SEASON_END, SEASON_START, TIERS
+from tests.property.product.scores import new_score, sliding_value
+from tests.property.product.standings import Final, Seat, ranked
+from tests.property.product.windows import (
+    ALL,
+    DAY,
+    KEEP_DAYS,
+    SEASON,
+    SLIDING,
+    SLIDING_KEEP_DAYS,
+    Window,
+    day_at,
+    sliding_days,
+    week_at,
+)
+
+INHERITED, PLAYED, ASSIGNED = range(3)  # of two tiers with the same time, the greater wins
+
+
+class TierChange(NamedTuple):
+    since: float
+    cause: int
+    tier: str
+    guest: str = ""
+
+
+class Clan(NamedTuple):
+    """A choice of a member's clan, by an `entry`, by `history` or by an imported `total`."""
+
+    at: float
+    name: str
+    kind: str = "entry"
+
+    def replaces(self, other):
+        """The later choice wins, except that an entry always wins over an imported total."""
+        kinds = self.kind, other.kind
+        return self.kind == "entry" if {*kinds} == {"entry", "total"} else self > other
+
+
+class Table:
+    """What the members have in one window, or in one day of the sliding window."""
+
+    def __init__(self, definition):
+        self.definition = definition
+        self.scores = {}
+        self.groups = {name: {} for name in definition.groupings}  # a Clan or a Seat by member
+        self.released_seats = {}  # by grouping and guest
+        self.released_at = {}  # by guest, when a merge last released its seats
+        self.disqualified = set()
+        self.finals = []
+        self.is_imported = False  # it had ended when it received history, so it is not certified
+
+    def score(self, member):
+        if member not in self.scores:
+            self.scores[member] = new_score(member, self.definition)
+        return self.scores[member]
+
+    def name_clan(self, member, clan):
+        clans = self.groups["clan"]
+        if member not in clans or clan.replaces(clans[member]):
+            clans[member] = clan
+
+    def import_clan(self, member, name, now, *, replaces):
+        self.name_clan(member, Clan(now, name, "entry" if replaces else "total"))
+
+    def seat(self, grouping, member, seat):
+        """The first seat wins."""
+        seats = self.groups[grouping]
+        if member not in seats or seat.seated_at < seats[member].seated_at:
+            seats[member] = seat
+
+
+class Board:
+    def __init__(self, model, definition, generation=0, season_end=SEASON_END):
+        self.model, self.definition, self.generation = model, definition, generation
+        self.name, self.season_end = definition.name, season_end
+        self.tables = {}  # by window ID
+        self.windows = {}  # by window ID
+        self.buckets = {}  # by day, for the sliding window
+        self.tier_changes = defaultdict(list)  # by member, those that are not results
+        self.yesterday = None  # the ranks at the start of today
+        self.is_deleted = False
+
+    def windows_at(self, time):
+        """The fixed windows that contain a time."""
+        season = Window(SEASON, SEASON, SEASON_START, self.season_end)
+        windows = [ALL, day_at(time), week_at(time), season]
+        names = self.definition.windows
+        return [each for each in windows if each.name in names and each.start <= time < each.end]
+
+    def open_windows(self, time):
+        return [each for each in self.windows_at(time) if each.is_open(self.model.now)]
+
+    def has_expired(self, window):
+        keep_days = SLIDING_KEEP_DAYS if SLIDING in self.definition.windows else KEEP_DAYS
+        return window.name == "day" and not window.is_open(self.model.now - keep_days * DAY)
+
+    def table(self, window):
+        self.windows[window.id] = window
+        return self.tables.setdefault(window.id, Table(self.definition))
+
+    def bucket(self, time):
+        """The day of the sliding window that contains a time; None without that window."""
+        if SLIDING not in self.definition.windows:
+            return None
+        return self.buckets.setdefault(day_at(time), Table(self.definition))
+
+    def all_tables(self):
+        return [*self.tables.values(), *self.buckets.values()]
+
+    def enter(
+        self,
+        window,
+        member,
+        at,
+        clan=None,
+        skill=None,
+        accepted_at=None,
+        *,
+        is_history=False,
+        in_league=True,
+    ):
+        """Put a member that has received a score into its groups."""
+        table, now = self.table(window), accepted_at or self.model.now
+        if clan:
+            table.name_clan(member, Clan(at, clan, "history" if is_history else "entry"))
+        if skill:
+            table.seat("skill", member, Seat(now, skill))
+        if in_league and self.has_league_in(window):
+            table.seat("league", member, Seat(now))
+
+    def has_league_in(self, window):
+        return "league" in self.definition.groupings and window.name == "day"
+
+    def is_hidden(self, member, table=None):
+        model = self.model
+        if (member, self.name) in model.bans or (table and member in table.disqualified):
+            return True
+        is_banned = (member, None) in model.bans and not self.definition.has_items
+        return is_banned or self.is_erased(member)
+
+    def is_erased(self, member):
+        return member in self.model.erased and not self.definition.has_items
+
+    def has_scores(self, table):
+        return any(score and not self.is_erased(m) for m, score in table.scores.items())
+
+    def holds_score_of(self, member):
+        """Whether a merge of the member is sure to find something, and so to be recorded."""
+        kept = [self.table(each) for each in self.windows.values() if not self.has_expired(each)]
+        return self.definition.merges_scores and any(each.scores.get(member) for each in kept)
+
+    def has_cells_of(self, member):
+        return any(member in table.scores for table in self.all_tables())
+
+    def rows(self, window):
+        table = self.table(window)
+        scores = {m: score.value() for m, score in table.scores.items() if score}
+        visible = {m: score for m, score in scores.items() if not self.is_hidden(m, table)}
+        return ranked(self.definition, visible)
+
+    def sliding_rows(self):
+        buckets = [self.bucket(day.start) for day in sliding_days(self.model.now)]
+        scores = {}
+        for member in {member for bucket in buckets for member in bucket.scores}:
+            days = [bucket.scores[member] for bucket in buckets if member in bucket.scores]
+            value = sliding_value(member, self.definition, days)
+            if value is not None and not self.is_hidden(member):
+                scores[member] = value
+        return ranked(self.definition, scores)
+
+    def tier_change(self, member, before=inf):
+        """What has decided the member's tier before a time; None if nothing has."""
+        changes = [*self.tier_changes[member]]
+        for window in self.windows.values():
+            finals = self.tables[window.id].finals
+            has_had_row = any(row.member == member for final in finals for row in final.rows)
+            if (
+                has_had_row
+                and self.has_league_in(window)
+                and (tier := finals[-1].next_tier(member))
+            ):
+                changes.append(TierChange(window.end, PLAYED, tier))
+        return max((each for each in changes if each.since < before), default=None)
+
+    def tier(self, member, before=inf):
+        change = self.tier_change(member, before)
+        return change.tier if change else TIERS[0]
+
+    def forget_divisions(self):
+        """After a change of tiers, members may be reseated, even in the tier that they had."""
+        for table in self.tables.values():
+            if not table.finals:
+                for seat in table.groups.get("league", {}).values():
+                    seat.division = None
+
+    def certify_closed_windows(self):
+        for window in sorted(self.windows.values(), key=lambda each: each.end):
+            table = self.tables[window.id]
+            is_due = self.definition.certifies(window) and not window.is_open(self.model.now)
+            if is_due and self.has_scores(table) and not (table.finals or table.is_imported):
+                for member, seat in table.groups.get("league", {}).items():
+                    seat.tier = self.tier(member, window.end)
+                table.finals.append(self.draft(window, is_held=self.definition.has_review))
+                self._note_final(table.finals[-1])
+
+    def _note_final(self, final):
+        for row in final.rows:
+            for feature in ("final standings", "review" if final.is_held else "payouts"):
+                self.model.note(feature, self.name, row.member)
+
+    def draft(self, window, *, is_held):
+        """The next version of a window's final standings."""
+        table = self.table(window)
+        groups = {
+            name: {m: g.name if isinstance(g, Clan) else g for m, g in members.items()}
+            for name, members in table.groups.items()
+        }
+        return Final(self.definition, len(table.finals), self.rows(window), groups, is_held)
+
+    def snapshot(self):
+        """The scores that a backup has, by window ID and member."""
+        return {
+            window: {member: score.snapshot() for member, score in table.scores.items()}
+            for window, table in self.tables.items()
+        }

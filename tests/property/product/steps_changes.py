@@ -1,0 +1,413 @@
+"""Steps that change stored scores: corrections, imports, rewinds and changes of a board."""
+
+from __future__ import annotations
+
+import json
+from copy import copy
+from dataclasses import replace
+from math import inf
+
+from tests.property.product.board_model import ASSIGNED, Board, TierChange
+from tests.property.product.model import REGIONS, require
+from tests.property.product.scores import Result, new_score
+from tests.property.product.step import Step, step
+from tests.property.product.steps_scoring import groups_field
+from tests.property.product.windows import DAY, GRACE, SEASON, day_at, sliding_days, timestamp
+
+
+def _current_window(board, name):
+    windows = [each for each in board.open_windows(board.model.now) if each.name == name]
+    require(windows)
+    return windows[0]
+
+
+def _draw_window(pick, board):
+    return pick.one_of(board.open_windows(pick.model.now)).name
+
+
+@step
+class Correct(Step):
+    """Sets a score, or removes it if `value` is None. Without `window`, it does so in all."""
+
+    board: str
+    member: str
+    value: int | None
+    window: str | None = None
+
+    routes = ("set_score", "remove_score", "set_counter", "delete_counter")
+    weight = 4.5
+
+    @classmethod
+    def draw(cls, pick):
+        board = pick.board(lambda each: each.is_adjustable)
+        value = None if pick.chance(0.3) else pick.value()
+        window = None if pick.chance(0.4) else _draw_window(pick, board)
+        return cls(board.name, pick.scored_member(board), value, window)
+
+    def apply(self, model):
+        board = model.board(self.board)
+        windows = board.open_windows(model.now)
+        windows = [_current_window(board, self.window)] if self.window else windows
+        model.check_not_erased(self.member, board)
+        for window in windows:
+            board.table(window).score(self.member).correct(self.value, model.now)
+            if self.value is not None:
+                board.enter(window, self.member, model.now)
+        model.note_score(self.board, self.member)
+        model.note("corrections", self.board, self.member)
+
+    async def send(self, ring, model):
+        definition, region = model.board(self.board).definition, model.home
+        target = {"board": self.board, "member": self.member, "window": self.window}
+        if definition.is_counters and self.value is None:
+            await ring.write("delete_counter", region, name=self.member)
+        elif definition.is_counters:
+            await ring.write("set_counter", region, {"value": self.value}, name=self.member)
+        elif self.value is None:
+            await ring.write("remove_score", region, **target)
+        else:
+            body = {"score": definition.sent(self.value), "reason": "a lost result"}
+            await ring.write("set_score", region, body, **target)
+
+
+@step
+class Discount(Step):
+    """Cancels what one region has accepted for a member."""
+
+    board: str
+    member: str
+    region: str
+
+    routes = ("discount_contribution",)
+    weight = 2.5
+
+    @classmethod
+    def draw(cls, pick):
+        board = pick.board(lambda each: each.stores_keys)
+        return cls(board.name, pick.scored_member(board), pick.one_of(REGIONS))
+
+    def apply(self, model):
+        board = model.board(self.board)
+        require(not board.is_erased(self.member))
+        for table in board.all_tables():
+            if self.member in table.scores:
+                table.scores[self.member].discount(self.region)
+        model.note("discounts", self.board, self.member)
+
+    async def send(self, ring, model):
+        body = {"board": self.board, "member": self.member, "agent": self.region}
+        await ring.write("discount_contribution", model.home, body)
+
+
+@step
+class ImportTotal(Step):
+    board: str
+    member: str
+    value: int
+    window: str
+    clan: str | None = None
+    replaces: bool = False
+
+    routes = ("import_scores",)
+    weight = 8
+
+    @classmethod
+    def draw(cls, pick):
+        board = pick.board(lambda each: each.is_adjustable)
+        window = "all" if pick.chance(0.6) else _draw_window(pick, board)
+        member, clan = pick.scored_member(board), pick.clan(board)
+        return cls(board.name, member, 100 + pick.value(), window, clan, pick.chance(0.2))
+
+    def apply(self, model):
+        board = model.board(self.board)
+        window = _current_window(board, self.window)
+        model.check_not_erased(self.member, board)
+        table = board.table(window)
+        table.score(self.member).import_total(self.value, model.now, replaces=self.replaces)
+        board.enter(window, self.member, model.now)
+        if self.clan:
+            table.import_clan(self.member, self.clan, model.now, replaces=self.replaces)
+        model.note_score(self.board, self.member)
+        model.note("imported totals", self.board, self.member)
+
+    async def send(self, ring, model):
+        score = model.board(self.board).definition.sent(self.value)
+        body = {"entries": [{"member": self.member, "score": score, **groups_field(self.clan)}]}
+        query = {"window": self.window, "replace": self.replaces}
+        await ring.write("import_scores", model.home, body, board=self.board, **query)
+
+
+@step
+class ImportRow(Step):
+    """A dated result. The same member and time again is a repeat, or replaces the row.
+
+    is_past: it also counts in ended windows.
+    """
+
+    board: str
+    member: str
+    value: int
+    at: int
+    clan: str | None = None
+    is_past: bool = True
+
+    routes = ("import_past", "import_results")
+    weight = 11
+
+    @classmethod
+    def draw(cls, pick):
+        if pick.chance(0.25):
+            earlier = pick.earlier(cls)
+            definition = pick.model.board(earlier.board).definition
+            can_replace = definition.rule == "sum" and not definition.keeps_results
+            return replace(earlier, value=pick.value()) if can_replace else earlier
+        board = pick.board(lambda d: (d.is_adjustable or d.keeps_results) and not d.is_counters)
+        at = pick.days_ago(pick.one_of([0, 1, 1, 2, 3, 9]))
+        is_past = board.definition.stores_keys or pick.chance(0.85)
+        return cls(
+            board.name, pick.scored_member(board), pick.value(), at, pick.clan(board), is_past
+        )
+
+    def apply(self, model):
+        board = model.board(self.board)
+        definition = board.definition
+        # 0.9.0 has faults here that only an upgrade fixes.
+        require(not (model.old_regions and (definition.rule == "latest" or self.clan)))
+        windows = [each for each in board.windows_at(self.at) if self._accepts(board, each)]
+        require(windows)
+        model.check_not_erased(self.member, board)
+        kind = "history" if self.is_past else "entry"
+        result = Result(kind, self.value, self.at, self.member, f"row{self.at}")
+        for window in windows:
+            table = board.table(window)
+            table.score(self.member).add_history(copy(result))
+            table.is_imported |= not window.is_open(model.now)
+            board.enter(window, self.member, self.at, self.clan, is_history=self.is_past)
+        day, bucket = day_at(self.at), board.bucket(self.at)
+        takes_day = day in windows or (
+            "day" not in definition.windows and (self.is_past or day.is_open(model.now))
+        )
+        if bucket and takes_day and day in sliding_days(model.now):
+            bucket.score(self.member).add_history(copy(result))
+        model.note_score(self.board, self.member)
+        if self.is_past:
+            model.note("past imports", self.board, self.member)
+
+    def _accepts(self, board, window):
+        model = board.model
+        if window.is_open(model.now):
+            return True
+        if not self.is_past or board.has_league_in(window) or board.has_expired(window):
+            return False
+        table = board.table(window)
+        if not board.definition.certifies(window) or table.is_imported:
+            return True
+        # While regions are apart, only the agents know which windows they can still confirm.
+        require(model.is_whole and (table.finals or not table.scores))
+        return not table.finals
+
+    async def send(self, ring, model):
+        definition = model.board(self.board).definition
+        row = {
+            "member": self.member,
+            "score": definition.sent(self.value),
+            "at": timestamp(self.at),
+        }
+        row |= groups_field(self.clan) | (
+            {"key": f"row{self.at}"} if definition.keeps_results else {}
+        )
+        if self.is_past:
+            body, replaces = {"entries": [row]}, definition.stores_keys
+            await ring.write("import_past", model.home, body, board=self.board, replace=replaces)
+        else:
+            await ring.write("import_results", model.home, {"entries": [row]}, board=self.board)
+
+
+@step
+class Rewind(Step):
+    """Removes what changed on a board between the backups that were taken at two times."""
+
+    board: str
+    start: int
+    end: int
+
+    routes = ("rewind_scores",)
+    weight = 10
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        board = pick.board(lambda each: each.is_adjustable and not each.is_counters)
+        times = [*pick.model.backups]
+        require(len(times) >= 2)
+        return cls(board.name, pick.one_of(times[-3:-1]), times[-1])
+
+    def apply(self, model):
+        require(not model.old_regions)  # 0.9.0 has faults here that only an upgrade fixes
+        require(model.is_whole and self.start > model.rewound_at.get(self.board, -inf))
+        board = model.board(self.board)
+        identity = board.name, board.generation
+        backups = [model.backups.get(time) for time in (self.start, self.end)]
+        require(all(each and identity in each.scores for each in backups))
+        require(all(each.shards == model.shards[model.home] for each in backups))
+        model.rewound_at[self.board] = model.now
+        for window in board.open_windows(model.now):
+            start, end = (each.scores[identity].get(window.id, {}) for each in backups)
+            for member, score in board.table(window).scores.items():
+                if member in end and not board.is_erased(member):
+                    empty = new_score(member, board.definition)
+                    score.rewind(start.get(member, empty), end[member], self.end)
+                    model.note("rewinds", self.board, member)
+
+    async def send(self, ring, model):
+        interval = "--from", ring.backup_file(self.start), "--to", ring.backup_file(self.end)
+        await ring.command(model.home, "board", "rewind", self.board, *interval, "--yes")
+
+
+@step
+class SetTier(Step):
+    board: str
+    member: str
+    tier: str
+
+    routes = ("set_tier", "import_tiers")
+    weight = 2
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        board = pick.board(lambda each: "league" in each.groupings)
+        return cls(board.name, pick.scored_member(board), pick.tier())
+
+    def apply(self, model):
+        board = model.board(self.board)
+        model.check_not_erased(self.member)
+        board.tier_changes[self.member].append(TierChange(model.now, ASSIGNED, self.tier))
+        board.forget_divisions()
+
+    async def send(self, ring, model):
+        league = {"board": self.board, "grouping": "league"}
+        if model.now // 60 % 2:
+            body = {"tier": self.tier}
+            await ring.write("set_tier", model.home, body, member=self.member, **league)
+        else:
+            body = {"tiers": [{"member": self.member, "tier": self.tier}]}
+            await ring.write("import_tiers", model.home, body, **league)
+
+
+@step
+class Reset(Step):
+    """Starts a new generation, by a reset or by retiring the board and creating it again."""
+
+    board: str
+    retires: bool = False
+
+    routes = ("reset_board", "retire_board", "create_board")
+    weight = 1.7
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        return cls(pick.board(lambda each: not each.is_counters).name, pick.chance(0.4))
+
+    def apply(self, model):
+        board = model.board(self.board)
+        model.former_boards.append(board)
+        model.boards[self.board] = Board(
+            model, board.definition, board.generation + 1, board.season_end
+        )
+        model.note("resets", self.board)
+
+    async def send(self, ring, model):
+        board = model.board(self.board)
+        if self.retires:
+            await ring.write("retire_board", model.home, board=self.board)
+            document = board.definition.document(board.season_end)
+            await ring.write("create_board", model.home, document, board=self.board)
+        else:
+            await ring.write("reset_board", model.home, board=self.board)
+
+
+@step
+class DeleteGenerations(Step):
+    board: str
+
+    routes = ("delete_board",)
+    weight = 0.8
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        return cls(pick.one_of(pick.model.former_boards).name)
+
+    def apply(self, model):
+        former = [each for each in model.former_boards if each.name == self.board]
+        require(any(not each.is_deleted for each in former))
+        for board in former:
+            board.is_deleted = True
+        model.note("retention", self.board)
+
+    async def send(self, ring, model):
+        before = model.board(self.board).generation
+        await ring.write("delete_board", model.home, board=self.board, before=before, force=True)
+
+
+@step
+class MoveSeasonEnd(Step):
+    board: str
+    end: int
+
+    routes = ("define_board", "update_board")
+    weight = 1
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        board = pick.board(lambda each: SEASON in each.windows)
+        return cls(board.name, day_at(pick.model.now).end + pick.one_of([0, 1, 3]) * DAY)
+
+    def apply(self, model):
+        board = model.board(self.board)
+        require(model.is_whole and model.now + GRACE < min(self.end, board.season_end))
+        board.season_end = self.end
+        board.table(_current_window(board, SEASON))
+
+    async def send(self, ring, model):
+        document = model.board(self.board).definition.document(self.end)
+        if model.now // 60 % 2:
+            await ring.write("define_board", model.home, document, board=self.board)
+        else:
+            patch = {"windows": document["windows"]}
+            await ring.write("update_board", model.home, patch, board=self.board)
+
+
+@step
+class Export(Step):
+    board: str
+    window: str
+
+    weight = 3
+
+    @classmethod
+    def draw(cls, pick):
+        board = pick.board()
+        return cls(board.name, _draw_window(pick, board))
+
+    def apply(self, model):
+        board = model.board(self.board)
+        require(model.is_whole)
+        for row in board.rows(_current_window(board, self.window)):
+            model.note("exports", self.board, row.member)
+
+    async def send(self, ring, model):
+        board, file = model.board(self.board), ring.folder / f"export-{model.now}.jsonl"
+        await ring.compare([self.board])
+        options = "--window", self.window, "--output", file
+        await ring.command(model.home, "board", "export", self.board, *options)
+        exported = [json.loads(line) for line in file.read_text().splitlines()]
+        rows = board.rows(_current_window(board, self.window))
+        ring.expect(
+            f"the export of {self.board}",
+            [(row["rank"], row["member"], row["score"]) for row in exported],
+            [(row.rank, row.member, board.definition.shown(row.score)) for row in rows],
+        )

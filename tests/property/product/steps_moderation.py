@@ -1,0 +1,263 @@
+"""Steps of moderators: bans, erasures, retractions, and the review of final standings."""
+
+from __future__ import annotations
+
+from tests.property.product.model import require
+from tests.property.product.scores import Result
+from tests.property.product.step import USERS, Step, step
+from tests.property.product.steps_scoring import Enter
+from tests.property.product.windows import sliding_days
+
+
+def _window(board, window_id):
+    require(window_id in board.windows and not board.has_expired(board.windows[window_id]))
+    return board.windows[window_id]
+
+
+def _draw_final(pick, condition):
+    """A board's name and the ID of one of its certified windows."""
+    return pick.one_of(
+        (board.name, window_id)
+        for board in pick.model.boards.values()
+        for window_id, table in board.tables.items()
+        if table.finals and condition(board, board.windows[window_id], table.finals[-1])
+    )
+
+
+def _has_changed(board, window, final):
+    rows = [row for row in final.rows if not board.is_erased(row.member)]
+    return rows != final.rows or board.rows(window) != rows
+
+
+@step
+class Ban(Step):
+    """Bans a member or lifts its ban, on one board or on all."""
+
+    member: str
+    board: str | None = None
+    lifts: bool = False
+
+    routes = ("put_ban", "delete_ban", "put_ban_everywhere", "delete_ban_everywhere")
+    weight = 5
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        bans = sorted(pick.model.bans, key=str)
+        if pick.chance(0.35 * len(bans)):
+            return cls(*pick.one_of(bans), lifts=True)
+        board = pick.board()
+        return cls(pick.scored_member(board), board.name if pick.chance(0.5) else None)
+
+    def apply(self, model):
+        require(self.member not in model.erased)
+        require(self.board is None or model.board(self.board))
+        if self.lifts:
+            model.bans.discard((self.member, self.board))
+        else:
+            model.bans.add((self.member, self.board))
+            model.note("bans", self.board, self.member)
+
+    async def send(self, ring, model):
+        route = ("delete_ban" if self.lifts else "put_ban") + ("" if self.board else "_everywhere")
+        body = None if self.lifts else {"reason": "cheating"}
+        response = await ring.write(route, model.home, body, member=self.member, board=self.board)
+        _expect_merge_report(ring, model, self.member, response)
+
+
+def _expect_merge_report(ring, model, member, response):
+    """A moderator must learn that the member has another ID."""
+    if "changed" in response and "merged" in response and not model.old_regions:
+        is_guest, is_user = member in model.merged_into, member in model.merged_into.values()
+        expected = "out" if is_guest else "in" if is_user else None
+        ring.expect(f"the merge report of {member}", response["merged"], expected)
+
+
+@step
+class Disqualify(Step):
+    board: str
+    window: str
+    member: str
+    lifts: bool = False
+
+    routes = ("disqualify", "reinstate")
+    weight = 4
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        if pick.chance(0.2):
+            earlier = pick.earlier(cls)
+            return cls(earlier.board, earlier.window, earlier.member, lifts=True)
+        board = pick.board()
+        window = pick.one_of(each for each in board.windows.values() if board.rows(each))
+        return cls(board.name, window.id, pick.one_of(board.rows(window)).member)
+
+    def apply(self, model):
+        board = model.board(self.board)
+        table = board.table(_window(board, self.window))
+        require(self.member not in model.erased)
+        if self.lifts:
+            table.disqualified.discard(self.member)
+        else:
+            table.disqualified.add(self.member)
+            model.note("disqualifications", self.board, self.member)
+
+    async def send(self, ring, model):
+        route, body = ("reinstate", None) if self.lifts else ("disqualify", {"reason": "a bot"})
+        target = {"board": self.board, "window": self.window, "member": self.member}
+        await ring.write(route, model.home, body, **target)
+
+
+@step
+class Erase(Step):
+    member: str
+
+    routes = ("erase_member",)
+    weight = 1.4
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        return cls(pick.scored_member(pick.board()))
+
+    def apply(self, model):
+        require(self.member not in model.erased)
+        require(self.member not in USERS or len(model.erased.intersection(USERS)) < 1)
+        model.erased.add(self.member)
+        model.profiles.pop(self.member, None)
+        for board in model.boards.values():
+            if not board.definition.has_items:
+                model.bans.discard((self.member, board.name))
+        model.note("erasures", member=self.member)
+
+    async def send(self, ring, model):
+        response = await ring.write("erase_member", model.home, member=self.member)
+        _expect_merge_report(ring, model, self.member, response)
+
+
+@step
+class Retract(Step):
+    board: str
+    member: str
+    key: str
+
+    routes = ("retract_result",)
+    weight = 2
+
+    @classmethod
+    def draw(cls, pick):
+        boards = pick.model.boards
+        entry = pick.earlier(Enter, lambda each: boards[each.board].definition.keeps_results)
+        return cls(entry.board, entry.member, entry.key)
+
+    def apply(self, model):
+        board = model.board(self.board)
+        scores = [
+            each.scores[self.member] for each in board.all_tables() if self.member in each.scores
+        ]
+        kept = [board.table(each) for each in board.windows.values() if not board.has_expired(each)]
+        require(
+            any(self.key in e.scores[self.member].seen for e in kept if self.member in e.scores)
+        )
+        require(not board.is_erased(self.member))
+        for score in scores:
+            score.retract(self.key)
+
+    async def send(self, ring, model):
+        result = {"board": self.board, "member": self.member, "key": self.key}
+        await ring.write("retract_result", model.home, **result)
+
+
+@step
+class RemoveLikes(Step):
+    board: str
+    actor: str
+
+    routes = ("remove_likes",)
+    weight = 1
+
+    @classmethod
+    def draw(cls, pick):
+        return cls(pick.board(lambda each: each.rule == "distinct").name, pick.member())
+
+    def apply(self, model):
+        board = model.board(self.board)
+        require(self.actor not in model.erased)
+        tables = [board.table(window) for window in board.open_windows(model.now)]
+        tables += filter(None, (board.bucket(day.start) for day in sliding_days(model.now)))
+        for table in tables:
+            for member, score in table.scores.items():
+                version = score.next_version(self.actor, is_present=False)
+                score.add(
+                    Result("entry", version, model.now, member, f"{model.now}", "", self.actor)
+                )
+
+    async def send(self, ring, model):
+        await ring.write("remove_likes", model.home, {"actors": [self.actor]}, board=self.board)
+
+
+@step
+class Revise(Step):
+    board: str
+    window: str
+
+    routes = ("certify_window",)
+    weight = 5
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        return cls(*_draw_final(pick, _has_changed if pick.chance(0.7) else lambda *_: True))
+
+    def apply(self, model):
+        board = model.board(self.board)
+        window = _window(board, self.window)
+        finals = board.table(window).finals
+        require(model.is_whole and finals and board.has_scores(board.table(window)))
+        finals.append(board.draft(window, is_held=finals[-1].is_held))
+        board.forget_divisions()
+        for member in board.table(window).scores:
+            model.note("revisions", self.board, member)
+
+    async def send(self, ring, model):
+        await ring.converge()
+        body = {"revise": True, "reason": "moderation"}
+        await ring.write("certify_window", model.home, body, board=self.board, window=self.window)
+
+
+@step
+class Approve(Step):
+    board: str
+    window: str
+
+    routes = ("approve_final",)
+    weight = 4
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        return cls(*_draw_final(pick, lambda _board, _window, final: final.is_held))
+
+    def apply(self, model):
+        board = model.board(self.board)
+        require(model.is_whole and self.window in board.tables)
+        finals = board.tables[self.window].finals
+        require(finals and finals[-1].is_held)
+        finals[-1].is_held = False
+        for row in finals[-1].rows:
+            model.note("payouts", self.board, row.member)
+
+    async def send(self, ring, model):
+        board = model.board(self.board)
+        window, table = board.windows[self.window], board.tables[self.window]
+        final, target = table.finals[-1], {"board": self.board, "window": self.window}
+        await ring.converge()
+        page = await ring.read("show_final", model.home, **target)
+        approval = {"hash": page["certificate"]["hash"]}
+        winners = [each for each in final.prizes() if not board.is_erased(each)]
+        if any(board.is_hidden(each, table) for each in winners):
+            with ring.expecting("final_conflict"):
+                await ring.write("approve_final", model.home, approval, **target)
+        approval["as_is"] = _has_changed(board, window, final)
+        await ring.write("approve_final", model.home, approval, **target)

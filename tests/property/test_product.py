@@ -1,0 +1,49 @@
+"""The whole product agrees with the model in product/, in which all features share few members."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from tests.property.product import features
+from tests.property.product.history import draw_history
+from tests.property.product.ring import ROUTES
+from tests.property.product.run import check_seed
+from tests.property.product.step import STEPS
+
+SEEDS = range(20)
+# The routes that change nothing, or only on behalf of another agent, although they are not GET.
+OTHER_ROUTES = {
+    *("read_ranks", "rank_among", "look_up_scores", "make_live_url", "find_erased"),
+    *("exchange_with_peer", "exchange_with_peer_shard", "call_shard"),
+}
+
+
+@pytest.mark.timeout(1_500)
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_ring_agrees_with_the_model(seed, tmp_path):
+    if report := await check_seed(seed, tmp_path):
+        pytest.fail(report, pytrace=False)
+
+
+def test_seeds_meet_every_possible_pair_of_features_and_take_every_step():
+    histories, models = zip(*map(draw_history, SEEDS), strict=True)
+    met = set().union(*map(features.pairs_met, models))
+    assert met == features.all_pairs() - features.impossible_pairs()
+    assert {type(step) for each in histories for _, step in each.steps} == set(STEPS)
+
+
+def test_every_route_that_writes_has_a_step():
+    writes = {route for route, (method, _) in ROUTES.items() if method != "GET"} - OTHER_ROUTES
+    assert {route for step in STEPS for route in step.routes} | {"set_clock"} == writes
+
+
+def test_only_the_driver_imports_the_server():
+    importers = set()
+    for file in Path(features.__file__).parent.glob("*.py"):
+        for node in ast.walk(ast.parse(file.read_text())):
+            names = [each.name for each in node.names] if isinstance(node, ast.Import) else []
+            names += [node.module] if isinstance(node, ast.ImportFrom) else []
+            if any(name.partition(".")[0] in ("agent", "cluster") for name in names):
+                importers.add(file.name)
+    assert importers == {"ring.py", "run.py"}
