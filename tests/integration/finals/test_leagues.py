@@ -3,21 +3,33 @@
 import csv
 import json
 import shlex
+import time
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import pytest
 from click.testing import CliRunner
-from tallyring import Entry, Malformed, MemberErased, NotRanked
+from tallyring import Entry, Malformed, MemberErased, NotRanked, TallyringError
 from tallyring.redis import Reader
 
 from cluster.cli import main
 from cluster.testing.ring import Ring
-from tests.integration.finals.test_leagues_ring import until
 from tests.integration.fixtures.examples import run_example
 from tests.unit.documents import fences, page
 
 TIERS = [{"name": "low", "promote": 1}, {"name": "high", "relegate": 3}]
 LEAGUE = {"name": "league", "size": 3, "tiers": TIERS}
+
+
+def until(read):
+    """Return the first true result of a function that may also fail for a while."""
+    deadline_s = time.monotonic() + 60
+    while True:
+        with suppress(TallyringError):
+            if result := read():
+                return result
+        assert time.monotonic() < deadline_s, read()
+        time.sleep(0.05)
 
 
 @pytest.fixture(scope="module")

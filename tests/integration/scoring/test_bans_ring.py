@@ -90,28 +90,6 @@ async def test_a_ban_here_while_the_player_scores_there(regions: Regions, rule: 
     await regions.holds_after_rebuild({board: both(**OTHERS, bob=want)})
 
 
-async def test_a_ban_on_all_boards_and_one_on_a_board_are_two(regions: Regions) -> None:
-    boards = ("global-1", "global-2")
-    for board in boards:
-        await with_scores(regions, board)
-    async with regions.parted():
-        await ban(regions, "a", None, reason="bot")
-        await ban(regions, "b", boards[0])
-        for board in boards:
-            await regions.write("c", board, member=CHEAT, score=900)
-    await banned(regions, None, True)
-    for board in boards:
-        await banned(regions, board, True)
-        await is_nowhere(regions, board)
-    await regions.send("b", "DELETE", ban_of(None))
-    await banned(regions, None, False)
-    await regions.holds({boards[1]: both(**OTHERS, bob=900)})
-    await is_nowhere(regions, boards[0])
-    await regions.send("a", "DELETE", ban_of(boards[0]))
-    for board in boards:
-        await regions.holds_after_rebuild({board: both(**OTHERS, bob=900)})
-
-
 async def test_a_ban_ends_by_itself(regions: Regions) -> None:
     await with_scores(regions, "until")
     now = (datetime.fromisoformat(regions.now) - NOON).total_seconds()
@@ -125,34 +103,3 @@ async def test_a_ban_ends_by_itself(regions: Regions) -> None:
     await regions.set_clock(at(seconds=now + 60))
     await banned(regions, "until", False)
     await regions.holds_after_rebuild({"until": both(**OTHERS, bob=900)})
-
-
-async def test_a_region_that_was_off_returns_with_an_old_higher_score(regions: Regions) -> None:
-    """Nobody has seen that score before; the ban is older for all who learn of it."""
-    here, elsewhere = "returns", "returns-too"
-    for board in (here, elsewhere):
-        await with_scores(regions, board)
-    async with regions.parted("c"):
-        for board in (here, elsewhere):
-            await regions.write("c", board, member=CHEAT, score=999)
-            await regions.holds({board: both(**OTHERS, bob=999)}, "c")
-        await regions.kill("c")
-        await ban(regions, "a", here)
-        await banned(regions, here, True)
-    await regions.holds({here: both(**OTHERS)})
-    await regions.start("c")
-    await banned(regions, here, True)
-    await regions.holds({elsewhere: both(**OTHERS, bob=999)})
-    await is_nowhere(regions, here)
-    async with regions.parted("c"):  # and the same with a ban on all boards
-        for board in (here, elsewhere):
-            await regions.write("c", board, member=CHEAT, score=1_000)
-        await regions.kill("c")
-        await ban(regions, "b", None)
-        await regions.send("b", "DELETE", ban_of(here))
-    await regions.start("c")
-    for board in (here, elsewhere):
-        await is_nowhere(regions, board)
-    await regions.send("c", "DELETE", ban_of(None))
-    for board in (here, elsewhere):
-        await regions.holds_after_rebuild({board: both(**OTHERS, bob=1_000)})

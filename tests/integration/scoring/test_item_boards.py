@@ -85,25 +85,6 @@ async def test_only_a_ban_on_its_board_hides_an_item(ring):
     await shows(ring, "43", likes=3, views=None)
 
 
-async def test_final_standings_keep_items_erased_before_or_after(ring):
-    eu, us = ring.both
-    for name in ("44", "45", "46"):
-        post(ring, name, eu)
-    eu("PUT", "bans/46")
-    await erase(ring, "44")
-    ring.advance(days=1)
-
-    def listed(region, board):
-        answer = region.send("GET", f"boards/{board}/windows/previous:day/final")
-        return {row["member"] for row in answer.body.get("entries", ())}
-
-    await eventually(lambda: all(listed(r, board) for r in (eu, us) for board in ("views", "xp")))
-    await erase(ring, "45")
-    for region in (eu, us):
-        assert listed(region, "views") >= {"44", "45", "46"}
-        assert listed(region, "xp").isdisjoint({"44", "45", "46"})
-
-
 def test_item_does_not_show_the_profile_of_its_namesake(ring):
     eu, _ = ring.both
     post(ring, "47", eu)

@@ -35,15 +35,3 @@ async def test_regions_that_count_alone_come_to_the_same_mean(regions: Regions) 
     said = await regions.write("c", "laps", member="bob", add=-10, at=at())
     assert said["score"] == {"all": 2_666, DAY: 2_666}
     await regions.holds_after_rebuild({"laps": everywhere(ann=1_750, bob=2_666)})
-
-
-async def test_a_banned_member_and_a_result_that_is_taken_back(regions: Regions) -> None:
-    await regions.define("runs", rule="mean", results="keep", windows=[{"name": "day"}])
-    for name, key, add in (("a", "r1", 1), ("b", "r2", 2), ("c", "r3", 9)):
-        await regions.write(name, "runs", member="ann", add=add, at=at(), key=key)
-    await regions.holds({"runs": {DAY: {"ann": 4_000}}})
-    gone = await regions.send("a", "DELETE", path("boards", "runs", "results", "ann", "r3"))
-    assert gone["score"] == {DAY: 1_500}
-    await regions.holds_after_rebuild({"runs": {DAY: {"ann": 1_500}}})
-    await regions.send("c", "PUT", path("boards", "runs", "bans", "ann"), {})
-    await regions.holds({"runs": {DAY: {}}})

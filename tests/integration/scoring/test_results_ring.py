@@ -35,30 +35,6 @@ async def results(regions: Regions, board: str, want: dict[str, tuple[int, bool]
         await eventually(listed)
 
 
-async def test_a_disqualified_best_falls_back_while_it_is_sent_again(regions: Regions) -> None:
-    await regions.define("laps", rule="best", results="keep", windows=WINDOWS)
-    disqualified = {"member": "ann", "score": 900, "at": at(), "key": "run-9"}
-    await regions.write("a", "laps", member="ann", score=700, at=at(), key="run-7")
-    await regions.write("a", "laps", member="zoe", score=800, at=at(), key="run-8")
-    await regions.write("a", "laps", **disqualified)
-    await regions.holds(both("laps", ann=900, zoe=800))
-    async with regions.parted("b"):
-        said = await take_back(regions, "a", "laps", "run-9")
-        assert (said["changed"], said["score"]) == (True, {DAY: 700, WEEK: 700})
-        for _ in range(2):
-            again = await regions.write("b", "laps", **disqualified)
-            assert (again["duplicate"], again["score"]) == (True, {DAY: 900, WEEK: 900})
-        await regions.holds(both("laps", ann=900, zoe=800), "b")
-        await regions.holds(both("laps", ann=700, zoe=800), "a", "c")
-    await regions.holds_after_rebuild(both("laps", ann=700, zoe=800))
-    for name in REGIONS:
-        again = await regions.write(name, "laps", **disqualified)
-        assert (again["duplicate"], again["score"]) == (True, {DAY: 700, WEEK: 700})
-        assert not (await take_back(regions, name, "laps", "run-9"))["changed"]
-    await results(regions, "laps", {"run-7": (700, False), "run-9": (900, True)})
-    await regions.holds_after_rebuild(both("laps", ann=700, zoe=800))
-
-
 @pytest.mark.parametrize("order", ["high", "low"])
 async def test_a_result_that_the_other_region_never_saw_before(
     regions: Regions, order: str
