@@ -251,6 +251,9 @@ class Register(Score):
             self.results.append(result)
 
     def _ranks_a_merged_guest(self, result):
+        return self.beats_moved(result)
+
+    def beats_moved(self, result):
         moved = [each for each in self.moved if each.kind != "total"]
         return all(self._order(result) > self._order(each) for each in moved)
 
@@ -264,6 +267,11 @@ class Register(Score):
             user.receive([replace(self.winner(), kind="entry", owner=self.member)])
             self.moved, self.results = self.moved + self.results, []
             self.merged_at, self.ignores_imports = now, True
+
+    def rewind(self, start, end, end_at):
+        """A later merge wins too, because the user has received the score."""
+        if self.merged_at < end_at:
+            super().rewind(start, end, end_at)
 
     def _is_same(self, before, after):
         winners = [each.results and each.winner() for each in (before, after)]
@@ -293,13 +301,13 @@ class Best(Register):
 
     def _ranks_a_merged_guest(self, result):
         """Any entry does. An imported row, which has no region, must beat what has moved."""
-        return bool(result.region) or super()._ranks_a_merged_guest(result)
+        return bool(result.region) or self.beats_moved(result)
 
     def add_concurrent(self, result, partitioned_at):
         """It loses to a concurrent correction, and must beat what a concurrent merge has moved."""
         is_corrected = (self.corrected_at or -inf) > partitioned_at
         is_merged = self.merged_at > partitioned_at
-        if not is_corrected and (not is_merged or super()._ranks_a_merged_guest(result)):
+        if not is_corrected and (not is_merged or self.beats_moved(result)):
             self.add(result)
 
 
@@ -364,11 +372,11 @@ def new_score(member, definition):
 
 def sliding_value(member, definition, days):
     """The score in a sliding window, from the member's scores in its days, oldest first."""
-    score = new_score(member, definition)
+    score, is_best = new_score(member, definition), definition.rule == "best"
     for day in days:
         if definition.rule == "distinct":  # an unlike cancels the likes of earlier days
             score.results = [each for each in score.results if each.actor not in day.versions()]
-        score.results += day.results
+        score.results += filter(day.beats_moved, day.results) if is_best else day.results
     if definition.rule == "latest":
         score.results = [each for each in score.results if each.owner == member] or score.results
     return score.value()

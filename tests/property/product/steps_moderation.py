@@ -153,16 +153,14 @@ class Retract(Step):
 
     def apply(self, model):
         board = model.board(self.board)
-        scores = [
-            each.scores[self.member] for each in board.all_tables() if self.member in each.scores
-        ]
         kept = [board.table(each) for each in board.windows.values() if not board.has_expired(each)]
-        require(
-            any(self.key in e.scores[self.member].seen for e in kept if self.member in e.scores)
-        )
-        require(not board.is_erased(self.member))
-        for score in scores:
-            score.retract(self.key)
+        scores = [each.scores[self.member] for each in kept if self.member in each.scores]
+        result = next(filter(None, (each.seen.get(self.key) for each in scores)), None)
+        require(result and not board.is_erased(self.member))
+        # Also in windows that the entry has missed, since another region may have been in time.
+        tables = [*map(board.table, board.windows_at(result.at)), board.bucket(result.at)]
+        for table in filter(None, tables):
+            table.score(self.member).retract(self.key)
 
     async def send(self, ring, model):
         result = {"board": self.board, "member": self.member, "key": self.key}
