@@ -19,6 +19,7 @@ class Result:
     owner: the member for which it was written. It differs from its holder after a merge.
     key: identifies it, so that a repeat can be recognized.
     ranks: whether it ranks its member even if the score is 0.
+    cancels: the moved result that it takes back from a guest.
     """
 
     kind: str
@@ -30,6 +31,7 @@ class Result:
     actor: str = ""
     ranks: bool = True
     is_discounted: bool = False
+    cancels: Result | None = None
 
 
 class Score:
@@ -193,11 +195,19 @@ class Sum(Score):
     def _take_back(self, result):
         """The user keeps what has moved until the merge is repeated, and the guest owes it."""
         self.moved.remove(result)
-        self.results.append(Result("entry", -result.value, result.at, self.member, ranks=False))
+        debt = Result("entry", -result.value, result.at, self.member, ranks=False, cancels=result)
+        self.results.append(debt)
 
     def _rewind(self, before, end, end_at):
         if any(self._is_own_total(each) and each not in end.results for each in self.results):
             before.results = [each for each in before.results if not self._is_own_total(each)]
+        for debt in [each for each in self.results if each.cancels in end.moved]:
+            if debt.cancels not in before.moved:  # the merge is undone, and the discount stays
+                self.results.remove(debt)
+                before.results = [
+                    replace(each, is_discounted=True) if each is debt.cancels else each
+                    for each in before.results
+                ]
         for result in end.results:
             if result in self.results:
                 self.results.remove(result)
