@@ -38,7 +38,11 @@ def only_changes(current, name, *times, named=group.named):
     ("function", "fault", "problem"),
     [
         ("named", only_changes, "Qb'country'"),
-        ("seat", lambda division, now_ms: (now_ms - 2**42, 0, division), "Ub'league'"),
+        (
+            "seat",
+            lambda division, now_ms, _replaced=None: (now_ms - 2**42, 0, division),
+            "Ub'league'",
+        ),
         ("division_name", lambda tier, _inc, number: b"%s/%d" % (tier, number), " members"),
     ],
 )
