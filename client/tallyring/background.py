@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import threading
 import time
 import weakref
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from threading import TIMEOUT_MAX, Thread
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from tallyring import process
 from tallyring.errors import TallyringError
@@ -79,27 +80,40 @@ class Background:
         """Start a coroutine from any thread."""
         process.notice_fork()
         with self._lock:
-            if self._is_stopped:
+            try:
+                loop = self._open_loop()
+            except TallyringError:
                 coroutine.close()
-                raise TallyringError(f"this {self._owner} is closed")
-            return asyncio.run_coroutine_threadsafe(coroutine, self._loop or self._start())
+                raise
+            return asyncio.run_coroutine_threadsafe(coroutine, loop)
 
     async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Await a coroutine from any event loop."""
         return await asyncio.wrap_future(self.submit(coroutine))
 
-    def wait(self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
-        """Block until a coroutine returns."""
+    def wait(self, function: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
+        """Call an async function on the loop, in the caller's context, and block until it returns.
+
+        Raises:
+            TimeoutError: `timeout_s` elapsed. Like Ctrl-C, that cancels the call.
+            concurrent.futures.CancelledError: another thread stopped the loop.
+        """
+        process.notice_fork()
         if self.is_current:
-            coroutine.close()
             raise TallyringError(f"a blocking call is not possible on the {self._owner}'s own loop")
-        with _waiting_for_thread():
-            future = self.submit(coroutine)
-            try:
-                return future.result(timeout_s)
-            except BaseException:  # including Ctrl-C
-                future.cancel()
-                raise
+        call = _BlockingCall(function)
+        try:
+            with self._lock:
+                loop = self._open_loop()
+                loop.call_soon_threadsafe(call.start, loop)
+            with _waiting_for_thread():
+                call.wait(timeout_s)
+        except BaseException:  # including Ctrl-C
+            if self._loop is not None:
+                with suppress(RuntimeError):  # it has closed
+                    self._loop.call_soon_threadsafe(call.cancel)
+            raise
+        return call.result()
 
     def stop(self) -> Future[None] | None:
         """Cancel what still runs. The result, if any, completes when the loop is closed."""
@@ -119,6 +133,12 @@ class Background:
         if self._thread is not None:
             self._thread.join()
 
+    def _open_loop(self) -> asyncio.AbstractEventLoop:
+        """The caller holds the lock until it has scheduled its work, which so precedes a stop."""
+        if self._is_stopped:
+            raise TallyringError(f"this {self._owner} is closed")
+        return self._loop or self._start()
+
     def _start(self) -> asyncio.AbstractEventLoop:
         self._closed, created = Future[None](), process.unpatched("queue", "SimpleQueue")()
         self._closed.set_running_or_notify_cancel()
@@ -131,6 +151,57 @@ class Background:
         self._finalizer.atexit = False
         self._loop = loop
         return loop
+
+
+class _BlockingCall(Generic[T]):
+    """A task whose caller waits on a plain lock. `start` and `cancel` run on the loop.
+
+    `run_coroutine_threadsafe` would add a second future, a condition variable and a turn of the
+    loop to every call. The coroutine is created on the loop, so Ctrl-C cannot leave it unawaited.
+    """
+
+    def __init__(self, function: Callable[[], Awaitable[T]]) -> None:
+        self._function = function
+        self._task: asyncio.Task[None] | None = None
+        self._result: T
+        self._error: BaseException | None = None
+        self._unfinished = threading.Lock()  # gevent replaces it with one that yields
+        self._unfinished.acquire()
+
+    def start(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._task = loop.create_task(self._run())
+        self._task.add_done_callback(self._cancelled_before_run)
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def wait(self, timeout_s: float | None) -> None:
+        if not self._unfinished.acquire(timeout=-1 if timeout_s is None else timeout_s):
+            raise TimeoutError
+
+    def result(self) -> T:
+        if self._error is None:
+            return self._result
+        try:
+            raise self._error
+        finally:
+            self._error = None  # its traceback refers to this object, and to the client
+
+    async def _run(self) -> None:
+        assert self._task is not None
+        self._task.remove_done_callback(self._cancelled_before_run)
+        try:
+            self._result = await self._function()
+        except asyncio.CancelledError:
+            self._error = CancelledError()
+        except BaseException as error:  # noqa: BLE001 -- the caller gets it
+            self._error = error
+        self._unfinished.release()
+
+    def _cancelled_before_run(self, _task: object) -> None:
+        self._error = CancelledError()
+        self._unfinished.release()
 
 
 def _serve(

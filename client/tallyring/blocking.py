@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from copy import copy
@@ -30,31 +30,6 @@ class _AsyncResource(Protocol):
 
 Wrapped = TypeVar("Wrapped", bound=_AsyncResource)
 Wrapped_co = TypeVar("Wrapped_co", bound=_AsyncResource, covariant=True)
-
-
-class _Deferred(Coroutine[Any, Any, T]):
-    """A coroutine that is created when it first runs, so Ctrl-C cannot leave it unawaited."""
-
-    def __init__(self, function: Callable[[], Coroutine[Any, Any, T]]) -> None:
-        self._function = function
-        self._coroutine: Coroutine[Any, Any, T] | None = None
-
-    def _created(self) -> Coroutine[Any, Any, T]:
-        if self._coroutine is None:
-            self._coroutine = self._function()
-        return self._coroutine
-
-    def send(self, value: Any) -> Any:
-        return self._created().send(value)
-
-    def throw(self, *error: Any) -> Any:
-        return self._created().throw(*error)
-
-    def close(self) -> None:
-        self._created().close()
-
-    def __await__(self) -> Generator[Any, Any, T]:
-        return self._created().__await__()
 
 
 def waits(
@@ -139,7 +114,7 @@ class Blocking(Generic[Wrapped_co]):
         self.close()
 
     def _wait(self, function: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        result = self._background.wait(_Deferred(function))
+        result = self._background.wait(function)
         process.finish_if_exiting()
         return result
 

@@ -161,7 +161,7 @@ class Delivery:
         if self._is_started and self._background.is_running:
             self.release_current_loop()
             timeout_s = min(self._timeout_s + EXIT_GRACE_S, threading.TIMEOUT_MAX)
-            self._background.wait(self._finish(), timeout_s)
+            self._background.wait(self._finish, timeout_s)
 
     def release_current_loop(self) -> None:
         """Stop running callbacks on the caller's event loop, which it is about to block."""

@@ -38,7 +38,9 @@ _is_exiting = False
 def unpatched(module: str, name: str) -> Any:
     """An attribute of the standard library, as it was before gevent replaced it."""
     monkey = sys.modules.get("gevent.monkey")
-    return monkey.get_original(module, name) if monkey else getattr(import_module(module), name)
+    if monkey:
+        return monkey.get_original(module, name)
+    return getattr(sys.modules.get(module) or import_module(module), name)
 
 
 def new_lock() -> threading.Lock:

@@ -51,6 +51,18 @@ async function scripted(t, settings = {}) {
   return { game, clock, take, finish };
 }
 
+test("no timer delays consecutive calls", { timeout: 10_000 }, async (t) => {
+  const { game, finish } = await scripted(t);
+  t.mock.method(globalThis, "setTimeout", () => undefined); // no timer fires
+  const calls = [
+    () => game.add("b", "ann"),
+    () => game.rank("b", "ann", { after: "1-1-1" }),
+    () => game.rank("b", "ann"),
+    () => game.top("b"),
+  ];
+  for (const call of calls) for (const _ of range(4)) assert.equal((await finish([call()])).length, 1);
+});
+
 test("two calls leave alone, and the rest in batches of 16 that do not wait for them", async (t) => {
   const { game, take } = await scripted(t);
   for (const [call, field] of [[(n) => game.add("b", n), "entries"], [(n) => game.rank("b", n), "reads"]]) {

@@ -60,6 +60,16 @@ async def test_a_lone_call_leaves_at_once_on_its_own_route(game, eu):
     assert eu.paths == {"ann": 5}
 
 
+async def test_no_timer_delays_consecutive_calls(game, eu):
+    eu.delay_s, loop = 0, asyncio.get_running_loop()
+    began_s = loop.time()
+    for _ in range(2 * REQUESTS_MAX):
+        await game.rank("b", "ann", after=await game.add("b", "ann"))
+        await game.rank("b", "ann")
+        await game.top("b")
+    assert loop.time() - began_s < 0.001
+
+
 async def test_concurrent_calls_leave_in_batches(game, eu):
     written = await asyncio.gather(*(game.add("b", number) for number in range(COUNT)))
     await asyncio.gather(*(game.rank("b", "ann", around=2) for _ in range(COUNT)))

@@ -402,7 +402,7 @@ async def test_no_like_fails_when_responses_slow_from_20_ms_to_a_second(regions,
     loop.call_later(3, eu.released.set)
     eu.held = lambda request: request.path == "/held"
     async with AsyncClient(eu.url) as game:
-        keeper = asyncio.create_task(game.request("POST", "/held", {}))  # idle lanes are discarded
+        keeper = asyncio.create_task(game.request("POST", "/held", {}))  # an idle lane is reset
         outcomes = await offer(lambda number: game.like("b", number, "ann"), 40, 20)
         await keeper
     assert errors(outcomes) == []
