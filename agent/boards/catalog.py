@@ -376,7 +376,8 @@ class Catalog:
     def __init__(self) -> None:
         self._boards = {COUNTERS: board_of(COUNTERS, {})}
         self._in_use = [*self._boards.values()]  # sorted by name
-        # Shared by all versions. An entry is valid in those that have its board under its name.
+        # Shared by all versions. An entry is valid in those whose board has the same cells: the
+        # writer and the projector each build their own copy of a changed board.
         self._by_space: dict[bytes, tuple[str, Board | None, BoardWindow | None]] = {}
 
     def __iter__(self) -> Iterator[Board]:
@@ -430,8 +431,10 @@ class Catalog:
         """The window of a board in use that a space belongs to; else None."""
         # Asked for each row that peers send: `lru_cache` takes twice the time with a key of bytes.
         cached = self._by_space.get(space)
-        if cached is not None and self._boards.get(cached[0]) is cached[1]:
-            return cached[2]
+        if cached is not None:
+            board, known = self._boards.get(cached[0]), cached[1]
+            if board is known or (board and known and board.cells == known.cells):
+                return cached[2]
         if len(self._by_space) >= CACHED_WINDOWS_MAX:
             self._by_space.clear()
         decoded = None if is_own(space) else decode_space(space)
