@@ -113,6 +113,8 @@ OWN_COUNTERS_AND_CELL = _lookup(
 """The same, followed by the value, stamp and fingerprint of the member's cell in one more slot."""
 GROUPS = _lookup(_CELL, "cells", f"{_OF_MEMBER} AND t.slot >= l AND t.slot < b", "s", "m", "l", "b")
 """A member's cells in a short, half-open range of slots: see `above`."""
+RUNS_OF = _lookup("t.id", "spaces", "t.space = s", "s")
+"""The runs of spaces."""
 RUNS_WITH = _lookup(
     "t.id, hex(t.space)",
     "spaces",
@@ -185,7 +187,7 @@ def look_up(
 ) -> Iterator[tuple[int, list[Any]]]:
     """(index of the key, row) for each row that these statements find.
 
-    A key starts with its run. A row starts with the key's position in its block.
+    A key starts with its run or space. A row starts with the key's position in its block.
     """
     for start in range(0, len(keys), _BLOCKS[-1]):
         part = keys[start : start + _BLOCKS[-1]]
@@ -194,6 +196,16 @@ def look_up(
         (rows,) = db.execute(statements[block], values).fetchone()
         for row in _rows_in(rows):
             yield start + row[0], row
+
+
+def prefetch_runs(runs: Runs, spaces: Iterable[bytes]) -> None:
+    """Read the runs of many spaces at once. On first use, each would take its own statement."""
+    missing: dict[bytes, list[int]] = {space: [] for space in spaces if space not in runs}
+    names = [*missing]
+    for at, (_, run) in look_up(runs.db, RUNS_OF, [(BLOB + space,) for space in names]):
+        if run not in runs.dropped:
+            missing[names[at]].append(run)
+    runs.update((space, sorted(ids)) for space, ids in missing.items())
 
 
 def look_up_members(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from binascii import unhexlify
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import repeat
+from itertools import chain, repeat
 from typing import Any
 
 from agent.boards.rules.base import Buckets, EntryKey, ReadSet
@@ -41,6 +41,7 @@ from agent.store.lookup import (
     cell_in,
     look_up,
     look_up_members,
+    prefetch_runs,
     total_in,
 )
 from agent.store.memtable import Members, View
@@ -61,6 +62,8 @@ def load(view: View, runs: Runs, index: KeyIndex | None, reads: ReadSet) -> Work
     loaded = WorkingSet(
         dict.fromkeys(reads.cells), dict.fromkeys(reads.totals), dict.fromkeys(reads.groups, ())
     )
+    if reads.groups or reads.totals:  # an imported history has a space per row
+        prefetch_runs(runs, {key[0] for key in chain(reads.groups, reads.totals)})
     sources = _Sources(view, runs)
     rest = ReadSet(
         counters=_load_counters(sources, reads, loaded) if reads.counters else {},

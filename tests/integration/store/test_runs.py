@@ -160,6 +160,13 @@ def test_random_histories_match_a_dictionary(bench, monkeypatch, seed):
     check_loads(bench.store, plain, [*plain.values()])
 
 
+def test_a_load_finds_the_runs_of_many_spaces_in_few_statements(bench):
+    statements = []
+    bench.store._reader.set_trace_callback(statements.append)
+    bench.store.load(ReadSet(groups={(SPACE + b"%d" % n, b"ann", b"") for n in range(200)}))
+    assert len(statements) == 1
+
+
 def test_a_new_key_is_recognized_without_reading_cells(bench):
     rows = write_runs(bench)
     assert count(bench, "spaces") == 5
