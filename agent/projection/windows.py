@@ -7,7 +7,7 @@ log, so it is complete immediately. All others need a backfill.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 
@@ -442,12 +442,15 @@ class MaterialisedWindows:
                 self.remove(window, change)
                 self._write_index(window.id[0], change)
 
-    def changed_spaces(self, spaces: Iterable[bytes], before: Included, change: Change) -> None:
+    def changed_spaces(self, spaces: Collection[bytes], before: Included, change: Change) -> None:
         """Create the windows of changed spaces, and mark computed ones as outdated.
 
         A space needs its window even if its cells rank nobody, because reads take a space without
         one for a pending rebuild. Computed windows still include `before`.
         """
+        created = [window for space in spaces if (window := self._create_for(space, change))]
+        for name in sorted({window.id[0] for window in created}):  # an import creates hundreds
+            self._write_index(name, change)
         for space in spaces:
             board_window = self.policy.catalog.window_of(space)
             if board_window is None:
@@ -465,16 +468,25 @@ class MaterialisedWindows:
             window.included = before
             change.fields(window.meta, {AS_OF: as_of_text(before.as_of)})
 
+    def _create_for(self, space: bytes, change: Change) -> MaterialisedWindow | None:
+        """Create a changed space's window if it is missing. The caller must write the index."""
+        if space in self._by_space:
+            return None
+        board_window = self.policy.window_of(space, self._now_ms())
+        if board_window is None:
+            return None
+        window = self._register(board_window, stored=False)
+        self._begin(window, change)
+        return window
+
     def _window_for_change(self, space: bytes, change: Change) -> MaterialisedWindow | None:
         """Return the window of a changed space, creating it on the space's first change."""
         window = self._by_space.get(space)
         if window is None:
-            board_window = self.policy.window_of(space, self._now_ms())
-            if board_window is None:
+            window = self._create_for(space, change)
+            if window is None:
                 return None
-            window = self._register(board_window, stored=False)
-            self._begin(window, change)
-            self._write_index(board_window.board.name, change)
+            self._write_index(window.id[0], change)
         if not window.stored:
             window.stored = True
             self._next_updates.put_if_earlier(window.id[0], window.board_window.expires_ms)
