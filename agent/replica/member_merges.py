@@ -33,6 +33,7 @@ from agent.replica.state import State, WorkingSet
 from agent.replica.write_batch import WriteBatch
 
 CLOSING_MS = 2_000  # between shards: a window must stay open for this long after the debit
+CHANGE_COST = 10  # relative to an ordinary entry, and without its cells
 HAS_ACCOUNTS = b"accounts"
 """An extra key among the spaces that a shard returns, if all its agents implement ACCOUNTS.
 
@@ -187,8 +188,8 @@ class WriteMerge(Operation):
 
     @property
     def cost(self) -> int:
-        """The number of cells."""
-        return 1 + sum(len(change.cells) for change in self.changes)
+        """Each change checks its window, and may mark its board, which is then built again."""
+        return 1 + sum(CHANGE_COST + len(change.cells) for change in self.changes)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The cells to write, and whatever else decides their members' standings."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -28,6 +28,7 @@ from agent.replica.member_merges import (
 from agent.replica.merge_plans import Plan, Planner, TierPlan, Transfer, unsearched
 from agent.service.dispatch import Context, ReadAfter, action
 from agent.service.services import Services
+from agent.store.snapshot import SqliteSnapshot
 
 STEP_WINDOWS = 25  # per read and per transaction, which other requests wait behind
 
@@ -136,7 +137,7 @@ async def merge_member(context: Context, request: MergeMember) -> MergeAnswer:
     is_unlimited = request.merge.boards is None and context.caller.boards == "*"
     async with services.process_state(_Locks).setdefault(pair.guest, asyncio.Lock()):
         merge = _Merge(services, pair)
-        plan = await merge.plan(is_chosen, is_unlimited=is_unlimited)
+        plan, moved, skipped = await merge.plan(is_chosen, is_unlimited=is_unlimited)
         if request.dry_run:
             position = services.position(services.queue.state)
         else:
@@ -146,8 +147,8 @@ async def merge_member(context: Context, request: MergeMember) -> MergeAnswer:
         into=request.merge.into,
         dry_run=request.dry_run,
         changed=bool(plan.moves()),
-        moved=[*merge.moved(plan)],
-        skipped=[*_skipped(plan)],
+        moved=moved,
+        skipped=skipped,
         tiers=[*map(_tier, plan.tiers)],
         unsearched=[
             UnsearchedBoard(board.name, detail)
@@ -185,6 +186,14 @@ def _tier(plan: TierPlan) -> MergedTier:
     return MergedTier(board, grouping, plan.name, plan.transfer is not None, plan.is_pending)
 
 
+class _Decision(NamedTuple):
+    """A plan, and its windows as the response lists them."""
+
+    plan: Plan
+    moved: list[MovedScore]
+    skipped: list[SkippedScore]
+
+
 class _Merge:
     """One request, which the guest's shard plans and runs."""
 
@@ -196,11 +205,18 @@ class _Merge:
         self._guest: dict[bytes, Stored] = {}
         self._user: dict[bytes, Stored] = {}
 
-    async def plan(self, is_chosen: Callable[[str], bool], *, is_unlimited: bool) -> Plan:
-        """Read both members, and plan every window before anything is written."""
+    async def plan(self, is_chosen: Callable[[str], bool], *, is_unlimited: bool) -> _Decision:
+        """Read both members, and plan every window before anything is written.
+
+        A member can have thousands of windows, so the event loop only moves between the steps.
+        """
         services, pair = self._services, self._pair
-        located = await services.async_store.read(lambda snapshot: snapshot.locate([pair.guest]))
-        planner = Planner(services.queue.state, pair, [space for space, _ in located], is_chosen)
+
+        def locate(snapshot: SqliteSnapshot) -> Planner:
+            spaces = [space for space, _ in snapshot.locate([pair.guest])]
+            return Planner(snapshot.state, pair, spaces, is_chosen)
+
+        planner = await services.async_store.read(locate)
         for start in range(0, len(planner.spaces), STEP_WINDOWS):
             step = planner.spaces[start : start + STEP_WINDOWS]
             of_guest = MemberQuery(pair, pair.guest, step, self._closing_ms)
@@ -209,11 +225,15 @@ class _Merge:
                 services, self._shard, MemberQuery(pair, pair.user, step)
             )
         now_ms = services.board_now_ms()
-        plan = planner.plan(self._guest, self._user, now_ms, is_unlimited=is_unlimited)
-        planner.check_target(plan, self._guest, self._user)
-        return plan
 
-    def moved(self, plan: Plan) -> Iterator[MovedScore]:
+        def decide() -> _Decision:
+            plan = planner.plan(self._guest, self._user, now_ms, is_unlimited=is_unlimited)
+            planner.check_target(plan, self._guest, self._user)
+            return _Decision(plan, [*self._moved(plan)], [*_skipped(plan)])
+
+        return await asyncio.to_thread(decide)
+
+    def _moved(self, plan: Plan) -> Iterator[MovedScore]:
         """The windows that the plan changes, with the scores that were read for it."""
         for window, transfer, _, _ in plan.windows:
             if transfer:
