@@ -17,16 +17,18 @@ The encoding is frozen: tests/property/test_past_imports.py.
 
 from __future__ import annotations
 
-from bisect import bisect
+from bisect import bisect, bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
+from operator import attrgetter
 from struct import Struct, pack
 from typing import NamedTuple
 
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
 
+_AT_MS = attrgetter("at_ms")
 _SLOT = Struct(">B8xqq8s")
 SLOT_PREFIXES = tuple(bytes([kind]) + bytes(8) for kind in (Kind.UP, Kind.DOWN))
 """What the slots begin with. Those of a merge's transfers do too."""
@@ -125,7 +127,8 @@ def plan(
     targets: dict[_Times, int] = {}
     for times, stored in sums.items():
         span = times.span
-        within = [each for each in results if span.first_ms <= each.at_ms <= span.last_ms]
+        start = bisect_left(results, span.first_ms, key=_AT_MS)
+        within = results[start : bisect(results, span.last_ms, key=_AT_MS)]
         if not (span.overlaps(replaced) if replaced else within):
             continue
         if not covered.covers(span):

@@ -9,16 +9,17 @@ from typing import NamedTuple, Protocol, Self, TypeVar, cast
 
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
-from agent.errors import Indefinite, Refused
+from agent.errors import DamagedCell, Indefinite, Refused, StoreError
 from agent.region.consistency import Freshness, least_fresh
 from agent.region.counting import restore_data, sendable
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
 from agent.region.writing import refused_with
-from agent.replica.imports import ImportResults, ImportScores
-from agent.replica.operation import Imported, Operation
+from agent.replica.imports import ImportPlan, ImportResults, ImportScores, RowImport, plan_import
+from agent.replica.operation import Imported
 
-COMMIT_ROWS_MAX = 1_000  # live writes wait behind at most this many rows of a request
+COMMIT_ROWS_MAX = 1_000  # of profiles or tiers: live writes wait behind at most this many
+PLAN_ROWS_MAX = 1_000  # planned on one snapshot; a dry run sees how these affect each other
 
 
 class Rows(Protocol):
@@ -42,8 +43,8 @@ class Rows(Protocol):
 
     def _replace(self, *, entries: list[Entry], indexes: list[int]) -> Self: ...
 
-    def operations(self) -> Iterator[Operation]:
-        """The commits that import the rows of one shard."""
+    def operations(self) -> Iterator[RowImport]:
+        """The rows of one shard, in the parts that are planned together."""
 
 
 SomeRows = TypeVar("SomeRows", bound=Rows)
@@ -64,10 +65,10 @@ class ImportRows(NamedTuple):
     replace: bool = False
     by: str = ""
 
-    def operations(self) -> Iterator[Operation]:
-        """Split the rows into commits."""
-        for start in range(0, len(self.entries), COMMIT_ROWS_MAX):
-            end = start + COMMIT_ROWS_MAX
+    def operations(self) -> Iterator[RowImport]:
+        """Split the rows into parts."""
+        for start in range(0, len(self.entries), PLAN_ROWS_MAX):
+            end = start + PLAN_ROWS_MAX
             part = BoardEntries(self.board, self.entries[start:end], self.indexes[start:end])
             if self.window is None:
                 yield ImportResults(part, self.dry_run)
@@ -129,19 +130,34 @@ async def import_for_shard(region: Region, rows: Rows) -> ImportReceipt:
 SHARD_IMPORT(import_for_shard)
 
 
+async def _plan(region: Region, part: RowImport) -> ImportPlan:
+    now_ms = region.board_now_ms()
+    try:
+        return await region.async_store.read(
+            lambda snapshot: plan_import(part, snapshot.state, snapshot.load, now_ms)
+        )
+    except (StoreError, DamagedCell):  # the writer will hit the same error, and report it
+        return ImportPlan(Imported(), [part])
+
+
 async def _import_here(region: Region, rows: Rows) -> ImportReceipt:
-    summary, state = Imported(), region.queue.state
-    for committed, operation in enumerate(rows.operations()):
-        try:
-            receipt = await region.queue.submit(operation)
-        except Refused as error:
-            if not committed or rows.dry_run:
-                raise
-            detail = f"only some rows were imported: {error.detail}"
-            raise Indefinite(detail, hint="repeat the request") from None
-        assert isinstance(receipt.answer, Imported)
-        summary.add(receipt.answer)
-        state = receipt.state
+    summary, has_written = Imported(), False
+    try:
+        for part in rows.operations():
+            async with region.importing:
+                plan = await _plan(region, part)
+                summary.add(plan.summary)
+                for commit in plan.commits:
+                    receipt = await region.queue.submit(commit)
+                    assert isinstance(receipt.answer, Imported)
+                    summary.add(receipt.answer)
+                    has_written = not rows.dry_run
+    except Refused as error:
+        if not has_written:
+            raise
+        detail = f"only some rows were imported: {error.detail}"
+        raise Indefinite(detail, hint="repeat the request") from None
+    state = region.queue.state
     if not rows.dry_run:
         region.counts.accepted += len(rows.entries) - len(summary.refused)
         region.counts.refused += len(summary.refused)

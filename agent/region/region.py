@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from abc import abstractmethod
 from collections.abc import Iterable
@@ -27,6 +28,7 @@ class Region(RankRegion):
 
     clock: the manual clock; None if entries use system time.
     counts, policy: their `committed` must be called after each commit.
+    importing: held from an import's plan to its last commit, so that the next plan includes them.
     """
 
     queue: CommitQueue
@@ -37,6 +39,7 @@ class Region(RankRegion):
     rates: Rates = field(default_factory=lambda: Rates(time.monotonic))
     policy: PolicyCopies = field(init=False)
     policy_versions: PolicyVersions = field(default_factory=PolicyVersions)
+    importing: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __post_init__(self) -> None:
         """Create the derived components."""

@@ -1,10 +1,17 @@
-"""Imports of current scores and dated results. Repeating one, in any region, counts once."""
+"""Imports of current scores and dated results. Repeating one, in any region, counts once.
+
+Live writes wait for the commit that is running. So an import is first planned on a snapshot, which
+blocks no write, and then written in commits of limited cost. A dry run needs no commit.
+"""
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections import Counter
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import product
+from typing import NamedTuple
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import BoardEntries, Effect, Note, ReadSet, Standing, errors_of
@@ -26,6 +33,7 @@ from agent.crdt.total import NEVER_MS
 from agent.crdt.transfer import PAST_ROW_SLOT
 from agent.entry import Entry, Score, name_bytes, time_ms
 from agent.errors import Malformed, Refused
+from agent.limits import INT64_MAX
 from agent.replica.corrections import (
     Correct,
     adjustable_board,
@@ -41,29 +49,73 @@ from agent.replica.features import IMPORTED_DATA
 from agent.replica.grouping import EntryGroup, GroupWriter, count_entries, entry_reads
 from agent.replica.join import Join
 from agent.replica.operation import Imported, Operation
-from agent.replica.state import State
+from agent.replica.state import State, WorkingSet
 from agent.replica.write_batch import WriteBatch
 
 REPLACED = "replaced by an import"
+WINDOW_COST = 3  # of importing into one member's window, relative to an ordinary entry
+COMMIT_COST_MAX = 600  # a smaller limit would spend much of an import's time on syncs
+
+
+class ImportPlan(NamedTuple):
+    """The commits of an import. Their results add to `summary`, which has what is already known."""
+
+    summary: Imported
+    commits: Sequence[Operation]
 
 
 @dataclass(frozen=True, slots=True)
-class _Import(Operation):
-    """Rows for one board, each accepted or rejected on its own."""
+class RowImport(Operation):
+    """Rows for one board, each accepted or rejected on its own.
+
+    row_windows: in how many windows a row may count.
+    """
 
     board_entries: BoardEntries
     dry_run: bool
+    row_windows: int = field(default=1, kw_only=True)
 
     from_client = True
 
     @property
     def cost(self) -> int:
-        """The number of rows."""
-        return len(self.board_entries.entries)
+        """Imported rows rarely share a member and a window, so each of their windows counts."""
+        return max(1, WINDOW_COST * self.row_windows * len(self.board_entries.entries))
+
+    def plan(self, batch: WriteBatch) -> ImportPlan:
+        """Split the rows into commits, or perform a dry run. `batch` is discarded afterwards."""
+        if self.dry_run:
+            batch.load_more(self.reads(batch).expanded())
+            return ImportPlan(self.apply(batch), [])
+        name, entries = self.board_entries.board, self.board_entries.entries
+        row_windows = self._row_windows(batch.state.catalog.board(name))
+        size = max(1, COMMIT_COST_MAX // (WINDOW_COST * row_windows))
+        commits = []
+        for start in range(0, len(entries) or 1, size):
+            end = start + size
+            part = BoardEntries(name, entries[start:end], self.board_entries.indexes[start:end])
+            commits.append(replace(self, board_entries=part, row_windows=row_windows))
+        return ImportPlan(Imported(), commits)
+
+    def _row_windows(self, board: Board, /) -> int:
+        return len(board.counted)
+
+    @abstractmethod
+    def apply(self, batch: WriteBatch) -> Imported:
+        """Import every valid row."""
+
+
+def plan_import(
+    rows: RowImport, state: State, load: Callable[[ReadSet], WorkingSet], now_ms: int
+) -> ImportPlan:
+    """Plan an import on the snapshot that `load` reads, or raise Refused."""
+    incs = sorted({*state.ring.agent_of, *state.seen, state.inc})
+    no_limit = INT64_MAX  # imports store no idempotency records
+    return rows.plan(WriteBatch(state, WorkingSet({}, {}), now_ms, 0, incs, no_limit, load))
 
 
 @dataclass(frozen=True, slots=True)
-class ImportScores(_Import):
+class ImportScores(RowImport):
     """Replace the imported score of members in one window.
 
     replace: correct the members whose entries or correction would give them another score, and
@@ -74,6 +126,9 @@ class ImportScores(_Import):
     window: str
     replace: bool = False
     by: str = ""
+
+    def _row_windows(self, _board: Board, /) -> int:
+        return 1
 
     def _target(self, batch: WriteBatch) -> tuple[Board, bytes]:
         board = adjustable_board(batch.state, self.board_entries.board)
@@ -250,7 +305,7 @@ def _packed_data(state: State, board: Board, entry: Entry) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class ImportResults(_Import):
+class ImportResults(RowImport):
     """Count dated entries on a board whose entries are idempotent without expiring keys."""
 
     def _board(self, batch: WriteBatch) -> Board:

@@ -16,7 +16,7 @@ from agent.boards.finals.protocol import certifies
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry, load_time_ms, rfc3339
 from agent.errors import Indefinite, Malformed, Unavailable
-from agent.region.importing import COMMIT_ROWS_MAX, ImportReceipt, import_for_shard, import_rows
+from agent.region.importing import PLAN_ROWS_MAX, ImportReceipt, import_for_shard, import_rows
 from agent.region.past_windows import Cause, Refusal, Survey, decide, replication_lag_ms, survey
 from agent.region.shard_client import ShardCall
 from agent.replica.past_imports import ImportPast, past_board, stores_sums
@@ -82,21 +82,21 @@ class PastRows(NamedTuple):
     markers: list[bytes]
 
     def operations(self) -> Iterator[ImportPast]:
-        """Split the rows into commits, but never those of one member.
+        """Split the rows into parts, but never those of one member.
 
         With `replace`, a member's work depends on its windows and not on its rows, so each member
-        gets a commit of its own.
+        gets a part of its own.
         """
         by_member = defaultdict[str, dict[int, Entry]](dict)
         for index, entry in zip(self.indexes, self.entries, strict=True):
             by_member[entry.member][index] = entry
-        commit: dict[int, Entry] = {}
+        part: dict[int, Entry] = {}
         for rows in by_member.values():
-            if commit and (self.replace or len(commit) + len(rows) > COMMIT_ROWS_MAX):
-                yield self._operation(commit)
-                commit = {}
-            commit |= rows
-        yield self._operation(commit)
+            if part and (self.replace or len(part) + len(rows) > PLAN_ROWS_MAX):
+                yield self._operation(part)
+                part = {}
+            part |= rows
+        yield self._operation(part)
 
     def _operation(self, rows: dict[int, Entry]) -> ImportPast:
         board_entries = BoardEntries(self.board, [*rows.values()], [*rows])
@@ -162,7 +162,7 @@ async def import_past(context: Context, request: ImportPastBatch) -> PastImportS
         )
     entries = result_entries(board, request.batch)
     leave_data(entries, request.data_format)
-    times = sorted(load_time_ms(entry, now_ms) for entry in entries)
+    times = await asyncio.to_thread(sorted, (load_time_ms(entry, now_ms) for entry in entries))
     surveys = await _survey_region(services, board)
     ranges, refusals = await asyncio.to_thread(decide, board, times, surveys, now_ms)
     markers = sorted(each.marker for each in ranges)

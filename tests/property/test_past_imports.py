@@ -3,6 +3,7 @@
 from collections import Counter
 from datetime import UTC, datetime
 from itertools import permutations
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -19,12 +20,15 @@ from agent.crdt.total import total_of
 from agent.entry import Entry
 from agent.projection.expected import read_standings
 from agent.region.past_windows import Survey, decide
+from agent.replica import past_imports
 from agent.replica.board_changes import Define
 from agent.replica.corrections import Correct
 from agent.replica.entries import Write
 from agent.replica.exchange import ChunkLimits, build_chunk
 from agent.replica.features import ACCOUNTS
-from agent.replica.imports import ImportScores
+from agent.replica.imports import ImportScores, plan_import
+from agent.replica.moderation import Erase
+from agent.replica.operation import Imported
 from agent.replica.past_imports import ImportPast
 from agent.replica.received import Merge
 from tests.property.test_member_merges import Merging
@@ -309,3 +313,60 @@ def test_the_encodings_are_frozen():
     results = [past_sums.Result(1, 3, 0), past_sums.Result(258, 4, 1)]
     slot = bytes.fromhex("2b 0000000000000000 0000000000000001 0000000000000102 84340df71ae775d2")
     assert past_sums.plan({}, results, None).cells == {slot: (7, 258, b"")}
+
+
+def small_commits(region, amounts):
+    """The commits of an import, with about one window in each."""
+    with patch.object(past_imports, "COMMIT_COST_MAX", 1):
+        state = region.committer.state
+        return plan_import(region.operation(amounts), state, region.store.load, NOW_MS).commits
+
+
+@settings(max_examples=40)
+@given(files, st.integers(0, DAYS), st.booleans())
+def test_repeat_in_any_region_completes_an_interrupted_member(amounts, committed, is_replicated):
+    eu, us = Region("eu"), Region("us")
+    for commit in small_commits(eu, amounts)[:committed]:
+        assert eu.run(commit) == [Imported()]
+    if is_replicated:
+        us.receive(eu)
+    assert not us.load(amounts).refused
+    assert converged(eu, us) == plain_sums(amounts)
+
+
+@pytest.mark.parametrize("committed", range(3))
+def test_commits_include_the_changes_since_their_plan(eu, us, committed):
+    commits = small_commits(eu, THREE_DAYS)
+    for commit in commits[:committed]:
+        eu.run(commit)
+    us.load(TWO_DAYS)
+    eu.receive(us)
+    eu.run(Write((rows_of(Entry("ann", add=5)),)))
+    for commit in commits[committed:]:
+        assert eu.run(commit) == [Imported()]
+    eu.load(THREE_DAYS)  # needed for the windows that both regions wrote concurrently
+    assert converged(eu, us) == plain_sums(THREE_DAYS | {0: 5})
+
+
+def test_commit_absorbs_an_import_since_its_plan(eu):
+    commits = small_commits(eu, THREE_DAYS)
+    eu.load(TWO_DAYS)
+    eu.run(*commits)
+    assert eu.scores() == plain_sums(THREE_DAYS)
+
+
+@pytest.mark.parametrize("change", ["conflict", "erasure", "definition", "expiry"])
+def test_commit_writes_nothing_if_its_check_no_longer_holds(eu, change):
+    operation, now_ms = eu.operation(THREE_DAYS), NOW_MS
+    (commit,) = plan_import(operation, eu.committer.state, eu.store.load, NOW_MS).commits
+    if change == "conflict":
+        eu.load({1: 41})
+    elif change == "erasure":
+        eu.run(Erase(b"ann", bytes(16)))
+    elif change == "definition":
+        document = {"rule": "sum", "windows": WINDOWS[:1]}
+        assert eu.run(Define("b", check(msgspec.convert(document, Definition)))) == [True]
+    else:
+        now_ms += 40 * DAY_MS
+    result = eu.committer.run([commit], now_ms)
+    assert (result.answers[0].code, result.rows) == ("busy", 0)

@@ -15,6 +15,7 @@ from agent.entry import Entry
 from agent.errors import EntryError, Indefinite, NotReplicated, Unavailable
 from agent.region import importing, writing
 from agent.region.counting import WriteOptions
+from agent.replica.imports import ImportPlan
 from agent.replica.operation import Imported
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, ask, members, process_at
@@ -78,7 +79,12 @@ def region_with(submit=None):
     """Shard 0 of 2, with only what routing needs."""
     shards = SimpleNamespace(count=2, own=0, of=lambda member: int(member != LOCAL))
     queue = SimpleNamespace(state=None, submit=submit)
-    return SimpleNamespace(shards=shards, queue=queue, counts=SimpleNamespace(refused=0))
+    counts = SimpleNamespace(refused=0)
+    return SimpleNamespace(shards=shards, queue=queue, counts=counts, importing=asyncio.Lock())
+
+
+async def plan_one_commit(_region, part):
+    return ImportPlan(Imported(), [part])
 
 
 def import_of(*names):
@@ -133,6 +139,7 @@ async def test_import_is_indefinite_if_any_of_its_failed_shards_is(monkeypatch):
     async def call(*_):
         raise Indefinite("no response")
 
+    monkeypatch.setattr(importing, "_plan", plan_one_commit)
     monkeypatch.setattr(importing.SHARD_IMPORT, "ask", call)
     with pytest.raises(Indefinite):
         await importing.import_rows(
@@ -148,7 +155,8 @@ async def test_import_is_indefinite_if_a_later_commit_is_rejected(monkeypatch):
             return receipts.pop()
         raise Unavailable("busy", "the disk is full")
 
-    monkeypatch.setattr(importing, "COMMIT_ROWS_MAX", 1)
+    monkeypatch.setattr(importing, "_plan", plan_one_commit)
+    monkeypatch.setattr(importing, "PLAN_ROWS_MAX", 1)
     with pytest.raises(Indefinite):
         await importing.import_rows(
             region_with(submit), importing.SHARD_IMPORT, import_of(LOCAL, LOCAL)
