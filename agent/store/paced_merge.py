@@ -7,13 +7,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from agent.crdt.cell import Row
-from agent.pace import Pace, is_busy
+from agent.pace import Pace, is_busy, is_serving
 from agent.replica.exchange import is_same_entry
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.store.commit_queue import CommitQueue
 
 SLICE_ROWS = 64
+LARGE_SLICE_ROWS = 400  # while there are only a few requests, which need no rests either
 # How long one chunk is sliced before the rest of it is committed whole. Live replication must keep
 # up with the peers' writes, however slow a commit is.
 SLICING_S, BACKLOG_SLICING_S = 0.1, 2.0
@@ -34,21 +35,23 @@ async def commit_merge(queue: CommitQueue, merge: Merge, *, can_wait: bool = Fal
     """
     chunk, pace = merge.chunk, Pace(times_max=REST_TIMES_MAX)
     rows, end_s = chunk.rows, time.monotonic() + (BACKLOG_SLICING_S if can_wait else SLICING_S)
-    while len(rows) > SLICE_ROWS and is_busy() and time.monotonic() < end_s:
-        if _was_read(queue, merge):
+    while is_serving() and time.monotonic() < end_s:
+        size = SLICE_ROWS if is_busy() else LARGE_SLICE_ROWS
+        if len(rows) <= size or _was_read(queue, merge):
             break
-        end = _slice_end(rows)
+        end = _slice_end(rows, size)
         first = replace(chunk, to=chunk.start, head=False, rows=rows[:end], times=None)
         if not await _joined(queue, replace(merge, chunk=first)):
             return False
         rows = rows[end:]
-        await pace.rest()
+        if is_busy():
+            await pace.rest()
     return await _joined(queue, replace(merge, chunk=replace(chunk, rows=rows)))
 
 
-def _slice_end(rows: Sequence[Row]) -> int:
+def _slice_end(rows: Sequence[Row], size: int) -> int:
     """Where the next slice ends: never between the cells that one entry has in several windows."""
-    end = SLICE_ROWS
+    end = size
     while end < len(rows) and is_same_entry(rows[end], rows[end - 1]):
         end += 1
     return end

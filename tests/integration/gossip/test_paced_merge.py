@@ -121,3 +121,13 @@ async def test_a_busy_agent_requests_a_backlog_one_chunk_at_a_time(
             await idle()
             assert await same_cells(a, b)
     assert (max(requested) > 1) == reads_ahead
+
+
+@pytest.mark.parametrize(("requests_per_s", "expected"), [(0, [5]), (30, [3, 2])])
+async def test_few_requests_cause_larger_slices(tmp_path, monkeypatch, requests_per_s, expected):
+    monkeypatch.setattr(pace.requests, "per_s", lambda _now_s: requests_per_s)
+    monkeypatch.setattr(paced_merge, "LARGE_SLICE_ROWS", 3)
+    async with running(tmp_path, "a", calls=False) as agent:
+        sizes = record_merges(monkeypatch, agent.queue)
+        assert await commit_merge(agent.queue, MERGE)
+        assert sizes == expected
