@@ -32,6 +32,8 @@ from agent.replica.features import ACCOUNTS
 from agent.replica.operation import Operation, Rewound
 from agent.replica.write_batch import WriteBatch
 
+MEMBER_COST = 8  # relative to an ordinary entry
+
 
 @dataclass(frozen=True, slots=True)
 class Rewind(Operation):
@@ -57,8 +59,8 @@ class Rewind(Operation):
 
     @property
     def cost(self) -> int:
-        """The number of members."""
-        return max(1, len(self.members))
+        """Each member's cells are loaded and compared with both states."""
+        return max(1, MEMBER_COST * len(self.members))
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """Every cell of the members, and their totals."""
