@@ -348,7 +348,7 @@ async def _project_once_joined(peers: Peers, projector: Projector) -> None:
 def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | None) -> Projector:
     """The projector, which fills the region's Redis."""
     queue = peers.queue
-    return Projector(
+    projector = Projector(
         config=peers.config,
         async_store=peers.async_store,
         state=lambda: queue.state,
@@ -358,6 +358,10 @@ def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | N
         is_behind_peers=peers.is_behind,
         is_embedded=rank_store.is_embedded,
     )
+    projector.request_turn_of = peers.request_turn_of
+    peers.take_turn = projector.wait_for_turn
+    peers.turn_taken = projector.recheck
+    return projector
 
 
 def _build_ranks(

@@ -83,3 +83,14 @@ BODIES_BYTES_MAX = 128 * 2**20
 PEER_BODIES_BYTES_MAX = 64 * 2**20  # of peers, whose callers have proven nothing yet
 BODY_FREE_BYTES = 64 * 2**10  # of each: what is smaller gets through, whatever else is held
 BODY_TIME_S = 30.0  # within which a body has to arrive: one that does not end holds memory
+
+# --- batching ------------------------------------------------------------------------------
+# The widest gaps between batches of writes (agent/batching.py), which `tallyring size` assumes.
+# They are a small part of the 100 ms that a write may take. With shards, it takes longer to gather
+# several entries for each.
+WRITE_GAP_MAX_S, SHARDED_WRITE_GAP_MAX_S = 0.02, 0.03
+
+
+def write_gap_max_s(shards: int) -> float:
+    """Return the widest gap between the merged writes that a process sends to one shard."""
+    return WRITE_GAP_MAX_S if shards == 1 else SHARDED_WRITE_GAP_MAX_S

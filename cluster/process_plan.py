@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from agent.region.gathering import wait_s_of
+from agent.limits import write_gap_max_s
 from cluster.unit_costs import UnitCosts
 
 BUSY_MAX = 0.6  # load or utilization at the peak
@@ -62,7 +62,7 @@ class Ranking(NamedTuple):
 
 def calls_per_s(results_per_s: float, shards: int, receivers: int = 1) -> float:
     """The merged writes that reach the shards, if the game's writes arrive at random times."""
-    merged = GAME_RESULTS + results_per_s / receivers * wait_s_of(shards)
+    merged = GAME_RESULTS + results_per_s / receivers * write_gap_max_s(shards)
     return results_per_s / merged * shards * (1 - math.pow(1 - 1 / shards, merged))
 
 

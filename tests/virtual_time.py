@@ -18,7 +18,7 @@ from random import Random
 
 from redis.asyncio import Redis
 
-from agent import pace
+from agent import batching, pace
 from agent.gossip.incidents import Incidents
 from agent.job import Job
 from agent.ranks.client import RankClient
@@ -167,8 +167,10 @@ def _replace_clocks(monkeypatch, loop):
             monkeypatch.setattr(module, "monotonic", loop.time)
     monkeypatch.setattr(time, "time_ns", lambda: epoch_ns + round(loop.time() * 1e9))
     monkeypatch.setattr(pace, "SCAN_REST_TIMES", 0)  # it would multiply each delay within a scan
-    for name in ("requests", "reads"):  # later tests must not inherit samples from the future
-        monkeypatch.setattr(pace, name, pace.RequestRate())
+    # Later tests must not inherit samples from the future.
+    monkeypatch.setattr(pace, "requests", pace.RequestRate())
+    monkeypatch.setattr(batching, "busy_s", lambda: 0.0)  # work takes no virtual time
+    monkeypatch.setattr(batching, "cpu", batching.CpuShortage())
 
 
 def _observe_redis(monkeypatch, loop):

@@ -170,6 +170,7 @@ class Bridges:
         if chunk.head:
             source.read_s = sent_s
             peers.bridged[response.sender.inc] = response.seq
+            peers.wake_waiters()
         return not chunk.head
 
     async def respond(self, call: Call) -> bytes:

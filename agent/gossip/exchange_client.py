@@ -52,6 +52,7 @@ class ExchangeClient:
             ExchangeRefused: the peer is unreachable, or either side rejected the other's message.
             Refused: the writer is busy or the agent is stopping.
         """
+        link.is_requesting_turn, link.wants_turn = link.wants_turn, False
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + self._peers.config.gossip.exchange_budget_s
         while True:
@@ -88,6 +89,8 @@ class ExchangeClient:
         request, reply = await self._ask_while_merging(link, 0 if waits_for else link.chunks)
         link.batches_until = start_s + schedule.batching_s(request, reply, poke_s, peers.me().agent)
         link.exchanges += 1
+        if link.is_requesting_turn:
+            peers.turn_taken()
         view = peers.heard_reply(link, request, reply)
         await peers.check_reader(link.name, reply.cursor)
         vv, now_ms = exchange.vector_of(reply, view), peers.now_ms()
@@ -211,7 +214,7 @@ class ExchangeClient:
                 snapshot, me, link.log, view, times, self._limits, chunks, after
             )
             request = replace(request, root=0 if dropping else request.root, alarms=alarms)
-            body = wire.pack_request(request, zones)
+            body = wire.pack_request(request, zones, wants_turn=link.is_requesting_turn)
             return request, pack_call(Call(Kind.EXCHANGE, ring, number, me, body))
 
         try:

@@ -161,6 +161,8 @@ class ExchangeServer:
             can_wait = not push.head and link is not None and link.receiving.can_wait(now_s)
             merge = Merge(name, push, vv, peers.now_ms(), request.sender)
             await commit_merge(peers.queue, merge, can_wait=can_wait)
+        if wire.read_wants_turn(call):
+            await peers.take_turn()
         me, machine_ms = peers.me(), peers.clock.machine_ms()
         times, behind = peers.times(), peers.behind()
         dropping = peers.dropping()

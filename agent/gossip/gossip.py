@@ -7,11 +7,13 @@ only large messages are read and packed on the readers' threads.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import replace
 from random import Random
 
 import structlog
 
+from agent import batching
 from agent.background_loop import is_set_within
 from agent.crdt.member_status import Status
 from agent.errors import DamagedCell, ExchangeRefused, Indefinite, Refused, TallyringError
@@ -27,8 +29,6 @@ from agent.replica.state import State
 from agent.store.committer import Commit
 
 logger = structlog.get_logger()
-
-TIMER_RESOLUTION_S = 0.001
 
 
 class Gossip:
@@ -52,6 +52,7 @@ class Gossip:
         self._in_flight = asyncio.Semaphore(self._settings.in_flight_max)
         self._failing_in_flight = asyncio.Semaphore(max(1, self._settings.in_flight_max // 4))
         self._poke_at: asyncio.TimerHandle | None = None
+        self._own_commits = 0  # the commits so far that need an early exchange
         self._new_links = asyncio.Event()
         self._ring: Ring | None = None  # as of the newest commit
         self._exchange_client = ExchangeClient(peers, client, limits)
@@ -68,7 +69,7 @@ class Gossip:
                         running[url] = tasks.create_task(self._call_when_due(link))
                 for url in [url for url in running if url not in self._peers.links]:
                     running.pop(url).cancel()
-                self._make_due()
+                self._make_due(self._peers.links.values())
                 await self._seeds.note_owners(self._queue.state.ring)
                 await self._check_own_state()
                 self._new_links.clear()
@@ -129,10 +130,10 @@ class Gossip:
         for url, name in names.items():  # a name that the peer itself reported wins
             self._peers.links[url].name = self._peers.links[url].name or name
 
-    def _make_due(self) -> None:
+    def _make_due(self, links: Iterable[PeerConnection]) -> None:
         """Mark the chosen connections as due for an exchange, except those in backoff."""
         now = asyncio.get_running_loop().time()
-        ready = [link for link in self._peers.links.values() if link.not_before <= now]
+        ready = [link for link in links if link.not_before <= now]
         ready.sort(key=lambda link: link.last_success or 0.0)
         for link in schedule.chosen(ready, self._settings.fanout_all_max, self._random):
             link.due.set()
@@ -143,12 +144,16 @@ class Gossip:
         Rows received from peers trigger it only if a round does not include every peer. Otherwise
         they are sent at the regular interval, or by the agent that wrote them.
         """
+        self._peers.wake_waiters()
         if commit.state.ring is not self._ring:
             self._ring = commit.state.ring
             self._ring_changed(commit.state)
         links = self._peers.links.values()
         is_urgent = commit.own or (commit.rows and len(links) > self._settings.fanout_all_max)
-        if not is_urgent or self._poke_at is not None or all(link.due.is_set() for link in links):
+        if not is_urgent:
+            return
+        self._own_commits += 1
+        if self._poke_at is not None or all(link.due.is_set() for link in links):
             return
         self._poke_at = asyncio.get_running_loop().call_later(self._settings.poke_s, self._poke)
 
@@ -159,16 +164,26 @@ class Gossip:
             self._new_links.set()
 
     def _poke(self) -> None:
+        """Call the peers, except those that were called since the last commit.
+
+        A needless exchange would make the next waiting request wait for its round trip.
+        """
         self._poke_at = None
-        self._make_due()
+        links = self._peers.links.values()
+        self._make_due(link for link in links if link.own_commits_seen < self._own_commits)
 
     async def _call_when_due(self, link: PeerConnection) -> None:
         """Exchange with one peer whenever it is due: one exchange at a time."""
         loop = asyncio.get_running_loop()
+        gap = batching.Gap(self._settings.poke_s)
         while True:
             await link.due.wait()
             await self._collect_rows(link)
+            if (self._peers.waiters or link.wants_turn) and (gap_s := gap.left_s()):
+                await asyncio.sleep(gap_s)
+            gap.begin()
             link.due.clear()
+            link.own_commits_seen = self._own_commits
             semaphore = self._failing_in_flight if link.failures_in_a_row else self._in_flight
             try:
                 async with semaphore:
@@ -203,9 +218,9 @@ class Gossip:
         """
         clock = asyncio.get_running_loop().time
         deadline_s = clock() + self._settings.interval_s
-        while not self._peers.waiters:
+        while not (self._peers.waiters or link.wants_turn):
             remaining_s = min(link.batches_until, deadline_s) - clock()
-            if remaining_s < TIMER_RESOLUTION_S:
+            if remaining_s < batching.TIMER_RESOLUTION_S:
                 return
             link.rescheduled.clear()
             await is_set_within(link.rescheduled, remaining_s)

@@ -64,6 +64,9 @@ class PeerConnection(Endpoint):
         pushes are suspended.
     batches_until: when to stop batching rows for the next exchange (`schedule.batching_s`).
     rescheduled: set when its exchange has moved that time, or a request waits for replication.
+    wants_turn, is_requesting_turn: whether the next exchange, and the running one, ask the peer to
+        project; see `Peers.request_turn_of`.
+    own_commits_seen: how many commits that need an early exchange preceded the last call to it.
     bridge: set while it has another shard count. Responses over the bridge count as contact.
     """
 
@@ -89,6 +92,9 @@ class PeerConnection(Endpoint):
     batches_until: float = 0.0
     rescheduled: asyncio.Event = field(default_factory=asyncio.Event)
     due: asyncio.Event = field(default_factory=asyncio.Event)
+    wants_turn: bool = False
+    is_requesting_turn: bool = False
+    own_commits_seen: int = 0
     bridge: Bridge | None = None
     began: float = 0.0
     last_success: float | None = None
@@ -124,6 +130,16 @@ class PeerConnection(Endpoint):
         now = asyncio.get_running_loop().time()
         idle_s = now - (self.began if self.last_success is None else self.last_success)
         return "down" if idle_s > DOWN_S else "suspect" if idle_s > SUSPECT_S else "ok"
+
+    @property
+    def is_working(self) -> bool:
+        """Whether it leads to a known peer, and the last exchange did not fail."""
+        return bool(self.name) and not self.failures_in_a_row
+
+    def call_now(self) -> None:
+        """Start an exchange at once, or directly after the one that is running."""
+        self.due.set()
+        self.rescheduled.set()
 
     def pulled(self, request: Request, reply: Reply, now: float) -> None:
         """Record the chunks of the local log that the peer has pulled.

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from importlib.metadata import version
 
@@ -107,8 +106,11 @@ class Peers:
         self.differing_zones: dict[str, tuple[Boot, list[str]]] = {}
         self._views: LRUCache[int, PeerView] = LRUCache(VIEWS_MAX)
         self._number = FIRST_NUMBER
-        self._view_updated = asyncio.Event()
-        self.waiters = 0  # see `waiting`
+        self._progressed = asyncio.Event()  # see `wake_waiters`
+        self.waiters = 0  # the requests that wait for an exchange
+        # The projector's side of `request_turn_of`, in the called agent and in the caller.
+        self.take_turn: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
+        self.turn_taken: Callable[[], None] = lambda: None
         # Corrupt cells awaiting repair, each with the error of the last attempt.
         self.damaged: dict[Key, str] = {}
         self.damage_found: Callable[[], None] = lambda: None
@@ -273,8 +275,7 @@ class Peers:
 
     def _store_view(self, log: int, view: PeerView) -> PeerView:
         self._views[log] = view
-        self._view_updated.set()
-        self._view_updated = asyncio.Event()
+        self.wake_waiters()
         return view
 
     # --- what peers have of this agent -----------------------------------------------------
@@ -295,32 +296,66 @@ class Peers:
         """Whether a peer has acknowledged that it stored a commit durably."""
         return self.view_of(name).covers({inc: seq})
 
-    @contextmanager
-    def waiting(self) -> Iterator[None]:
-        """Do not delay exchanges to batch rows within this context: a request waits for one."""
-        self.waiters += 1
-        for link in self.links.values():
-            link.rescheduled.set()
-        try:
-            yield
-        finally:
-            self.waiters -= 1
+    # --- requests that wait for an exchange ------------------------------------------------
 
     async def replicated(self, inc: int, seq: int, timeout_s: float) -> bool:
         """Wait until an agent in another region has stored a commit durably; False on timeout."""
-        region = self.config.agent.region
+
+        def is_replicated() -> bool:
+            return any(self.holds(name, inc, seq) for name in self._names_in_other_regions())
+
+        names = self._names_in_other_regions()
+        links = [link for link in self.links.values() if link.name in names]
+        return await self._exchange_until(is_replicated, links, timeout_s)
+
+    async def received(self, inc: int, is_stored: Callable[[], bool], timeout_s: float) -> bool:
+        """Wait until `is_stored` reports a commit of an incarnation; False on timeout.
+
+        It is requested from the agent that made it or, if that is unknown or failing, from all.
+        """
+        newest_inc = self.state.ring.newest_inc
+        links = [link for link in self.links.values() if link.is_working]
+        origins = [link for link in links if newest_inc(link.name) == inc]
+        return await self._exchange_until(is_stored, origins or links, timeout_s)
+
+    def request_turn_of(self, name: str) -> None:
+        """Send the newest commits to the agent that projects, and have it project them at once."""
+        if (link := self.link_of(name)) is not None and link.is_working:
+            link.wants_turn = True
+            link.call_now()
+
+    def wake_waiters(self) -> None:
+        """Call this after a commit, and after a change of a peer's view or of `bridged`."""
+        if self.waiters:
+            self._progressed.set()
+            self._progressed = asyncio.Event()
+
+    async def _exchange_until(
+        self, is_done: Callable[[], bool], links: Iterable[PeerConnection], timeout_s: float
+    ) -> bool:
+        """Start exchanges now. Should they not suffice, later ones do not wait to collect rows."""
+        if is_done():
+            return True
+        for link in links:
+            if link.is_working:
+                link.call_now()
+        self.waiters += 1
         try:
-            with self.waiting():
-                async with asyncio.timeout(timeout_s):
-                    while not any(
-                        self.holds(agent.name, inc, seq)
-                        for agent in self.others()
-                        if agent.region != region and agent.status == Status.ACTIVE
-                    ):
-                        await self._view_updated.wait()
+            async with asyncio.timeout(timeout_s):
+                while not is_done():
+                    await self._progressed.wait()
         except TimeoutError:
             return False
+        finally:
+            self.waiters -= 1
         return True
+
+    def _names_in_other_regions(self) -> list[str]:
+        region = self.config.agent.region
+        active = (agent for agent in self.others() if agent.status == Status.ACTIVE)
+        return [agent.name for agent in active if agent.region != region]
+
+    # --- what this agent has of its peers --------------------------------------------------
 
     def unread(self) -> list[str]:
         """The peers or seeds that a new or restored agent awaits; see `State.awaited`."""

@@ -7,6 +7,7 @@
               | alarms     at the end, if there are any: [message, ...]
               | zones      after alarms, when new to the peer: [period, [[zone, checksum], ...]]
               | chunks     after zones or nil, unless it is 1
+              | true       after chunks, if a request waits for the called agent to project
     reply   = [sender, digest, base, vv, chunk, cursor, now_ms, need_vv, root, behind]
               | more       at the end, if the request allowed it: [chunk, ...]
     vv      = [inc, seq, inc, seq, ...]: with a base only what is new since it
@@ -74,8 +75,10 @@ ALARMS_MAX = 10
 ALARM_LENGTH_MAX = 2_000
 
 
-def pack_request(request: Request, zones: ZoneReport | None = None) -> list[Any]:
-    """Pack the body of an exchange's call."""
+def pack_request(
+    request: Request, zones: ZoneReport | None = None, *, wants_turn: bool = False
+) -> list[Any]:
+    """Pack the body of an exchange's call. For `wants_turn`, see `read_wants_turn`."""
     parts = [
         request.digest,
         request.base,
@@ -86,6 +89,8 @@ def pack_request(request: Request, zones: ZoneReport | None = None) -> list[Any]
         request.to_boot,
         request.root,
     ]
+    if wants_turn:
+        return [*parts, list(request.alarms), zones, request.chunks, True]
     if request.chunks != 1:
         return [*parts, list(request.alarms), zones, request.chunks]
     if zones is not None:
@@ -122,6 +127,11 @@ def read_zones(call: Call) -> ZoneReport | None:
     except (IndexError, msgspec.ValidationError):
         return None
     return report if 0 <= report.period <= PERIOD_MAX else None
+
+
+def read_wants_turn(call: Call) -> bool:
+    """Return whether the caller asks this agent to project its commits before it replies."""
+    return len(call.body) > 11 and call.body[11] is True
 
 
 def pack_reply(reply: Reply) -> bytes:

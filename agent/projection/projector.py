@@ -55,6 +55,7 @@ logger = structlog.get_logger()
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.05, 2.0  # short, because Redis is in the same region
 RELEASE_TIMEOUT_S = 1.0  # for releasing the lease at shutdown
+TURN_WAIT_S = 0.1  # short, because it delays the reply to an exchange
 CLAMPED_SHOWN = 5  # windows that the alarm names
 CAUSES_MAX = 10  # causes logged per outage; an error's text may differ on every attempt
 
@@ -157,6 +158,8 @@ class Projector:
         self._projected_log: int | None = None  # the log that this process projected last
         self._behind_since_s: float | None = None
         self._last_commit = -1, state()  # cell count and state of the last commit
+        # Asks the named agent, which projects instead of this one, to call its `wait_for_turn`.
+        self.request_turn_of: Callable[[str], None] = lambda _: None
         self.moved = asyncio.Event()  # set and replaced whenever the ranks may have changed
 
     # --- called by the writer, the API and the scrubber ------------------------------------
@@ -165,7 +168,7 @@ class Projector:
         """Project a commit soon. Called after each commit, on the event loop."""
         (cells, state), self._last_commit = self._last_commit, (commit.cells, commit.state)
         if commit.rows:
-            self._pace.committed(commit.rows)
+            self._pace.committed()
         # An idle exchange changes only the times, which are published once per `check_interval_s`.
         if (
             commit.rows
@@ -269,12 +272,27 @@ class Projector:
                 `stamp` suffices; given both, the wait ends as soon as one is included.
         """
         id_ = (board, window)
+        if self._includes(id_, lsn, stamp):
+            return True
+        if self._phase == Phase.WAITING and self._holder_watermark is not None:
+            self.request_turn_of(self._holder_watermark.claim.agent)
         with self._pace.waiting(), suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while not self._includes(id_, lsn, stamp):
                     self.prioritise(id_)
                     await self.moved.wait()
         return self._includes(id_, lsn, stamp)
+
+    async def wait_for_turn(self) -> None:
+        """Project all commits so far, for a request that waits on another agent of the region.
+
+        It returns at once unless this agent projects, and after TURN_WAIT_S at the latest.
+        """
+        lsn = self._parts.state().lsn
+        with self._pace.waiting(), suppress(TimeoutError):
+            async with asyncio.timeout(TURN_WAIT_S):
+                while self.follows and self._writer.watermark.lsn < lsn:
+                    await self.moved.wait()
 
     async def wait_for_copies(self, timeout_s: float) -> None:
         """Wait until today's copies for `keep_yesterday` are taken or overdue, if it projects."""

@@ -4,6 +4,8 @@ A request has one *part* in each shard of its members. Parts with equal options 
 write, whose outcome is divided among them. A rejected write has stored nothing, so its parts are
 sent again apart from those at fault. A part is only ever rejected when it was sent alone, which
 gives each request the atomicity and the errors that it would have without merging.
+
+When the parts are sent follows the rule in agent/batching.py.
 """
 
 from __future__ import annotations
@@ -11,20 +13,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TypeAlias
 
 import msgspec
 
+from agent import batching
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import Refused, copy_of
+from agent.limits import write_gap_max_s
 from agent.region.counting import Counted, EntryAnswer, WriteOptions
-from agent.region.gathering import Gathering
 from agent.store.commit_queue import SMALL_COST_MAX
 
 Outcome: TypeAlias = Counted | BaseException
 Count: TypeAlias = Callable[[int, Sequence[BoardEntries], WriteOptions, int], Awaitable[Counted]]
 """Counts entries in a shard; the last argument is the number of requests that they came from."""
+CountInShard: TypeAlias = Callable[[Sequence[BoardEntries], WriteOptions, int], Awaitable[Counted]]
 
 
 class _Request(msgspec.Struct):
@@ -37,11 +42,12 @@ class _Request(msgspec.Struct):
 
 class _Part(msgspec.Struct):
     request: _Request
+    shard: int
     by_board: Sequence[BoardEntries]
 
-    def end(self, shard: int, outcome: Outcome) -> None:
+    def end(self, outcome: Outcome) -> None:
         request = self.request
-        request.outcomes[shard] = outcome
+        request.outcomes[self.shard] = outcome
         if len(request.outcomes) == request.shards and not request.done.done():
             request.done.set_result(None)
 
@@ -80,86 +86,101 @@ class _MergedWrite:
 
 
 class WriteMerger:
-    """Gathers the small writes that one process receives."""
+    """Gathers the small writes that one process receives, separately for each shard."""
 
-    def __init__(self, count: Count, gathering: Gathering) -> None:
-        self._count, self._gathering = count, gathering
-        self._gathered: dict[WriteOptions, dict[int, list[_Part]]] = {}
-        self._in_flight = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+    def __init__(self, count: Count, shards: int) -> None:
+        gap_max_s = write_gap_max_s(shards)
+        self._senders = [_ShardSender(partial(count, shard), gap_max_s) for shard in range(shards)]
 
     async def write(
         self, parts: Mapping[int, Sequence[BoardEntries]], options: WriteOptions
     ) -> list[Outcome]:
         """Return the outcomes of a request's parts, in order. It waits for no other shard."""
-        loop = asyncio.get_running_loop()
-        if not self._gathered:
-            if wait_s := self._gathering.begin(loop.time(), self._in_flight + 1):
-                loop.call_later(wait_s, self._release)
-            else:
-                loop.call_soon(self._release)
-        self._gathering.arrived(loop.time())
-        request = _Request(len(parts), loop.create_future())
-        by_shard = self._gathered.setdefault(options, {})
+        request = _Request(len(parts), asyncio.get_running_loop().create_future())
         for shard, by_board in parts.items():
-            by_shard.setdefault(shard, []).append(_Part(request, by_board))
-        self._in_flight += 1
-        try:
-            await request.done
-        finally:
-            self._in_flight -= 1
+            self._senders[shard].add(_Part(request, shard, by_board), options)
+        await request.done
         return [request.outcomes.pop(shard) for shard in parts]
+
+
+class _ShardSender:
+    """Sends the parts for one shard. Those that arrive during a call share the next one.
+
+    They wait for that call only up to the widest gap, so that they can fail without its delay.
+    """
+
+    def __init__(self, count: CountInShard, gap_max_s: float) -> None:
+        self._count = count
+        self._gap = batching.Gap(gap_max_s)
+        self._gathered: dict[WriteOptions, list[_Part]] = {}
+        self._scheduled: asyncio.Handle | None = None  # the release of the gathered parts
+        self._calls: set[asyncio.Task[None]] = set()
+
+    def add(self, part: _Part, options: WriteOptions) -> None:
+        self._gathered.setdefault(options, []).append(part)
+        if self._scheduled is None:
+            self._release_in(self._gap.max_s if self._calls else self._gap.left_s())
+
+    def _release_in(self, wait_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        if wait_s:
+            self._scheduled = loop.call_later(wait_s, self._release)
+        else:
+            self._scheduled = loop.call_soon(self._release)
 
     def _release(self) -> None:
         """Send what was gathered, in writes that stay in the commit queue's lane for small ones."""
-        self._gathering.end()
-        gathered, self._gathered = self._gathered, {}
-        for options, by_shard in gathered.items():
-            for shard, parts in by_shard.items():
-                first = total = 0
-                for number, part in enumerate(parts):
-                    total += (size := size_of(part.by_board))
-                    if total > SMALL_COST_MAX:
-                        self._start(shard, parts[first:number], options)
-                        first, total = number, size
-                self._start(shard, parts[first:], options)
+        self._gap.begin()
+        gathered, self._gathered, self._scheduled = self._gathered, {}, None
+        for options, parts in gathered.items():
+            first = total = 0
+            for number, part in enumerate(parts):
+                total += (size := size_of(part.by_board))
+                if total > SMALL_COST_MAX:
+                    self._start(parts[first:number], options)
+                    first, total = number, size
+            self._start(parts[first:], options)
 
     def _start(
-        self, shard: int, parts: Sequence[_Part], options: WriteOptions, *, is_retry: bool = False
+        self, parts: Sequence[_Part], options: WriteOptions, *, is_retry: bool = False
     ) -> None:
         if parts:
             # It must outlive the background loops at shutdown, and its requests get any failure.
-            sending = self._send(shard, parts, options, is_retry=is_retry)
-            task = asyncio.create_task(sending)  # noqa: TID251
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            call = asyncio.create_task(self._send(parts, options, is_retry=is_retry))  # noqa: TID251
+            self._calls.add(call)
+            call.add_done_callback(self._call_ended)
 
-    async def _send(
-        self, shard: int, parts: Sequence[_Part], options: WriteOptions, *, is_retry: bool
-    ) -> None:
+    def _call_ended(self, call: asyncio.Task[None]) -> None:
+        self._calls.remove(call)
+        self._gap.end()
+        if self._scheduled is not None and not self._calls:
+            self._scheduled.cancel()
+            self._release_in(self._gap.left_s())
+
+    async def _send(self, parts: Sequence[_Part], options: WriteOptions, *, is_retry: bool) -> None:
         if len(parts) == 1:
             try:
-                parts[0].end(shard, await self._count(shard, parts[0].by_board, options, 1))
+                parts[0].end(await self._count(parts[0].by_board, options, 1))
             except Exception as error:  # noqa: BLE001 -- the request raises it
-                parts[0].end(shard, error)
+                parts[0].end(error)
             return
         merged = _MergedWrite(parts)
         try:
-            shares = merged.divide(await self._count(shard, merged.by_board, options, len(parts)))
+            shares = merged.divide(await self._count(merged.by_board, options, len(parts)))
         except Refused as error:
             # Parts that the error does not name are merged once more, so a part has three attempts.
             named = {merged.origins[each.index][0] for each in error.errors}
             alone = range(len(parts)) if is_retry or not named else sorted(named)
             others = [part for number, part in enumerate(parts) if number not in alone]
-            self._start(shard, others, options, is_retry=True)
+            self._start(others, options, is_retry=True)
             for number in alone:
-                self._start(shard, [parts[number]], options)
+                self._start([parts[number]], options)
         except Exception as error:  # noqa: BLE001 -- it may be stored, so it is never sent again
             for part in parts:
-                part.end(shard, copy_of(error))
+                part.end(copy_of(error))
         else:
             for part, share in zip(parts, shares, strict=True):
-                part.end(shard, share)
+                part.end(share)
 
 
 def size_of(by_board: Sequence[BoardEntries]) -> int:

@@ -8,8 +8,9 @@ several shards, each waits for its part.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -22,7 +23,9 @@ from agent.region.rank_region import RankRegion
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall, version_mismatch
 
-POLL_S = 0.01  # another agent's write arrives by gossip, which takes far longer than this
+RETRY_S = 0.01  # after Redis has lost a window, which the projector may not have noticed yet
+
+Result = TypeVar("Result")
 
 
 class Awaited(NamedTuple):
@@ -60,6 +63,31 @@ async def stored_after(region: Region, after: str, until_s: float) -> None:
     """Wait until this shard's database includes its part of a write, or raise `too_stale`."""
     for position in parse_position(after, region.shards.count).get(region.shards.own, ()):
         await _wait_until_stored(region, position, until_s)
+
+
+async def read_after(
+    region: RankRegion,
+    after: str,
+    board: str,
+    window: str | None,
+    until_s: float,
+    read: Callable[[BoardWindow], Awaitable[Result]],
+) -> Result:
+    """Run a repeatable read of a window's ranks once they include the position `after`.
+
+    `shown_after` asks Redis whether it still has the window. If the write concerns only this shard,
+    the read shows that just as well, which saves a round trip.
+    """
+    positions = parse_position(after, region.shards.count)
+    if positions.keys() == {region.shards.own}:
+        for position in positions[region.shards.own]:
+            await _wait_until_projected(cast("Region", region), position, board, window, until_s)
+        try:
+            return await read(region.window(board, window))
+        except Unavailable as error:
+            if error.code != "rebuilding":
+                raise
+    return await read(await shown_after(region, after, board, window, until_s))
 
 
 async def shown_after(
@@ -151,22 +179,9 @@ async def _confirm_ranked(region: Region, awaited: Awaited) -> bool:
 async def _wait_until_ranked(region: Region, awaited: Awaited) -> Ranked:
     """Wait until the ranks of this shard include a write, or raise `too_stale`."""
     position, board, window, left_s = awaited
-    clock = asyncio.get_running_loop().time
-    until_s = clock() + left_s
-    await _wait_until_stored(region, position, until_s)
-    stamp = (position.inc, position.seq)
-    state = region.queue.state
-    lsn = position.lsn if position.inc == state.inc else None
-    if not position.covered(state):  # it came over the bridge, so no vector in Redis covers it
-        lsn = state.lsn
+    until_s = asyncio.get_running_loop().time() + left_s
     while True:
-        board_window = region.window(board, window)  # each time: the board may be reset meanwhile
-        left_s = until_s - clock()
-        if left_s <= 0 or not await region.projector.wait_for(
-            board_window.board.name, board_window.window.id, left_s, lsn=lsn, stamp=stamp
-        ):
-            raise _too_stale(region, position)
-        region.ranks.sets.require_newest()
+        board_window = await _wait_until_projected(region, position, board, window, until_s)
         try:
             reading = await region.ranks.local_size(board_window)
         except Unavailable as error:
@@ -177,18 +192,34 @@ async def _wait_until_ranked(region: Region, awaited: Awaited) -> Ranked:
             if own == 0 and region.clock is None:  # a refresh also copies a manual clock
                 policy = region.policy_versions.newest(region.state).number
             return Ranked(window_reference(board_window), reading.sets[own].progress, policy)
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(RETRY_S)
+
+
+async def _wait_until_projected(
+    region: Region, position: Position, board: str, window: str | None, until_s: float
+) -> BoardWindow:
+    """Resolve a window once the projector reports a write in it, or raise `too_stale`."""
+    await _wait_until_stored(region, position, until_s)
+    stamp = (position.inc, position.seq)
+    state = region.queue.state
+    lsn = position.lsn if position.inc == state.inc else None
+    if not position.covered(state):  # it came over the bridge, so no vector in Redis covers it
+        lsn = state.lsn
+    board_window = region.window(board, window)
+    left_s = until_s - asyncio.get_running_loop().time()
+    if left_s <= 0 or not await region.projector.wait_for(
+        board_window.board.name, board_window.window.id, left_s, lsn=lsn, stamp=stamp
+    ):
+        raise _too_stale(region, position)
+    region.ranks.sets.require_newest()
+    return board_window
 
 
 async def _wait_until_stored(region: Region, position: Position, until_s: float) -> None:
-    try:
-        with region.peers.waiting():
-            async with asyncio.timeout_at(until_s):
-                # Polling, because an event per commit would slow every write for a rare read.
-                while not _is_stored(region, position):  # noqa: ASYNC110
-                    await asyncio.sleep(POLL_S)
-    except TimeoutError:
-        raise _too_stale(region, position) from None
+    is_stored = partial(_is_stored, region, position)
+    left_s = until_s - asyncio.get_running_loop().time()
+    if not (is_stored() or await region.peers.received(position.inc, is_stored, left_s)):
+        raise _too_stale(region, position)
 
 
 def _is_stored(region: Region, position: Position) -> bool:

@@ -23,7 +23,7 @@ from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
-from agent.region.waiting import deadline, shown_after, stored_after
+from agent.region.waiting import deadline, read_after, stored_after
 from agent.service.answers import WindowAnswer
 from agent.service.profile_rows import add_profiles
 from agent.service.services import RankServices, Services
@@ -237,24 +237,41 @@ async def _execute(
 ) -> ResultT:
     """Run an action in this shard, with the checks that all actions share."""
     pace.requests.count += 1
-    pace.reads.count += not action.writes
     services = context.services
     if action.load is not None:
         services.overload.check(action.load)
     if isinstance(request, ReadAfter) and request.after is not None:
-        request.check_before_waiting()
-        until_s = context.until_s = deadline(services)
-        if isinstance(request, RankRead):
-            await shown_after(services, request.after, request.board, request.window, until_s)
-        else:
-            await stored_after(services, request.after, until_s)
-    result = await action.function(context, request)
+        result = await _read_after(context, action, request)
+    else:
+        result = await action.function(context, request)
     if isinstance(request, FreshRead) and request.max_lag_ms is not None:
         answer = cast("WindowAnswer", result)
         Freshness(answer.as_of, answer.max_lag_ms).require(request.max_lag_ms)
     if action.writes and action.placement == "policy" and services.shards.count > 1:
         await services.policy.copied()
     return result
+
+
+async def _read_after(
+    context: Context, action: Action[RequestT, ResultT], request: RequestT
+) -> ResultT:
+    """Run a read once the write that its `after` names is visible."""
+    assert isinstance(request, ReadAfter)
+    assert request.after is not None
+    request.check_before_waiting()
+    services = context.services
+    until_s = context.until_s = deadline(services)
+    if isinstance(request, RankRead):
+        return await read_after(
+            services,
+            request.after,
+            request.board,
+            request.window,
+            until_s,
+            lambda _: action.function(context, request),
+        )
+    await stored_after(services, request.after, until_s)
+    return await action.function(context, request)
 
 
 async def run_in_all(

@@ -20,7 +20,7 @@ from agent.ranks.views import View
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.rank_region import is_gone
-from agent.region.waiting import shown_after
+from agent.region.waiting import read_after
 from agent.service.answers import (
     ComparedWindow,
     PageAnswer,
@@ -400,12 +400,13 @@ async def ranks_of(
     if len(members) > RANK_ENTRIES_MAX or services.overload.gives_way(Reads.RANKS):
         return {}
     until_s = asyncio.get_running_loop().time() + services.config.api.rank_wait_s
+    is_exact = must_be_exact(services, exact, after)
+    read = services.ranks.members if is_exact else services.ranks.estimates
     try:
         async with asyncio.timeout_at(until_s):
-            board_window = await shown_after(services, after, board, window, until_s)
-            is_exact = must_be_exact(services, exact, after)
-            read = services.ranks.members if is_exact else services.ranks.estimates
-            views = await read(board_window, [*members])
+            views = await read_after(
+                services, after, board, window, until_s, lambda shown: read(shown, [*members])
+            )
             return {row.member: (row.rank, view.exact) for view in views for row in view.entries}
     except (TimeoutError, Refused):
         return {}

@@ -28,7 +28,6 @@ from agent.leagues.loop import Leagues
 from agent.ranks.places import IN_BATCH
 from agent.region.counting import count_in
 from agent.region.counts import SAMPLES_MAX, Sample
-from agent.region.gathering import Gathering, wait_s_of
 from agent.region.merging import WriteMerger
 from agent.region.profiles import ProfileLookup
 from agent.region.rank_region import RankRegion
@@ -66,8 +65,7 @@ class RankServices(RankRegion):
         """Create the services that follow from the others."""
         super().__post_init__()
         object.__setattr__(self, "tokens", TokenStore(self.config.auth.tokens_file))
-        gathering = Gathering(wait_s_of(self.shards.count))
-        object.__setattr__(self, "merger", WriteMerger(partial(count_in, self), gathering))
+        object.__setattr__(self, "merger", WriteMerger(partial(count_in, self), self.shards.count))
 
     def room_for(self, rows: int) -> AbstractAsyncContextManager[None]:
         """Wait until an answer of so many rows may be made: of large ones only a few at once."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,8 +20,9 @@ from dataclasses import dataclass, field
 import msgspec
 import structlog
 
-from agent import pace
+from agent import batching
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError, Unavailable
+from agent.limits import WRITE_GAP_MAX_S
 from agent.replica.entries import Write
 from agent.replica.operation import Answer, Merged, Operation, StoreOperation
 from agent.replica.received import Merge, RepairCorrupt
@@ -41,10 +41,8 @@ LANE_COST_MAX = 100_000
 SMALL_COST_MAX = 100
 # Writes above this cost are applied on a reader thread; the writer only commits the result.
 OFFLOADED_COST_MIN = 1_000
-# A commit has a fixed cost, and takes the interpreter lock from reads. Under many reads, commits of
-# fewer entries than this are therefore kept apart by a gap that grows with the reads per second.
+# While CPU time is short, commits of fewer client entries than this keep a gap (agent/batching.py).
 GATHERED_COST_MAX = 16
-GAP_PER_READ_S, GAP_S_MIN, GAP_S_MAX = 30e-6, 0.001, 0.02
 COST_PER_S = 20_000  # approximate throughput, used to compute Retry-After
 # A batch counts as stalled after this many checks: 5 s, by when clients have timed out. Counting
 # checks instead of seconds disregards the time for which the whole process was suspended.
@@ -123,7 +121,7 @@ class CommitQueue:
         self._thread_is_busy = False  # a batch is running or scheduled
         self._running: list[_Waiting] = []  # the thread's batch, until it is published
         self._running_checks = 0  # how often `watch_stalls` has seen it
-        self._handed_s = 0.0  # when the thread got its last batch
+        self._gap = batching.Gap(WRITE_GAP_MAX_S)  # between batches of small requests
         self._gathering: asyncio.TimerHandle | None = None
         self._closed = False
         self._revisions = 0  # submitted, and not yet published
@@ -214,9 +212,7 @@ class CommitQueue:
     def _hand_over(self) -> None:
         """Give the thread a batch, unless a few small writes should wait for more."""
         assert self._loop is not None
-        now_s = time.monotonic()
-        gap_s = min(GAP_S_MAX, GAP_PER_READ_S * pace.reads.per_s(now_s))
-        if (wait_s := self._handed_s + gap_s - now_s) > GAP_S_MIN and self._is_small():
+        if self._is_small() and (wait_s := self._gap.left_s()):
             self._gathering = self._loop.call_later(wait_s, self._give_batch)
         else:
             self._give_batch()
@@ -237,7 +233,8 @@ class CommitQueue:
         self._thread_is_busy = bool(batch)
         if batch:
             self._running, self._running_checks = batch, 0
-            self._handed_s = time.monotonic()
+            if batch[0].lane is self._small:
+                self._gap.begin()
         if batch or self._closed:
             self._handover.put(batch)
 
@@ -263,6 +260,8 @@ class CommitQueue:
         for item in batch:
             item.lane.cost -= item.cost
             self._revisions -= item.operation.is_revision
+        if batch[0].lane is self._small:
+            self._gap.end()
         self._running = []
         self.refusing.pop(STALLED, None)
         self._hand_over()

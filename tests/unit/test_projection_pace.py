@@ -1,56 +1,63 @@
-"""The projector rests longer under sustained writes, but not while a reader waits."""
+"""The projector pauses longer under sustained writes, but not while a request waits."""
 
 import asyncio
 
 import pytest
 
+from agent import batching
 from agent.config import ProjectionSection
-from agent.projection.pace import COMMIT_ROWS, REST_PER_COMMIT_S, Pace
+from agent.projection.pace import SUSTAINED_PAUSE_S, Pace
 
-HOUR_S = 3_600
-SLOW = ProjectionSection(check_s=HOUR_S, lease_s=4 * HOUR_S)
-MANY = round(HOUR_S / REST_PER_COMMIT_S)
+pytestmark = pytest.mark.virtual_time
+
+SECTION = ProjectionSection()
 
 
-def after_turn(commits, pace=None, rows=1):
+def after_turn(commits, pace=None):
     """A pace whose last turn projected some commits, with another commit pending."""
-    pace = pace or Pace(SLOW)
+    pace = pace or Pace(SECTION)
     for _ in range(commits):
-        pace.committed(rows)
+        pace.committed()
     pace.begin()
     pace.wake()
     return pace
 
 
-@pytest.fixture
-def endless_batching(monkeypatch):
-    monkeypatch.setattr("agent.projection.pace.BATCHING_MAX_S", HOUR_S)
+async def pause_of(pace):
+    clock = asyncio.get_running_loop().time
+    began_s = clock()
+    await pace.pause()
+    return pytest.approx(clock() - began_s, abs=0.001)
 
 
-async def test_interval_is_the_minimum_even_for_one_commit_and_a_reader():
-    pace = after_turn(1, Pace(ProjectionSection(interval_s=HOUR_S)))
-    with pace.waiting(), pytest.raises(TimeoutError):
-        await asyncio.wait_for(pace.pause(), 10 * REST_PER_COMMIT_S)
+async def test_pause_is_longer_only_after_a_turn_with_several_commits():
+    pace = after_turn(2)
+    assert await pause_of(pace) == SUSTAINED_PAUSE_S
+    assert await pause_of(after_turn(1, pace)) == SECTION.interval_s
 
 
-@pytest.mark.usefixtures("endless_batching")
-async def test_occasional_commit_is_not_batched():
-    pace = after_turn(1, after_turn(MANY))
-    await asyncio.wait_for(pace.pause(), 30)
+async def test_long_interval_applies_under_sustained_writes_too():
+    assert await pause_of(after_turn(9, Pace(ProjectionSection(interval_s=0.7)))) == 0.7
 
 
-async def test_batching_is_limited():
-    pace = after_turn(MANY)
-    await asyncio.wait_for(pace.pause(), 30)
-
-
-@pytest.mark.usefixtures("endless_batching")
-@pytest.mark.parametrize(("commits", "rows"), [(MANY, 1), (1, MANY * COMMIT_ROWS)])
-async def test_reader_ends_the_rest_under_sustained_writes(commits, rows):
-    pace = after_turn(commits, rows=rows)
-    pause = asyncio.create_task(pace.pause())
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(asyncio.shield(pause), 5 * REST_PER_COMMIT_S)
+async def test_waiting_request_ends_the_pause():
+    pace = after_turn(9)
+    pause = asyncio.create_task(pause_of(pace))
+    await asyncio.sleep(0.005)
     with pace.waiting():
-        await asyncio.wait_for(pause, 30)
-        await asyncio.wait_for(after_turn(MANY, pace).pause(), 30)
+        assert await pause == 0.005
+        assert await pause_of(after_turn(9, pace)) == 0
+
+
+async def test_interval_applies_to_waiting_requests_while_cpu_time_is_short(monkeypatch):
+    monkeypatch.setattr(batching.cpu, "gap_s", lambda gap_max_s: gap_max_s)
+    pace = after_turn(1, Pace(ProjectionSection(interval_s=0.07)))
+    with pace.waiting():
+        assert await pause_of(pace) == 0.07
+
+
+async def test_waiting_request_causes_no_turns_without_commits():
+    pace = Pace(SECTION)
+    pace.begin()
+    with pace.waiting():
+        assert await pause_of(pace) == pace.check_interval_s

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from agent.backups.kept_times import REPLAY_BYTES_MAX
 from agent.config import AgentSection
-from agent.region.gathering import wait_s_of
+from agent.limits import write_gap_max_s
 from bench import mix
 from bench.unit_costs import FIGURES
 from cluster import sizing
@@ -238,7 +238,7 @@ def test_calls_match_simulated_arrivals(rate, shards):
     random, now_s, sent_s, calls = Random(0), 0, 0, set()
     for _ in range(10_000):
         if (now_s := now_s + random.expovariate(rate / 4)) > sent_s:
-            sent_s = now_s + wait_s_of(shards)
+            sent_s = now_s + write_gap_max_s(shards)
         calls |= {(sent_s, random.randrange(shards)) for _ in range(4)}
     assert calls_per_s(rate, shards) == pytest.approx(len(calls) / now_s, rel=0.06)
 

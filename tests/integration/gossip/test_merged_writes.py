@@ -12,6 +12,7 @@ from agent.boards.definition import Definition, check
 from agent.boards.rules.base import BoardEntries
 from agent.entry import BoardEntry, Entry
 from agent.errors import Indefinite, Refused
+from agent.limits import write_gap_max_s
 from agent.region import merging
 from agent.region.counting import WriteOptions, count_in
 from agent.region.shard_client import CALLS_BYTES_MAX
@@ -51,7 +52,7 @@ class Region:
         self.rings, self.calls, self.fault = rings, [], None
         self.shards = [ring.agents["eu"].services for ring in rings]
         self.services = self.shards[0]
-        self.services.merger._count = self._count
+        object.__setattr__(self.services, "merger", merging.WriteMerger(self._count, len(rings)))
 
     async def _count(self, shard, by_board, options, requests):
         self.calls.append(call := {"shard": shard, "by_board": by_board, "requests": requests})
@@ -220,6 +221,33 @@ async def test_lost_response_is_not_repeated_and_delays_no_other_shard(tmp_path)
         lost.set()
         assert [type(each) for each in await hung] == [Indefinite] * 2
         assert (await region.value(A), await region.value(B)) == (3, 2)
+
+
+async def test_writes_to_idle_shards_wait_for_no_timer(tmp_path):
+    async with region_of(tmp_path, 4) as region:
+
+        async def work(member):
+            for total in range(1, 6):
+                assert (await region.add(member)).answers[0].score["all"] == total
+
+        clock = asyncio.get_running_loop().time
+        began_s = clock()
+        await asyncio.gather(*(work(f"m{number}") for number in range(16)))
+        assert clock() - began_s < 0.001
+
+
+@pytest.mark.parametrize("call_s", [0.01, 1])
+async def test_writes_that_arrive_during_a_call_share_the_next_one(tmp_path, call_s):
+    async with region_of(tmp_path, 4) as region:
+        region.fault = lambda _: asyncio.sleep(call_s)
+        writes = []
+        for _ in range(4):
+            writes.append(asyncio.create_task(region.add(A)))
+            await asyncio.sleep(0.002)
+        assert [call["requests"] for call in region.calls] == [1]
+        await asyncio.sleep(min(call_s, write_gap_max_s(4)))  # a slow call is not awaited
+        assert [call["requests"] for call in region.calls] == [1, 3]
+        assert [(await each).answers[0].score["all"] for each in writes] == [1, 2, 3, 4]
 
 
 async def test_counters_merge_and_older_shards_can_still_forward_them(tmp_path):

@@ -1,45 +1,51 @@
-"""Under many reads, small writes share commits; anything else ends their wait."""
+"""While CPU time is short, small writes share commits; enough other entries end their wait."""
 
 import asyncio
 
 import pytest
 
-from agent import pace
+from agent import batching
+from agent.boards.rules.base import BoardEntries
+from agent.entry import Entry
+from agent.limits import WRITE_GAP_MAX_S
+from agent.replica.entries import Write
 from agent.store import commit_queue
 from tests.integration.fixtures.api_rig import running_api
-from tests.waiting import eventually
+from tests.virtual_time import idle
 
-HOUR_S = 3_600
+pytestmark = pytest.mark.virtual_time
 
 
 @pytest.fixture
-async def api(tmp_path, monkeypatch):
-    async with running_api(tmp_path) as running:
-        await running.define("cup", rule="sum")
-        monkeypatch.setattr(commit_queue, "GAP_S_MAX", HOUR_S)
-        yield running
-        monkeypatch.undo()
+async def queue(tmp_path, monkeypatch):
+    async with running_api(tmp_path) as api:
+        await idle()
+        monkeypatch.setattr(batching.cpu, "gap_s", lambda gap_max_s: gap_max_s)
+        await write(api.queue)
+        yield api.queue
 
 
-def write(api, entries=1):
-    body = {"entries": [{"member": "ann", "add": 1}] * entries}
-    return asyncio.create_task(api.call("POST", "/v1/boards/cup/entries", body))
+def write(queue, entries=1):
+    by_board = BoardEntries("counters", [Entry("ann", add=1)] * entries, range(entries))
+    return asyncio.create_task(queue.submit(Write((by_board,))))
+
+
+async def test_small_writes_share_the_commit_at_the_end_of_the_gap(queue):
+    first = write(queue)
+    await asyncio.sleep(0.9 * WRITE_GAP_MAX_S)
+    second = write(queue)
+    assert not first.done()
+    await asyncio.sleep(0.2 * WRITE_GAP_MAX_S)
+    assert first.result().state is second.result().state
 
 
 @pytest.mark.parametrize("entries", [commit_queue.GATHERED_COST_MAX, 500])
-async def test_a_small_write_waits_until_enough_others_arrive(api, monkeypatch, entries):
-    monkeypatch.setattr(pace.reads, "per_s", lambda _: 1e12)
-    small = write(api)
-    await eventually(lambda: api.queue._gathering is not None or small.done())
-    while small.done():  # it shared a commit with the agent's own housekeeping
-        small = write(api)
-        await eventually(lambda: api.queue._gathering is not None or small.done())  # noqa: B023
-    monkeypatch.setattr(pace.reads, "per_s", lambda _: 0.0)
-    responses = await asyncio.gather(small, write(api, entries))
-    assert [response.status for response in responses] == [200, 200]
-
-
-async def test_writes_do_not_wait_without_reads(api, monkeypatch):
-    monkeypatch.setattr(pace.reads, "per_s", lambda _: 0.0)
-    scores = [(await write(api)).body["entries"][0]["score"]["all"] for _ in range(3)]
-    assert scores == [1, 2, 3]
+async def test_many_entries_do_not_wait_for_the_gap(queue, entries):
+    small = write(queue)
+    await asyncio.sleep(0.1 * WRITE_GAP_MAX_S)
+    assert not small.done()
+    large = write(queue, entries)
+    await asyncio.sleep(0.1 * WRITE_GAP_MAX_S)
+    assert large.done()
+    assert small.done() == (entries <= commit_queue.SMALL_COST_MAX)  # in the same lane
+    await small

@@ -1,0 +1,106 @@
+"""The rule for every batch that a request can wait for.
+
+Batch what arrives while the last batch is running, and sleep only to save CPU that is short.
+
+Merged writes, commits, the projector's turns and exchanges with peers each have a fixed cost, so
+fewer and larger ones use less CPU time. While this process has time to spare, each of them starts
+as soon as the previous one has ended. Otherwise their starts are kept apart by a *gap*.
+
+The gap is not derived from a rate of requests, which would suit only one machine. It widens while
+the process is busy for more than BUSY_TARGET of the time, and narrows while it is less busy. That
+also protects workers that make one call at a time: once they all wait for the gap, the process is
+idle, and the gap narrows again.
+
+Work that no request waits for is not subject to this rule, and batches for as long as it may.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from pathlib import Path
+
+from agent import pace
+
+BUSY_TARGET = 0.85  # the rest is for bursts of reads, which cannot wait for a batch
+SAMPLE_S = 0.05
+GAIN_PER_S = 10.0  # a process that is always busy reaches the widest gaps in 0.7 s
+TIMER_RESOLUTION_S = 0.001
+OTHER_CALLERS_S = 0.25  # how long a sign of other callers remains valid
+SCHEDULER_STATISTICS = Path("/proc/self/schedstat")
+
+
+def busy_s() -> float:
+    """Return this process's CPU time, plus the time that its event loop has waited for a core.
+
+    The wait reveals that other processes need the machine's cores. Only Linux reports it.
+    """
+    try:
+        waited_ns = int(SCHEDULER_STATISTICS.read_bytes().split()[1])
+    except (OSError, IndexError, ValueError):
+        waited_ns = 0
+    return time.process_time() + waited_ns / 1e9
+
+
+class CpuShortage:
+    """How short of CPU time this process is. It takes samples on demand, so it needs no timer."""
+
+    def __init__(self) -> None:
+        self._level = 0.0
+        self._sampled_s, self._busy_s = time.monotonic(), busy_s()
+        self._others_called_s = -math.inf
+
+    def level(self) -> float:
+        """Return the share of the widest gap that is needed, from 0 to 1."""
+        now_s = time.monotonic()
+        if (elapsed_s := now_s - self._sampled_s) >= SAMPLE_S:
+            total_s = busy_s()
+            excess_s = total_s - self._busy_s - BUSY_TARGET * elapsed_s
+            self._level = min(1.0, max(0.0, self._level + GAIN_PER_S * excess_s))
+            self._sampled_s, self._busy_s = now_s, total_s
+        return self._level
+
+    def note_other_callers(self) -> None:
+        """Record that a request arrived while the callers of a batch were waiting for it."""
+        self._others_called_s = time.monotonic()
+
+    def gap_s(self, gap_max_s: float) -> float:
+        """Return the gap for batches that requests wait for.
+
+        A lone caller has nobody to share a batch with, so it gets no gap, even if background work
+        uses up the CPU.
+        """
+        if time.monotonic() - self._others_called_s > OTHER_CALLERS_S:
+            return 0.0
+        return self.level() * gap_max_s
+
+
+cpu = CpuShortage()  # one per process, like the interpreter lock
+
+
+class Gap:
+    """Keeps the starts of one kind of batch apart, for requests that wait for them.
+
+    Args:
+        gap_max_s: the gap at the greatest shortage of CPU time.
+    """
+
+    def __init__(self, gap_max_s: float) -> None:
+        self.max_s = gap_max_s
+        self._began_s = -math.inf
+        self._requests_before = 0
+
+    def begin(self) -> None:
+        """Record that a batch starts now."""
+        self._began_s = time.monotonic()
+        self._requests_before = pace.requests.count
+
+    def end(self) -> None:
+        """Record that a batch of writes has ended. Its callers could send nothing meanwhile."""
+        if pace.requests.count != self._requests_before:
+            cpu.note_other_callers()
+
+    def left_s(self) -> float:
+        """Return how long the next batch must still wait; 0 if it may start now."""
+        left_s = self._began_s + cpu.gap_s(self.max_s) - time.monotonic()
+        return left_s if left_s >= TIMER_RESOLUTION_S else 0.0
