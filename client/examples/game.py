@@ -10,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator
 
 from aiohttp import web
-from tallyring import AsyncClient, Entry, TooStale
+from tallyring import AsyncClient, Entry
 
 GAME = web.AppKey("game", AsyncClient)
 PAGE = """<!doctype html><pre></pre><script>new EventSource("live").onmessage = event =>
@@ -26,14 +26,10 @@ async def finish_match(request: web.Request) -> web.Response:
     game, match = request.app[GAME], await request.json()
     once = {"key": match["id"], "at": match["ended_ms"]}  # identical when this request is retried
     await game.send_later(Entry("trophies", match["loser"], add=-20, **once))
-    won = await game.add("trophies", match["winner"], 30, **once)
+    won = await game.add("trophies", match["winner"], 30, rank="all", **once)
     if won.queued:  # no region is reachable; the outbox sends it later
         return web.json_response({"queued": True}, status=202)
-    try:
-        me = await game.rank("trophies", match["winner"], after=won)
-    except TooStale:  # no reachable region has ranked the winner's first result
-        return web.json_response({"rank": None}, status=202)
-    return web.json_response({"rank": me.rank, "trophies": me.score, "is_new": me.includes_after})
+    return web.json_response({"rank": won.rank, "trophies": won.score.get("all")})
 
 
 async def show_live(request: web.Request) -> web.StreamResponse:

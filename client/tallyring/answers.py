@@ -65,6 +65,26 @@ class Written:
     def __iter__(self) -> Iterator[Written]:
         return iter(self.entries or [self])
 
+    # These are not fields, because pickles store the fields of every subclass by position.
+
+    @property
+    def rank(self) -> int | None:
+        """The member's new rank, if the write requested it and it was available."""
+        return None
+
+    @property
+    def exact(self) -> bool:
+        """False if `rank` is an estimate."""
+        return True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RankedWritten(Written):
+    """The result of a write that returned the member's new rank."""
+
+    rank: int = field()  # otherwise the inherited property would be its default
+    exact: bool = True
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Corrected(Written):
@@ -466,7 +486,14 @@ class Definition(BoardOptions):
 
 
 # The most frequent results, each with its field that holds ranked entries, if any.
-_FREQUENT = {Written: "", RankedEntry: "", Rank: "neighbors", Page: "entries", Among: "entries"}
+_FREQUENT = {
+    Written: "",
+    RankedWritten: "",
+    RankedEntry: "",
+    Rank: "neighbors",
+    Page: "entries",
+    Among: "entries",
+}
 # msgspec takes twice as long if fields are missing. It would turn a default tuple into a list.
 _DEFAULTS: dict[type, dict[str, Any]] = {
     kind: {each.name: each.default for each in fields(kind) if each.default not in (MISSING, ())}

@@ -35,5 +35,7 @@ def kind_of(request: Request) -> Kind:
     """The lane of a request that is neither a stream nor from the outbox."""
     if request.query.get("ack") == "replicated":
         return Kind.REPLICATED
+    if "rank" in request.query:
+        return Kind.RANKED_WRITE
     kind = Kind.WRITE if is_write(request.method, request.path) else _READS[redis_read_of(request)]
     return WITH_AFTER[kind] if "after" in request.query else kind

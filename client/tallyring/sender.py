@@ -11,7 +11,7 @@ from math import inf
 from time import monotonic
 from typing import Any, Literal, NamedTuple, TypeAlias
 
-from tallyring.answers import Written, answer
+from tallyring.answers import RankedWritten, Written, answer
 from tallyring.entry import Entry
 from tallyring.errors import (
     Malformed,
@@ -22,6 +22,7 @@ from tallyring.errors import (
     TallyringError,
     TooLarge,
     Unavailable,
+    UnknownWindow,
     Unreachable,
     refusal,
 )
@@ -29,6 +30,7 @@ from tallyring.lanes import Kind
 from tallyring.merging import Merger, Part
 from tallyring.regions import Call
 from tallyring.transport import Guard, Transport, path_of
+from tallyring.write_ranks import rank_query
 
 KEYLESS_S = 60.0  # how long to remember that a board rejects keys
 BOARDS_MAX = 10_000  # such boards that are remembered
@@ -47,11 +49,12 @@ class _Receipt(NamedTuple):
 class PendingWrite:
     """The progress of one write. With shards, an agent can accept only some of its entries.
 
+    rank: as in `write`, if its requests are to return ranks. All entries then have one board.
     is_definite: no attempt has stored anything.
     """
 
-    def __init__(self, entries: Sequence[Entry]) -> None:
-        self._entries = entries
+    def __init__(self, entries: Sequence[Entry], rank: bool | str = False) -> None:
+        self._entries, self.rank = entries, rank
         self._pending = dict(enumerate(entries))
         self._accepted: dict[int, Written] = {}
         self._positions: list[str] = []
@@ -69,7 +72,8 @@ class PendingWrite:
         receipt = {"position": response["position"], "region": region}
         for index, outcome in zip([*self._pending], response["entries"], strict=True):
             if outcome is not None:
-                self._accepted[index] = answer(Written, outcome | receipt)
+                kind = RankedWritten if "rank" in outcome else Written
+                self._accepted[index] = answer(kind, outcome | receipt)
                 del self._pending[index]
         self._positions.append(response["position"])
         self._region, self.is_definite = region, False
@@ -119,7 +123,9 @@ class Sender:
                 await self._attempt(call, write, documents, ack)
             except TallyringError as error:
                 write.is_definite = write.is_definite and error.definite
-                if not isinstance(error, NoKeys) or not self._drops_keys(entries, error):
+                if write.rank and isinstance(error, UnknownWindow):
+                    write.rank = False  # only the rank needs that window
+                elif not isinstance(error, NoKeys) or not self._drops_keys(entries, error):
                     raise
                 call = None  # it would raise this error again at its deadline
 
@@ -127,10 +133,11 @@ class Sender:
         self, call: Call, write: PendingWrite, documents: list[dict[str, Any]], ack: Ack
     ) -> None:
         """Get one response. If some shards failed, raise or prepare `call` for the next attempt."""
-        send_alone, first = partial(self._send_alone, call, documents, ack), documents[0]
+        send_alone = partial(self._send_alone, call, documents, ack, write.rank)
+        first = documents[0]
         # A batch can be sent again only if it has keys, and likes must keep their order.
         is_mergeable = ack == "local" and "key" in first and "actor" not in first
-        if self._merger and is_mergeable and write.is_single:
+        if self._merger and is_mergeable and write.is_single and not write.rank:
             if "data" in first:  # the caller may change it while the call gathers
                 first["data"] = json.loads(json.dumps(first["data"]))
             # Members of one shard get the position of that shard, and wait for no other.
@@ -145,13 +152,16 @@ class Sender:
             error.definite = all(_is_definite(each, error) for each in problems)
             call.failed(call.region, error, monotonic())
 
-    async def _send_alone(self, call: Call, documents: list[Part], ack: Ack) -> _Receipt:
+    async def _send_alone(
+        self, call: Call, documents: list[Part], ack: Ack, rank: bool | str
+    ) -> _Receipt:
         body: dict[str, Any]
         path, body = ENTRIES_PATH, {"entries": documents}
-        if len(documents) == 1:
-            body = {**documents[0]}
-            path = path_of("boards", body.pop("board"), "entries")
-        query = {} if ack == "local" else {"ack": ack}
+        if len(documents) == 1 or rank:  # only a board's own route returns ranks
+            path = path_of("boards", documents[0]["board"], "entries")
+            rows = [*map(_without_board, documents)]
+            body = rows[0] if len(rows) == 1 else {"entries": rows}
+        query = {"ack": None if ack == "local" else ack, **rank_query(rank)}
         response = await self._transport.answer(call, "POST", path, body, query)
         return _Receipt(response, call.region.url)
 
@@ -215,6 +225,12 @@ class Sender:
             self._keyless_until.clear()
         self._keyless_until[entry.board] = monotonic() + KEYLESS_S
         return True
+
+
+def _without_board(document: Part) -> Part:
+    row = {**document}
+    del row["board"]
+    return row
 
 
 def _is_definite(problem: Mapping[str, Any], error: Refused) -> bool:

@@ -80,7 +80,10 @@ def guess() -> Response:
         return home()
     if word == answer(g.day):  # submit first: after a crash, the player can then send it again
         seconds = now - min(guessed.values(), default=now) + GUESS_COST_S * (len(guessed) + 1)
-        position = scores.submit(g.player, g.day, seconds)
+        solve = scores.submit(g.player, g.day, seconds)
+        position = solve.position
+        if solve.rank is not None:
+            flash(f"Your time puts you at number {solve.rank}.")
     sql("INSERT OR IGNORE INTO guesses VALUES (?, ?, ?, ?)", g.player, str(g.day), word, now)
     return home(after=position)
 

@@ -6,7 +6,7 @@ from datetime import date, datetime, time, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from tallyring import Client, NotCertified, NotRanked, TooStale, Unreachable, Window
+from tallyring import Client, NotCertified, NotRanked, TooStale, Unreachable, Window, Written
 
 # Each date starts first in this zone, and ends 26 hours later in the last one.
 FIRST_ZONE = ZoneInfo("Pacific/Kiritimati")
@@ -29,9 +29,9 @@ def start_of(day: date) -> datetime:
     return datetime.combine(day, time.min, FIRST_ZONE)
 
 
-def submit(player: str, day: date, seconds: float) -> str | None:
-    """Record a solve. Returns the write's position, or None if it was queued."""
-    return game.score("times", player, round(seconds, 1), at=start_of(day)).position
+def submit(player: str, day: date, seconds: float) -> Written:
+    """Record a solve. The result has no position and no rank if it was queued."""
+    return game.score("times", player, round(seconds, 1), at=start_of(day), rank=f"day:{day}")
 
 
 def set_like(player: str, day: date, is_liked: bool, after: str | None = None) -> str | None:

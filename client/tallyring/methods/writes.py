@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from math import inf
+from time import monotonic
 from typing import Any
 
 from tallyring.answers import Written, answer
 from tallyring.arguments import entry_error, to_id
 from tallyring.entry import COUNTERS, Entry, Score, apply_clock, unix_ms
-from tallyring.errors import RateLimited, TallyringError, Unavailable, Unreachable
+from tallyring.errors import RateLimited, TallyringError, Unavailable, Unreachable, invalid
 from tallyring.ids import Id
 from tallyring.methods.base import BaseClient, given
 from tallyring.sender import Ack, PendingWrite
 from tallyring.tally import Tally
 from tallyring.transport import Query, path_of, sought
+from tallyring.write_ranks import fits_in_write, with_ranks
 
 OUTBOX_AFTER_S = 1.0  # how long a write waits for a region to recover before it is queued
 
@@ -33,13 +35,13 @@ class WriteMethods(BaseClient):
         at: datetime | int | None = None,
         key: Id | None = None,
         ack: Ack = "local",
+        rank: bool | str = False,
     ) -> Written:
-        """Add to a member's score on a `sum`, `mean` or `trend` board."""
-        return await self.write(
-            Entry(board, member, add=amount, groups=groups, **given(at=at, key=key)), ack=ack
-        )
+        """Add to a member's score on a `sum`, `mean` or `trend` board. `rank` is as in `write`."""
+        entry = Entry(board, member, add=amount, groups=groups, **given(at=at, key=key))
+        return await self.write(entry, ack=ack, rank=rank)
 
-    async def score(
+    async def score(  # noqa: PLR0913 -- keyword-only options
         self,
         board: str,
         member: Id,
@@ -50,12 +52,11 @@ class WriteMethods(BaseClient):
         at: datetime | int | None = None,
         key: Id | None = None,
         ack: Ack = "local",
+        rank: bool | str = False,
     ) -> Written:
-        """Report a member's result on a `best` or `latest` board."""
-        return await self.write(
-            Entry(board, member, score=score, data=data, groups=groups, **given(at=at, key=key)),
-            ack=ack,
-        )
+        """Report a member's result on a `best` or `latest` board. `rank` is as in `write`."""
+        entry = Entry(board, member, score=score, data=data, groups=groups, **given(at=at, key=key))
+        return await self.write(entry, ack=ack, rank=rank)
 
     async def set_groups(
         self,
@@ -78,13 +79,15 @@ class WriteMethods(BaseClient):
         at: datetime | int | None = None,
         ack: Ack = "local",
         after: Written | str | None = None,
+        rank: bool | str = False,
     ) -> Written:
         """Record a like on a `distinct` board, or a visit on a `unique` board.
 
         Pass the result of the actor's previous `unlike` as `after`; see that method.
+        `rank` is as in `write`.
         """
         entry = Entry(board, member, actor=to_id("actor", actor), **given(at=at))
-        return await self._write_after(entry, after, ack)
+        return await self._write_after(entry, after, ack, rank)
 
     async def unlike(
         self,
@@ -95,22 +98,26 @@ class WriteMethods(BaseClient):
         at: datetime | int | None = None,
         ack: Ack = "local",
         after: Written | str | None = None,
+        rank: bool | str = False,
     ) -> Written:
         """Remove a like.
 
         Args:
             after: the result or position of that like, which may be from another region. The write
                 then waits for it and is never queued. It raises TooStale if no region has the like.
+            rank: as in `write`.
         """
         entry = Entry(board, member, actor=to_id("actor", actor), present=False, **given(at=at))
-        return await self._write_after(entry, after, ack)
+        return await self._write_after(entry, after, ack, rank)
 
-    async def _write_after(self, entry: Entry, after: Written | str | None, ack: Ack) -> Written:
+    async def _write_after(
+        self, entry: Entry, after: Written | str | None, ack: Ack, rank: bool | str
+    ) -> Written:
         position, region = sought(after)
         if not position:  # if it was queued, the outbox keeps the order
-            return await self.write(entry, ack=ack)
+            return await self.write(entry, ack=ack, rank=rank)
         self._started()
-        _require_entries(entry)
+        _require_entries(entry, rank=rank)
         apply_clock(entry, self._clock)
         path = path_of(
             "boards",
@@ -125,7 +132,8 @@ class WriteMethods(BaseClient):
             self._timeout_s, writes=True, first=region, retry_rate_limited=self._retry_rate_limited
         )
         response = await self._transport.answer(call, method, path, None, query)
-        return answer(Written, {**response, "region": call.region.url})
+        written = answer(Written, {**response, "region": call.region.url})
+        return await self._with_ranks(written, [entry], rank, call.deadline) if rank else written
 
     async def count(
         self,
@@ -135,11 +143,15 @@ class WriteMethods(BaseClient):
         at: datetime | int | None = None,
         key: Id | None = None,
         ack: Ack = "local",
+        rank: bool | str = False,
     ) -> Written:
-        """Add to a counter."""
-        return await self.add(COUNTERS, to_id("counter", counter), amount, at=at, key=key, ack=ack)
+        """Add to a counter. `rank` is as in `write`, and compares it with all other counters."""
+        name = to_id("counter", counter)
+        return await self.add(COUNTERS, name, amount, at=at, key=key, ack=ack, rank=rank)
 
-    async def write(self, entry: Entry, *more: Entry, ack: Ack = "local") -> Written:
+    async def write(
+        self, entry: Entry, *more: Entry, ack: Ack = "local", rank: bool | str = False
+    ) -> Written:
         """Write entries to any boards in one request. Iterate over the result for each outcome.
 
         One member's entries are accepted or rejected together, unless they are queued. Retry a
@@ -148,6 +160,10 @@ class WriteMethods(BaseClient):
 
         Args:
             ack: "replicated" returns only when two regions have the entries, and never queues them.
+            rank: True returns each member's new `rank` in its board's first window, for up to 100
+                members. Pass a window's name or ID for another. The `rank` is None if the write
+                was queued, the member is not ranked there, or ranks are unavailable. The write
+                succeeds nevertheless.
 
         Raises:
             Refused: an entry was permanently rejected.
@@ -155,16 +171,26 @@ class WriteMethods(BaseClient):
             Unreachable, Unavailable: no region accepted them in time, and there is no outbox.
         """
         entries = entry, *more
-        _require_entries(*entries)
+        _require_entries(*entries, rank=rank)
         for each in entries:
             apply_clock(each, self._clock)
-        write = PendingWrite(entries)
+        deadline = monotonic() + self._timeout_s
+        needs_read = rank and not fits_in_write(entries, self._timeout_s)
+        write = PendingWrite(entries, False if needs_read else rank)
         try:
             await self._send_or_queue(write, ack)
         except TallyringError as error:
             error.entries, error.definite = write.pending, write.is_definite and error.definite
             raise
+        if needs_read:
+            return await self._with_ranks(write.result(), entries, rank, deadline)
         return write.result()
+
+    async def _with_ranks(
+        self, written: Written, entries: Sequence[Entry], rank: bool | str, deadline: float
+    ) -> Written:
+        wait_s = min(self._after_s, deadline - monotonic())
+        return await with_ranks(self._transport, written, entries, rank, wait_s)
 
     async def _send_or_queue(self, write: PendingWrite, ack: Ack) -> None:
         delivery = self._started()
@@ -200,7 +226,7 @@ class WriteMethods(BaseClient):
         return delivery.tally
 
 
-def _require_entries(*entries: Any) -> None:
+def _require_entries(*entries: Any, rank: object = False) -> None:
     for entry in entries:
         if not isinstance(entry, Entry):
             kind = type(entry).__name__
@@ -209,6 +235,10 @@ def _require_entries(*entries: Any) -> None:
         if error := entry_error(entry):
             error.entries = entries
             raise error
+    if not isinstance(rank, bool | str) or rank == "":
+        error = invalid("rank", "a boolean, or a window's name or ID", rank)
+        error.entries = entries
+        raise error
 
 
 def _behind_outbox() -> Unreachable:

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 333adbd39be9250b
+// Made by `make typescript` from 9da7eb58d4da082d
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "./delivery.js";
 import type { Fetch } from "./fetch-http.js";
@@ -37,8 +37,9 @@ export type Settings = {
 };
 /** The part of `Client` that is independent of the API's routes. */
 export declare class BaseClient {
-    private readonly timeoutMs;
     private readonly delivery;
+    protected readonly timeoutMs: number;
+    protected readonly afterMs: number;
     protected readonly transport: Transport;
     protected readonly sender: Sender;
     /** Whether a call that begins now may share a request. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 333adbd39be9250b
+// Made by `make typescript` from 9da7eb58d4da082d
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "./delivery.js";
 import { Refused, TallyringError } from "./errors.js";
@@ -15,8 +15,9 @@ export const PAGE = 1_000;
 const CLOSE_GRACE_MS = 1_000; // lets a write that times out during `close` reach the outbox
 /** The part of `Client` that is independent of the API's routes. */
 export class BaseClient {
-    timeoutMs;
     delivery;
+    timeoutMs;
+    afterMs;
     transport;
     sender;
     /** Whether a call that begins now may share a request. */
@@ -34,6 +35,7 @@ export class BaseClient {
         this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
         this.mergedRanks = new MergedRanks(this.transport);
         this.timeoutMs = timeoutMs;
+        this.afterMs = afterMs;
         this.hasOutbox = outbox !== undefined;
         const send = this.sender.sendQueued.bind(this.sender);
         const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;

@@ -1,10 +1,10 @@
-// Made by `make typescript` from cf4f5caee84d76e3
+// Made by `make typescript` from 084bce8ee587c8e5
 export declare const TIMER_MAX_MS: number;
 /**
  * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does
  * in some windows. A stream holds its place only while it opens.
  */
-export type Kind = `${"read" | "ranks" | "lookup" | "write"}${"" | "After"}` | "replicated" | "outbox" | "stream";
+export type Kind = `${"read" | "ranks" | "lookup" | "write"}${"" | "After"}` | "rankedWrite" | "replicated" | "outbox" | "stream";
 /** The places for attempts, and the calls that wait for one. */
 export declare class Lane {
     #private;

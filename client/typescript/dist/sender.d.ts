@@ -1,4 +1,4 @@
-// Made by `make typescript` from e0150c6e6cdb945c
+// Made by `make typescript` from 5c5896f90137326b
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { type Entry, Refused } from "./errors.js";
 import { type Guard, type Transport } from "./transport.js";
@@ -16,8 +16,9 @@ export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "
 /** The progress of one write. With shards, an agent can accept only some of its entries. */
 export declare class PendingWrite {
     #private;
-    /** Each entry must be a distinct object. */
-    constructor(entries: Entry[]);
+    rank: boolean | string;
+    /** Each entry must be a distinct object. With `rank`, its requests return ranks, and all have one board. */
+    constructor(entries: Entry[], rank?: boolean | string);
     get isSingle(): boolean;
     /** The entries that no region has acknowledged. */
     get pending(): Entry[];

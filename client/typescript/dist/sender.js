@@ -1,22 +1,25 @@
-// Made by `make typescript` from e0150c6e6cdb945c
+// Made by `make typescript` from 5c5896f90137326b
 /** Sends entries to the write routes, by the rules of client/tallyring/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "./errors.js";
 import { Merger } from "./merging.js";
 import { nowMs } from "./regions.js";
 import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { path } from "./transport.js";
+import { rankQuery } from "./write-ranks.js";
 const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
 const BOARDS_MAX = 10_000; // the most keyless boards to remember
 const HOLD_MS = 20; // the longest that a write waits to be merged with others
 const ENTRIES_PATH = "/v1/entries";
 /** The progress of one write. With shards, an agent can accept only some of its entries. */
 export class PendingWrite {
+    rank;
     #entries;
     #accepted = new Map();
     #positions = [];
     #region = "";
-    /** Each entry must be a distinct object. */
-    constructor(entries) {
+    /** Each entry must be a distinct object. With `rank`, its requests return ranks, and all have one board. */
+    constructor(entries, rank = false) {
+        this.rank = rank;
         this.#entries = entries;
     }
     get isSingle() {
@@ -68,8 +71,9 @@ export class Sender {
             // After `not_replicated`, a retry without a key would certainly count twice.
             call.repeatable = ack === "local" || documents.every((document) => "key" in document);
             try {
-                const isMerged = this.mayMerge() && ack === "local" && write.isSingle && isMergeable(documents[0]);
-                const receipt = await (isMerged ? this.#merge(call, documents[0]) : this.#post(call, documents, ack));
+                const isPlain = ack === "local" && write.isSingle && !write.rank;
+                const isMerged = isPlain && this.mayMerge() && isMergeable(documents[0]);
+                const receipt = await (isMerged ? this.#merge(call, documents[0]) : this.#post(call, documents, ack, write.rank));
                 const { position, refused } = receipt.response;
                 this.#shardCount = shardCount(position);
                 write.accept(receipt);
@@ -83,7 +87,9 @@ export class Sender {
                 if (!(error instanceof Refused))
                     throw error;
                 error.problem.definite = isDefinite &&= error.problem.definite === true;
-                if (!this.#dropsKeys(entries, error))
+                if (write.rank && error.code === "unknown_window")
+                    write.rank = false; // only the rank needs that window
+                else if (!this.#dropsKeys(entries, error))
                     throw error;
                 // The old call would throw this error again at its deadline.
                 call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
@@ -130,18 +136,23 @@ export class Sender {
         if (!merger) {
             merger = new Merger({
                 holdMs: HOLD_MS,
-                sendAlone: (alone, entry) => this.#post(alone, [entry], "local"),
+                sendAlone: (alone, entry) => this.#post(alone, [entry], "local", false),
                 sendBatch: (batch, entries) => this.#postBatch(batch, entries),
             });
             this.#mergers.set(shard, merger);
         }
         return merger.run(call, document);
     }
-    async #post(call, entries, ack) {
-        const query = ack === "local" ? {} : { ack };
-        const { board, ...first } = entries[0];
-        const where = entries.length > 1 ? ENTRIES_PATH : path("boards", board, "entries");
-        const body = entries.length > 1 ? { entries } : first;
+    async #post(call, entries, ack, rank) {
+        const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank) };
+        let where = ENTRIES_PATH;
+        let body = { entries };
+        // Only a board's own route returns ranks.
+        if (entries.length === 1 || rank) {
+            const rows = entries.map(({ board, ...row }) => row);
+            where = path("boards", entries[0].board, "entries");
+            body = rows.length === 1 ? rows[0] : { entries: rows };
+        }
         const response = await this.#transport.answer(call, "POST", where, { body, query });
         return { response, region: call.region.url };
     }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from cc7024ed995baec9
+// Made by `make typescript` from 964150209b7872b3
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -29,6 +29,7 @@ export type { Among, GroupSize, LiveUrl, MemberRanks, Page, Rank, ScoreRank, Sto
 export type { Comparing, RankReading, ReadRequest, ReadResult, ReadResults, ReadingGroup, ReadingRows, } from "./reads.js";
 export type { WrittenEntries } from "./sender.js";
 export type { Reading, Score, Written } from "./types.js";
+export type { Ranking } from "./write-ranks.js";
 export type { Writing } from "./writes.js";
 /**
  * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and

@@ -1,4 +1,4 @@
-// Made by `make typescript` from cc7024ed995baec9
+// Made by `make typescript` from 964150209b7872b3
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 06554a54b5df2101
+// Made by `make typescript` from a70f7ee7b0960557
 import { ActiveCalls } from "./active-calls.js";
 import { type Http } from "./http.js";
 import type { Id } from "./ids.js";

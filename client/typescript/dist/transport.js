@@ -1,4 +1,4 @@
-// Made by `make typescript` from 06554a54b5df2101
+// Made by `make typescript` from a70f7ee7b0960557
 /** Requests and live streams, with retries and failover between regions. */
 import { Abort } from "./abort.js";
 import { ActiveCalls } from "./active-calls.js";
@@ -383,6 +383,8 @@ async function exchange(lane, region, request, abort) {
 function kindOf(method, where, query) {
     if (query.ack === "replicated")
         return "replicated";
+    if (query.rank !== undefined)
+        return "rankedWrite";
     const suffix = query.after === undefined ? "" : "After";
     if (isWrite(method, where))
         return `write${suffix}`;

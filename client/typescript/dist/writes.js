@@ -1,20 +1,22 @@
-// Made by `make typescript` from fa977d45235bcf3a
+// Made by `make typescript` from 09643191f8b2e178
 /** Writes of entries: immediate, queued and tallied. */
 import { BaseClient } from "./base.js";
 import { made } from "./delivery.js";
 import { Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { toId } from "./ids.js";
+import { nowMs } from "./regions.js";
 import { PendingWrite } from "./sender.js";
 import { path, sought } from "./transport.js";
+import { addRanks, fitsInWrite, rankOf } from "./write-ranks.js";
 const OUTBOX_AFTER_MS = 1_000; // the longest wait for a region before a write is queued in the outbox
 export class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-    add(board, member, amount = 1, { ack, ...given } = {}) {
-        return this.write({ board, member, add: amount, ...given }, { ack });
+    add(board, member, amount = 1, { ack, rank, ...given } = {}) {
+        return this.write({ board, member, add: amount, ...given }, { ack, rank });
     }
     /** Report a member's result on a `best` or `latest` board. */
-    score(board, member, score, { ack, ...given } = {}) {
-        return this.write({ board, member, score, ...given }, { ack });
+    score(board, member, score, { ack, rank, ...given } = {}) {
+        return this.write({ board, member, score, ...given }, { ack, rank });
     }
     /** Set a member's groups without giving it a score. */
     setGroups(board, member, groups, options = {}) {
@@ -37,33 +39,50 @@ export class WriteMethods extends BaseClient {
         const { position, region } = sought(options.after ?? undefined);
         if (!position)
             return this.write(given, options); // the outbox keeps a queued one's order
+        const rank = rankOf(options);
         const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
         const where = path("boards", board, "actors", member, actor);
         const query = { at, ack: options.ack, after: position };
         const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
         const method = present === false ? "DELETE" : "PUT";
-        const written = await this.transport.activeCalls.track(() => this.transport.answer(call, method, where, { query }));
-        return { ...written, region: call.region.url };
+        return this.transport.activeCalls.track(async () => {
+            const written = { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
+            if (rank)
+                await this.readRanks({ ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
+            return written;
+        });
     }
     /** Add to a counter. */
     async count(counter, amount = 1, options) {
         return this.add("counters", toId("counter", counter), amount, options);
     }
-    async write(given, { ack = "local" } = {}) {
-        const write = new PendingWrite(Array.isArray(given) ? given.map(made) : [made(given)]);
-        if (!write.pending.length)
+    async write(given, options = {}) {
+        const entries = Array.isArray(given) ? given.map(made) : [made(given)];
+        if (!entries.length)
             throw new TypeError("at least one entry is required");
+        const { ack = "local" } = options;
+        const rank = rankOf(options);
+        const endsAt = nowMs() + this.timeoutMs;
+        const needsRead = rank && !fitsInWrite(entries, this.timeoutMs);
+        const write = new PendingWrite(entries, needsRead ? false : rank);
         try {
-            await this.transport.activeCalls.track(() => this.sendOrQueue(write, ack));
+            return await this.transport.activeCalls.track(async () => {
+                await this.sendOrQueue(write, ack);
+                const result = write.result();
+                if (needsRead)
+                    await this.readRanks(result, entries, rank, endsAt);
+                return Array.isArray(given) ? result : result.entries[0];
+            });
         }
         catch (error) {
-            const entries = write.pending;
+            const { pending } = write;
             if (error instanceof TallyringError)
-                Object.assign(error, { entries, entry: entries[0] });
+                Object.assign(error, { entries: pending, entry: pending[0] });
             throw error;
         }
-        const result = write.result();
-        return Array.isArray(given) ? result : result.entries[0];
+    }
+    readRanks(written, entries, rank, endsAt) {
+        return addRanks(this.transport, written, entries, rank, Math.min(this.afterMs, endsAt - nowMs()));
     }
     async sendOrQueue(write, ack) {
         if (!this.hasOutbox)

@@ -45,8 +45,9 @@ export type Settings = {
 
 /** The part of `Client` that is independent of the API's routes. */
 export class BaseClient {
-  private readonly timeoutMs: number;
   private readonly delivery: Delivery;
+  protected readonly timeoutMs: number;
+  protected readonly afterMs: number;
   protected readonly transport: Transport;
   protected readonly sender: Sender;
   /** Whether a call that begins now may share a request. */
@@ -65,6 +66,7 @@ export class BaseClient {
     this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
     this.mergedRanks = new MergedRanks(this.transport);
     this.timeoutMs = timeoutMs;
+    this.afterMs = afterMs;
     this.hasOutbox = outbox !== undefined;
     const send = this.sender.sendQueued.bind(this.sender);
     const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;

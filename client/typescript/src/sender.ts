@@ -5,6 +5,7 @@ import { type Call, nowMs } from "./regions.js";
 import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { type Guard, type Transport, path } from "./transport.js";
 import type { Schemas, Written } from "./types.js";
+import { rankQuery } from "./write-ranks.js";
 
 type WriteAnswer = Schemas["WriteAnswer"];
 /** A successful response, and the URL of the region that sent it. */
@@ -26,8 +27,11 @@ export class PendingWrite {
   readonly #positions: string[] = [];
   #region = "";
 
-  /** Each entry must be a distinct object. */
-  constructor(entries: Entry[]) {
+  /** Each entry must be a distinct object. With `rank`, its requests return ranks, and all have one board. */
+  constructor(
+    entries: Entry[],
+    public rank: boolean | string = false,
+  ) {
     this.#entries = entries;
   }
 
@@ -86,8 +90,9 @@ export class Sender {
       // After `not_replicated`, a retry without a key would certainly count twice.
       call.repeatable = ack === "local" || documents.every((document) => "key" in document);
       try {
-        const isMerged = this.mayMerge() && ack === "local" && write.isSingle && isMergeable(documents[0]!);
-        const receipt = await (isMerged ? this.#merge(call, documents[0]!) : this.#post(call, documents, ack));
+        const isPlain = ack === "local" && write.isSingle && !write.rank;
+        const isMerged = isPlain && this.mayMerge() && isMergeable(documents[0]!);
+        const receipt = await (isMerged ? this.#merge(call, documents[0]!) : this.#post(call, documents, ack, write.rank));
         const { position, refused } = receipt.response;
         this.#shardCount = shardCount(position);
         write.accept(receipt);
@@ -97,7 +102,8 @@ export class Sender {
         if (error instanceof Unreachable) error.definite &&= isDefinite;
         if (!(error instanceof Refused)) throw error;
         error.problem.definite = isDefinite &&= error.problem.definite === true;
-        if (!this.#dropsKeys(entries, error)) throw error;
+        if (write.rank && error.code === "unknown_window") write.rank = false; // only the rank needs that window
+        else if (!this.#dropsKeys(entries, error)) throw error;
         // The old call would throw this error again at its deadline.
         call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
       }
@@ -142,7 +148,7 @@ export class Sender {
     if (!merger) {
       merger = new Merger<Entry, Receipt>({
         holdMs: HOLD_MS,
-        sendAlone: (alone, entry) => this.#post(alone, [entry], "local"),
+        sendAlone: (alone, entry) => this.#post(alone, [entry], "local", false),
         sendBatch: (batch, entries) => this.#postBatch(batch, entries),
       });
       this.#mergers.set(shard, merger);
@@ -150,11 +156,16 @@ export class Sender {
     return merger.run(call, document);
   }
 
-  async #post(call: Call, entries: Entry[], ack: string): Promise<Receipt> {
-    const query = ack === "local" ? {} : { ack };
-    const { board, ...first } = entries[0]!;
-    const where = entries.length > 1 ? ENTRIES_PATH : path("boards", board, "entries");
-    const body = entries.length > 1 ? { entries } : first;
+  async #post(call: Call, entries: Entry[], ack: string, rank: boolean | string): Promise<Receipt> {
+    const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank) };
+    let where = ENTRIES_PATH;
+    let body: object = { entries };
+    // Only a board's own route returns ranks.
+    if (entries.length === 1 || rank) {
+      const rows = entries.map(({ board, ...row }) => row);
+      where = path("boards", entries[0]!.board, "entries");
+      body = rows.length === 1 ? rows[0]! : { entries: rows };
+    }
     const response = await this.#transport.answer(call, "POST", where, { body, query });
     return { response, region: call.region.url };
   }

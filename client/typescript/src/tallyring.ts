@@ -46,6 +46,7 @@ export type {
 } from "./reads.js";
 export type { WrittenEntries } from "./sender.js";
 export type { Reading, Score, Written } from "./types.js";
+export type { Ranking } from "./write-ranks.js";
 export type { Writing } from "./writes.js";
 
 /**

@@ -407,6 +407,7 @@ async function exchange(
 
 function kindOf(method: string, where: string, query: Query): Kind {
   if (query.ack === "replicated") return "replicated";
+  if (query.rank !== undefined) return "rankedWrite";
   const suffix = query.after === undefined ? "" : "After";
   if (isWrite(method, where)) return `write${suffix}`;
   return `${redisReadOf(method, where) ?? "read"}${suffix}`;

@@ -3,14 +3,16 @@ import { BaseClient } from "./base.js";
 import { type Tally, made } from "./delivery.js";
 import { type Entry, Refused, TallyringError, Unreachable, passes } from "./errors.js";
 import { type Id, type WithIds, toId } from "./ids.js";
+import { nowMs } from "./regions.js";
 import { PendingWrite, type WrittenEntries } from "./sender.js";
 import { path, sought } from "./transport.js";
 import type { After, Score, Written } from "./types.js";
+import { type Ranking, addRanks, fitsInWrite, rankOf } from "./write-ranks.js";
 
 /** With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = { ack?: "local" | "replicated" | undefined };
 type Timed = Writing & Pick<Entry, "at">;
-type Liking = Timed & { after?: After["after"] | null };
+type Liking = Timed & Ranking & { after?: After["after"] | null };
 
 const OUTBOX_AFTER_MS = 1_000; // the longest wait for a region before a write is queued in the outbox
 
@@ -20,9 +22,9 @@ export class WriteMethods extends BaseClient {
     board: string,
     member: Id,
     amount: Score = 1,
-    { ack, ...given }: Partial<WithIds<Entry>> & Writing = {},
+    { ack, rank, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
   ): Promise<Written<S>> {
-    return this.write<S>({ board, member, add: amount, ...given }, { ack });
+    return this.write<S>({ board, member, add: amount, ...given }, { ack, rank });
   }
 
   /** Report a member's result on a `best` or `latest` board. */
@@ -30,9 +32,9 @@ export class WriteMethods extends BaseClient {
     board: string,
     member: Id,
     score: Score,
-    { ack, ...given }: Partial<WithIds<Entry>> & Writing = {},
+    { ack, rank, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
   ): Promise<Written<S>> {
-    return this.write<S>({ board, member, score, ...given }, { ack });
+    return this.write<S>({ board, member, score, ...given }, { ack, rank });
   }
 
   /** Set a member's groups without giving it a score. */
@@ -63,17 +65,21 @@ export class WriteMethods extends BaseClient {
   private async writeAfter(given: WithIds<Entry>, options: Liking): Promise<Written> {
     const { position, region } = sought(options.after ?? undefined);
     if (!position) return this.write(given, options); // the outbox keeps a queued one's order
+    const rank = rankOf(options);
     const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
     const where = path("boards", board, "actors", member, actor);
     const query = { at, ack: options.ack, after: position };
     const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
     const method = present === false ? "DELETE" : "PUT";
-    const written = await this.transport.activeCalls.track(() => this.transport.answer(call, method, where, { query }));
-    return { ...written, region: call.region.url };
+    return this.transport.activeCalls.track(async () => {
+      const written = { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
+      if (rank) await this.readRanks({ ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
+      return written;
+    });
   }
 
   /** Add to a counter. */
-  async count(counter: Id, amount = 1, options?: Timed & { key?: Id | null }): Promise<Written> {
+  async count(counter: Id, amount = 1, options?: Timed & Ranking & { key?: Id | null }): Promise<Written> {
     return this.add("counters", toId("counter", counter), amount, options);
   }
 
@@ -82,24 +88,41 @@ export class WriteMethods extends BaseClient {
    * `key`, pass the event time as `at` too. A like or unlike is queued behind any for the same
    * member and actor, to keep their order.
    */
-  write<S = number>(entry: WithIds<Entry>, options?: Writing): Promise<Written<S>>;
+  write<S = number>(entry: WithIds<Entry>, options?: Writing & Ranking): Promise<Written<S>>;
   /**
    * Write entries to any boards in one request. One member's entries are accepted or rejected
    * together, unless they are queued. Retry a failed write with `write(error.entries)`.
    */
-  write<S = number>(entries: WithIds<Entry>[], options?: Writing): Promise<WrittenEntries<S>>;
-  async write(given: WithIds<Entry> | WithIds<Entry>[], { ack = "local" }: Writing = {}): Promise<unknown> {
-    const write = new PendingWrite(Array.isArray(given) ? given.map(made) : [made(given)]);
-    if (!write.pending.length) throw new TypeError("at least one entry is required");
+  write<S = number>(entries: WithIds<Entry>[], options?: Writing & Ranking): Promise<WrittenEntries<S>>;
+  async write(given: WithIds<Entry> | WithIds<Entry>[], options: Writing & Ranking = {}): Promise<unknown> {
+    const entries = Array.isArray(given) ? given.map(made) : [made(given)];
+    if (!entries.length) throw new TypeError("at least one entry is required");
+    const { ack = "local" } = options;
+    const rank = rankOf(options);
+    const endsAt = nowMs() + this.timeoutMs;
+    const needsRead = rank && !fitsInWrite(entries, this.timeoutMs);
+    const write = new PendingWrite(entries, needsRead ? false : rank);
     try {
-      await this.transport.activeCalls.track(() => this.sendOrQueue(write, ack));
+      return await this.transport.activeCalls.track(async () => {
+        await this.sendOrQueue(write, ack);
+        const result = write.result();
+        if (needsRead) await this.readRanks(result, entries, rank, endsAt);
+        return Array.isArray(given) ? result : result.entries[0];
+      });
     } catch (error) {
-      const entries = write.pending;
-      if (error instanceof TallyringError) Object.assign(error, { entries, entry: entries[0] });
+      const { pending } = write;
+      if (error instanceof TallyringError) Object.assign(error, { entries: pending, entry: pending[0] });
       throw error;
     }
-    const result = write.result();
-    return Array.isArray(given) ? result : result.entries[0];
+  }
+
+  private readRanks(
+    written: WrittenEntries<unknown>,
+    entries: Pick<Entry, "board" | "member">[],
+    rank: boolean | string,
+    endsAt: number,
+  ): Promise<void> {
+    return addRanks(this.transport, written, entries, rank, Math.min(this.afterMs, endsAt - nowMs()));
   }
 
   private async sendOrQueue(write: PendingWrite, ack: string): Promise<void> {

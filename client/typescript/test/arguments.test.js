@@ -10,7 +10,7 @@ const malformed = { code: "malformed" };
 // Every other method is called, and each of its parameters needs a sample.
 const SKIPPED = `constructor start close flush request started requestWithRegion itemsByCursor itemsByOffset
   sendOrQueue writeAfter identified importer sendLater forPlayer create define update finals finalPages finalResults
-  finalTop revise approve lateChanges take restore`.split(/\s+/);
+  finalTop readRanks revise approve lateChanges take restore`.split(/\s+/);
 
 function samples(id) {
   const row = { board: "b", member: id, actor: id, key: id, tier: id, groups: { clan: id }, at: 1 };

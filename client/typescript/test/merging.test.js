@@ -75,12 +75,22 @@ test("two calls leave alone, and the rest in batches of 16 that do not wait for 
   }
 });
 
+test("writes that wait for ranks delay no other write", { timeout: 10_000 }, async (t) => {
+  const { game, take, finish } = await scripted(t);
+  const ranked = range(32).map((number) => game.add("b", number, 1, { rank: true }));
+  const held = await take(32);
+  assert.equal((await finish([game.add("b", "ann")])).length, 1);
+  for (const request of held) request.respond();
+  await Promise.all(ranked);
+});
+
 test("calls that a batch would change are never merged", async (t) => {
   const { game, finish } = await scripted(t);
   const [view, unmerged] = [game.forPlayer("ann"), await scripted(t, { merge: false })];
   for (const call of [
     () => game.like("b", "m", "ann"),
     () => game.add("b", "m", 1, { ack: "replicated" }),
+    () => game.add("b", "m", 1, { rank: true }),
     () => game.write([{ board: "b", member: "m", add: 1 }, { board: "c", member: "m", add: 1 }]),
     ...[{ after: "1-1-1" }, { compare: "previous" }, { details: false }, { around: 11 }, { around: "1" }].map(
       (options) => () => game.rank("b", "m", options),

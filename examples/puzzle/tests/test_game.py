@@ -25,7 +25,9 @@ class Player:
         return response.text
 
     def solve(self, day=TODAY):
-        assert "Solved!" in self.post("/guess", word=answer(day), day=day)
+        page = self.post("/guess", word=answer(day), day=day)
+        assert "Solved!" in page
+        return page
 
     def sign_in(self, name, password="correct horse"):
         return self.post("/sign-in", name=name, password=password)
@@ -68,7 +70,8 @@ def test_rank_and_neighbors(ring):
     assert "five letters from A to Z" in ann.post("/guess", word="four")
     ann.post("/guess", word="WRONG")
     ring.advance(seconds=27)
-    ann.solve()
+    ring.converge()
+    assert "puts you at number 48." in ann.solve()
     ring.converge()
     assert "You are 48th, top 3% 46 Guest 45.5 s 47 Guest 46.5 s 48 Guest 47.0 s" in ann.standings()
 
@@ -138,7 +141,7 @@ def test_play_continues_without_any_region(ring):
     ring.stop("eu")
     ring.stop("us")
     ann = Player()
-    ann.solve()
+    assert "puts you at" not in ann.solve()
     ann.sign_in("Ann")
     assert "unavailable" in ann.standings()
 

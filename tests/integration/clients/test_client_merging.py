@@ -20,6 +20,7 @@ from tallyring import (
     sender,
 )
 from tallyring.exchange import Connections
+from tallyring.lanes import PLACES_MIN
 from tallyring.merging import CALLS_MAX, REQUESTS_MAX
 
 from agent.region.consistency import Position
@@ -82,6 +83,7 @@ async def test_concurrent_calls_leave_in_batches(game, eu):
     [
         lambda game: game.like("b", "clip", "ann"),
         lambda game: game.add("b", "ann", ack="replicated"),
+        lambda game: game.add("b", "ann", rank=True),
         lambda game: game.write(Entry("b", "ann", add=1), Entry("c", "ann", add=1)),
         lambda game: game.rank("b", "ann", after="1-1-1"),
         lambda game: game.rank("b", "ann", details=False),
@@ -111,6 +113,16 @@ async def test_slow_calls_delay_others_only_briefly(game, eu):
         assert outcome.wait_s < ranks.HOLD_S + 3 * eu.delay_s
     eu.released.set()
     await asyncio.gather(*slow)
+
+
+async def test_writes_that_wait_for_ranks_delay_no_other_write(game, eu):
+    eu.held = lambda request: "rank" in request.query
+    ranked = start(game.add("b", number, rank=True) for number in range(2 * PLACES_MIN))
+    await asyncio.sleep(eu.delay_s)
+    assert (await outcome_of(game.add("b", "ann"))).wait_s < 2 * eu.delay_s
+    assert eu.in_flight == len(ranked)
+    eu.released.set()
+    await asyncio.gather(*ranked)
 
 
 async def test_a_frozen_shard_holds_only_its_own_writes(game, eu):

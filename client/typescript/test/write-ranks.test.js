@@ -1,0 +1,105 @@
+// Run by tests/integration/clients/test_client_write_ranks.py, which passes the URLs of an agent with
+// two shards, an agent whose Valkey is frozen, and a closed port.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client } from "tallyring-client";
+import { MemoryOutbox } from "../dist/delivery.js";
+
+const [url, rankless, closed] = process.argv.slice(2);
+const patient = { timeoutMs: 60_000, afterMs: 30_000 };
+const game = new Client(url, patient);
+const rank = true;
+const range = (length) => Array.from({ length }, (_, number) => number);
+const ranksOf = (results) => results.map((result) => result.rank);
+
+/** Create a board, and wait until it has ranks. */
+async function create(board, definition = { rule: "sum" }) {
+  await game.create(board, definition);
+  await game.top(board);
+}
+
+/** Write entries to one board, and wait until the ranks of every shard include them. */
+async function seed(entries) {
+  await game.top(entries[0].board, { after: await game.write(entries) });
+}
+
+test("each kind of write returns its rank", async () => {
+  await create("ts.laps", { rule: "best", order: "low" });
+  await create("ts.clips", { rule: "distinct", members: "items" });
+  await seed([{ board: "ts.laps", member: "ann", score: 7 }]);
+  assert.equal((await game.score("ts.laps", "ann", 8)).rank, undefined);
+  assert.equal((await game.score("ts.laps", "bob", 9, { rank })).rank, 2);
+
+  await seed(["old", "new"].flatMap((member) => ["a", "b"].map((actor) => ({ board: "ts.clips", member, actor }))));
+  const liked = await game.like("ts.clips", "new", "c", { rank });
+  await game.unlike("ts.clips", "new", "a");
+  const unliked = await game.unlike("ts.clips", "new", "c", { after: liked, rank });
+  assert.deepEqual([liked.rank, unliked.rank, unliked.score], [1, 2, { all: 1 }]);
+
+  await game.top("counters");
+  const counted = await game.count("node", 5, { rank });
+  assert.equal(counted.rank, (await game.rank("counters", "node", { after: counted })).rank);
+});
+
+test("rank selects a window", async () => {
+  const offset = new Date().getUTCHours() - 12;
+  const day = { name: "day", zone: `Etc/GMT${offset < 0 ? "" : "+"}${offset}`, grace: "2d" }; // it is about noon there
+  await create("ts.days", { rule: "sum", windows: ["all", day], key_retention: "3d" });
+  await seed([{ board: "ts.days", member: "bob", add: 100, at: Date.now() - 86_400_000 }]);
+  assert.equal((await game.add("ts.days", "ann", 1, { rank })).rank, 2);
+  assert.equal((await game.add("ts.days", "ann", 1, { rank: "day" })).rank, 1);
+});
+
+test("each entry of a write has its own rank", async () => {
+  for (const boards of [["ts.one"], ["ts.first", "ts.second"]]) {
+    for (const board of boards) await create(board);
+    const amounts = [["ann", 1], ["bob", 5], ["ann", 2]];
+    const entries = boards.flatMap((board) => amounts.map(([member, add]) => ({ board, member, add })));
+    assert.deepEqual(ranksOf((await game.write(entries, { rank })).entries), boards.flatMap(() => [2, 1, 2]));
+
+    const crowd = boards.flatMap((board) => range(101).map((member) => ({ board, member, add: 1 })));
+    assert.ok((await game.write(crowd, { rank })).entries.every((each) => !("rank" in each)));
+  }
+});
+
+test("concurrent calls get their own ranks", async () => {
+  await create("ts.crowd", { rule: "best" });
+  await seed(range(40).map((member) => ({ board: "ts.crowd", member, score: 100 - member })));
+  const written = await Promise.all(range(40).map((n) => game.score("ts.crowd", n, 0, { rank: n % 2 === 0 })));
+  assert.deepEqual(ranksOf(written), range(40).map((n) => (n % 2 ? undefined : n + 1)));
+});
+
+test("a repeated write has the current rank after a failover", async () => {
+  await create("ts.again");
+  const entry = { board: "ts.again", member: "ann", add: 5, key: "match-1", at: Date.now() };
+  await seed([entry, { board: "ts.again", member: "bob", add: 6 }]);
+  const written = await new Client([closed, url], patient).write(entry, { rank });
+  assert.deepEqual([written.duplicate, written.rank, written.region], [true, 2, url]);
+});
+
+test("a write counts once without a rank", async () => {
+  await create("ts.unranked");
+  await game.ban("eve", { board: "ts.unranked" });
+  const banned = await game.add("ts.unranked", "eve", 3, { rank });
+  const misspelled = await game.add("ts.unranked", "ann", 3, { rank: "weak" });
+  for (const written of [banned, misspelled])
+    assert.deepEqual([written.rank, written.score, written.duplicate], [undefined, { all: 3 }, undefined]);
+});
+
+test("a write succeeds while ranks are unavailable", async () => {
+  for (const [boards, timeoutMs] of [[["frozen"], 60_000], [["frozen", "frozen2"], 60_000], [["frozen"], 990]]) {
+    const entries = boards.map((board) => ({ board, member: `ts-${boards.length}-${timeoutMs}`, add: 3 }));
+    const written = await new Client(rankless, { timeoutMs, afterMs: 200 }).write(entries, { rank });
+    assert.deepEqual(written.entries.map((each) => [each.rank, each.score]), boards.map(() => [undefined, { all: 3 }]));
+  }
+});
+
+test("a queued write has no rank", async (t) => {
+  const queueing = new Client(closed, { outbox: new MemoryOutbox(), timeoutMs: 100, onRefused() {} });
+  t.after(() => queueing.close());
+  assert.deepEqual(await queueing.add("b", "ann", 1, { rank }), { member: "ann", score: {}, queued: true });
+});
+
+test("an invalid rank is rejected before the write", async () => {
+  for (const invalid of ["", 1]) await assert.rejects(game.add("b", "ann", 1, { rank: invalid }), { code: "malformed" });
+});
