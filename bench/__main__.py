@@ -33,7 +33,7 @@ from bench.feeds import feeds
 from bench.figures import Figure, show
 from bench.finals import finals
 from bench.footprint import footprint
-from bench.game import DEFAULT_SYSTEMS, FIRST_RATES, game, parse_systems
+from bench.game import DEFAULT_SYSTEMS, LABELS, game, parse_systems
 from bench.groups import groups as groupings
 from bench.headline import HEADLINE, ROWS, table
 from bench.history import history
@@ -54,11 +54,13 @@ from bench.rewind import rewind
 from bench.scale import DAILY, DATA_DIR, FULL, QUICK, TURNS, Scale
 from bench.shards import shards
 from bench.small_writes import small_writes
+from bench.waits import waits
 from cluster.local_ring.ring import RingError
 from cluster.processes import log_warnings_only
 
 GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "game": game,
+    "waits": waits,
     "calls": call_costs,
     "failover": failover,
     "failover-busy": failover_busy,
@@ -97,6 +99,7 @@ GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
     "yesterday": yesterday,
 }
 DAILY_GROUPS = ("match", "expiry", "peer")
+WORKERS_MAX = 256  # each is a process
 DESIGN_PLAYERS_MIN = 1_000  # so that every shard has members
 
 
@@ -163,7 +166,7 @@ def _parser() -> argparse.ArgumentParser:
         "--systems",
         type=parse_systems,
         metavar="NAME[=RATE],...",
-        help=f"game: any of {', '.join(FIRST_RATES)}, each with its first rate;"
+        help=f"game: any of {', '.join(LABELS)}, each with its first rate;"
         f" default {','.join(DEFAULT_SYSTEMS)}",
     )
     parser.add_argument(
@@ -185,6 +188,9 @@ def _parser() -> argparse.ArgumentParser:
         default=TURNS,
         metavar="COUNT",
         help="game: how often each system is measured after the short rounds; default %(default)s",
+    )
+    parser.add_argument(
+        "--workers", type=_counts, metavar="COUNT,...", help="game: blocking ones; default 1,4,16"
     )
     parser.add_argument(
         "--page-age",
@@ -250,6 +256,8 @@ def _check(parser: argparse.ArgumentParser, scale: Scale) -> None:
         parser.error("--search-rounds and --sustain cannot both be 0")
     if scale.turns < 1 or not scale.page_age_s >= 0:
         parser.error("--turns must be at least 1, and --page-age not negative")
+    if not all(0 < count <= WORKERS_MAX for count in scale.workers):
+        parser.error(f"--workers must be from 1 to {WORKERS_MAX}")
     if scale.rate is not None and scale.rate < 10:
         parser.error("--rate must be at least 10")
     if scale.serial and (scale.rate or scale.regions > 1):
@@ -292,6 +300,7 @@ def main() -> int:
         else options.search_rounds,
         sustain_s=options.sustain,
         turns=options.turns,
+        workers=options.workers or preset.workers,
         page_age_s=options.page_age,
         reads_back=not options.no_after,
         design_players=options.players or preset.design_players,

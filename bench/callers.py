@@ -59,7 +59,8 @@ def _player(setup: Setup) -> str:
     return member(randrange(setup.players))
 
 
-def _client_calls(game: AsyncClient | Client, setup: Setup) -> Calls[Any]:
+def client_calls(game: AsyncClient | Client, setup: Setup) -> Calls[Any]:
+    """Return the game's calls through an official Python client."""
     page_options: dict[str, Any] = {"max_age_s": setup.page_age_s} if setup.page_age_s else {}
     return Calls(
         add=lambda: game.add(setup.board, _player(setup), 1),
@@ -87,14 +88,14 @@ def _http_calls(send: Callable[[str, str, bytes | None], Result], setup: Setup) 
 async def async_client(setup: Setup) -> AsyncIterator[Calls[Awaitable[object]]]:
     """Call through `AsyncClient`."""
     async with AsyncClient(setup.url) as game:
-        yield _client_calls(game, setup)
+        yield client_calls(game, setup)
 
 
 @contextmanager
 def blocking_client(setup: Setup) -> Iterator[Calls[object]]:
     """Call through one `Client`, from any thread."""
     with Client(setup.url) as game:
-        yield _client_calls(game, setup)
+        yield client_calls(game, setup)
 
 
 @asynccontextmanager

@@ -7,6 +7,10 @@ hand-written caller of the same kind against the service:
     threads     `Client` on threads; compared with urllib3
     typescript  the TypeScript client on Node.js; compared with node-http
 
+Blocking workers play as fast as their calls return, so they have no rate to search for:
+
+    workers     processes with one call at a time through `Client`; compared with urllib3-workers
+
 A raw load generator plays against the other systems:
 
     reader      an agent takes the writes, and one reader process serves the reads
@@ -23,9 +27,10 @@ from __future__ import annotations
 
 import secrets
 from argparse import ArgumentTypeError
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from math import ceil
 from pathlib import Path
@@ -34,7 +39,7 @@ from statistics import fmean
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.game_process import ASYNC, BARE_CALLERS, CALLER_LABELS, THREADS, URLLIB3, game_server
-from bench.load import Clients, Load, LoadError
+from bench.load import Clients, Load, LoadError, percentile_ms
 from bench.mix import (
     PER_RESULT,
     RANK,
@@ -61,12 +66,14 @@ from bench.systems import (
     with_readers,
 )
 from bench.usage import StolenTime
+from bench.workers import BARE_WORKERS, WORKERS, Timing, play_workers
 from cluster.local_ring.agent import LocalAgent
 
 AGENT, FORWARDING, SERVICE = "agent", "forwarding", "service"
 LAYOUTS = READER, RECEIVER, AGENT, FORWARDING
-BASELINES = dict.fromkeys(LAYOUTS, SERVICE) | BARE_CALLERS
-DEFAULT_SYSTEMS = tuple(CALLER_LABELS)
+BASELINES = dict.fromkeys(LAYOUTS, SERVICE) | BARE_CALLERS | {WORKERS: BARE_WORKERS}
+WORKER_SYSTEMS = WORKERS, BARE_WORKERS
+DEFAULT_SYSTEMS = *CALLER_LABELS, *WORKER_SYSTEMS
 RAW_SYSTEMS = READER, AGENT, SERVICE  # the default where game servers do not apply
 FIRST_RATES = {
     **dict.fromkeys(CALLER_LABELS, 450),
@@ -86,12 +93,15 @@ LABELS = {
     SERVICE: "postgresql service",
     **{name: f"{CALLER_LABELS[name]} and agent" for name in BARE_CALLERS},
     **{name: f"{CALLER_LABELS[name]} and postgresql service" for name in BARE_CALLERS.values()},
+    WORKERS: "Client in blocking workers and agent",
+    BARE_WORKERS: "urllib3 in blocking workers and postgresql service",
 }
 SERIAL_ROUNDS = 7
 WARM_UP, TURN, SERIAL_TURN, LONG_TURN = 0.4, 2, 0.35, 20  # in multiples of `Scale.seconds`
 LOWER, RATE_MIN = 0.9, 10  # the step after a long round that misses, and the last rate
 WARM_UP_RATE = 300  # results per second
 RATE_AIMS = {READER: Aim(1.5), AGENT: Aim(0.9), **dict.fromkeys(BARE_CALLERS, Aim(1))}
+WORKER_AIMS = {1: Aim(0.5), 4: Aim(0.5), 16: Aim(0.65)}  # by the number of workers
 CPU_AIMS = {RANK: {READER: Aim(1, at_least=False)}, WRITE: {AGENT: Aim(1.5, at_least=False)}}
 RESULT_COST = "agent CPU per result in the mix"
 READ_COST = "agent CPU per rank read and top-100 page in the mix"
@@ -114,8 +124,10 @@ def parse_systems(text: str) -> dict[str, int | None]:
     """Parse NAME[=RATE],... into each system's first rate; None selects the default rate."""
     systems = {}
     for name, has_rate, rate in (item.partition("=") for item in text.split(",")):
-        if name not in FIRST_RATES:
-            raise ArgumentTypeError(f"expected one of {', '.join(FIRST_RATES)}, got {name!r}")
+        if name not in LABELS:
+            raise ArgumentTypeError(f"expected one of {', '.join(LABELS)}, got {name!r}")
+        if has_rate and name in WORKER_SYSTEMS:
+            raise ArgumentTypeError(f"{name} takes no rate; --workers sets their number")
         if has_rate and not (rate.isdecimal() and int(rate) >= RATE_MIN):
             raise ArgumentTypeError(f"{name}: expected a rate of at least {RATE_MIN}, got {rate!r}")
         systems[name] = int(rate) if has_rate else None
@@ -126,11 +138,20 @@ async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure CPU time per request, the highest rate within the limits, and latencies."""
     is_raw = scale.serial or scale.regions > 1
     chosen = scale.systems or dict.fromkeys(RAW_SYSTEMS if is_raw else DEFAULT_SYSTEMS)
-    if is_raw and chosen.keys() & CALLER_LABELS.keys():
+    if is_raw and chosen.keys() & {*DEFAULT_SYSTEMS}:
         raise LoadError("game servers cannot be combined with --serial or --regions 3")
+    if scale.rate is not None and {*(scale.systems or ())} & {*WORKER_SYSTEMS}:
+        raise LoadError("blocking workers cannot be combined with --rate")
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients())
         systems = await _start_systems(stack, folder, scale, [*chosen])
+        workers = [system for system in systems if system.name in WORKER_SYSTEMS]
+        if workers and scale.rate is None:
+            async for figure in _from_workers(workers, scale):
+                yield figure
+        systems = [system for system in systems if system.name not in WORKER_SYSTEMS]
+        if not systems:
+            return
         turns = _Turns(systems, clients, scale, stack.enter_context(ExitStack()))
         await turns.warm_up()
         if scale.rate is not None:
@@ -153,7 +174,7 @@ async def _start_systems(
     servers: dict[str, System] = {}
     if {*names} & BASELINES.keys():
         servers |= await _layouts(stack, folder, scale, names)
-        servers |= dict.fromkeys(BARE_CALLERS, servers[AGENT])
+        servers |= dict.fromkeys((*BARE_CALLERS, WORKERS), servers[AGENT])
     if {*names} - BASELINES.keys():
         players, baseline = scale.mix_population, None
         if scale.regions == 1:
@@ -209,6 +230,44 @@ def compared(
         aim = (aims or {}).get(system) if beside else None
         title, ratio_to = f"{LABELS[system]}: {name}", LABELS[baseline] if aim else None
         yield Figure(title, unit, tuple(values[system]), aim, beside, ratio_to, note)
+
+
+async def _from_workers(systems: Sequence[System], scale: Scale) -> AsyncIterator[Figure]:
+    """Measure the rate and latencies of each number of blocking workers, in turns."""
+    seconds = TURN * scale.seconds
+    for count in scale.workers:
+        rounds: dict[str, list[list[Timing]]] = {system.name: [] for system in systems}
+        with Clients(count) as clients, ExitStack() as suspensions:
+            for system in [*systems] * scale.turns:
+                system.switch_to(systems, suspensions)
+                port = system.targets[0].write_port
+                timings = await play_workers(
+                    clients, count, system.name, port, scale.mix_population, seconds
+                )
+                rounds[system.name].append(timings)
+        for figure in _worker_figures(count, rounds, seconds):
+            yield figure
+
+
+def _worker_figures(
+    count: int, rounds: Mapping[str, Sequence[Sequence[Timing]]], seconds: float
+) -> Iterator[Figure]:
+    def per_round(measure: Callable[[Sequence[Timing]], float]) -> dict[str, list[float]]:
+        return {system: [*map(measure, own)] for system, own in rounds.items()}
+
+    def latency_ms(field: str, share: float, timings: Sequence[Timing]) -> float:
+        return percentile_ms(sorted(getattr(each, field) for each in timings), share)
+
+    aims = {WORKERS: WORKER_AIMS[count]} if count in WORKER_AIMS else None
+    rates = per_round(lambda timings: len(timings) / seconds)
+    yield from compared(f"rate of {count}", "results/s", rates, aims)
+    for name, field, share in (
+        ("write, median", "write_s", 0.5),
+        ("write and its rank, median", "with_rank_s", 0.5),
+        ("write and its rank, p99", "with_rank_s", 0.99),
+    ):
+        latencies_ms = per_round(partial(latency_ms, field, share))
+        yield from compared(f"{name}, from {count}", "ms", latencies_ms)
 
 
 @dataclass(slots=True)
@@ -303,8 +362,11 @@ class _Turns:
         highest = {system: [each.rate for each in own] for system, own in held.items()}
         figures = [*compared(name, "results/s", highest, RATE_AIMS, _stolen_note(held))]
         for kind, played in _played_by_kind(held).items():
-            p99 = {s: [each.latency_ms(kind, 0.99) for each in own] for s, own in played.items()}
-            figures += compared(f"{kind} at that rate, p99", "ms", p99)
+            for percentile, share in (("median", 0.5), ("p99", 0.99)):
+                ms = {
+                    s: [each.latency_ms(kind, share) for each in own] for s, own in played.items()
+                }
+                figures += compared(f"{kind} at that rate, {percentile}", "ms", ms)
         figures += _game_server_costs(held, "at that rate")
         name = "CPU per result and its reads at that rate"
         for system in self.systems:

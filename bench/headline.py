@@ -27,7 +27,7 @@ HEADLINE = replace(
     stages=("flush", "restart"),
 )
 ROWS = {
-    "game": ("*: highest rate that holds *", "*: write at that rate, *", "*: rank with * p99"),
+    "game": ("*: highest rate that holds *", "*: write at that rate, p99", "*: rank with * p99"),
     "failover": (
         *(failover.SENT, failover.FAILED, failover.MISSING, failover.LOST, failover.DOUBLED),
         *(failover.WRITE_WAIT, failover.READ_WAIT),

@@ -31,6 +31,7 @@ class Scale:
     search_rounds: int = SEARCH_ROUNDS  # game: short rounds per system
     sustain_s: float | None = None  # game, design-load: the length of a long round
     turns: int = TURNS  # game: how often each system's highest rate, or a fixed one, is measured
+    workers: Sequence[int] = (1, 4, 16)  # game: the numbers of blocking workers
     page_age_s: float = 0.0  # game: how long a game server keeps the top page
     reads_back: bool = True  # game: each write is followed by a rank read with `after`
     design_players: int = DESIGN_PLAYERS  # design-load: daily players

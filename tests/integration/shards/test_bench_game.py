@@ -8,6 +8,7 @@ from bench.headline import table
 from bench.mix import Played
 from bench.scale import FULL
 from bench.systems import System
+from bench.waits import waits
 
 
 async def test_layouts_take_turns_and_each_round_follows_the_start_of_a_flush(
@@ -32,3 +33,20 @@ async def test_layouts_take_turns_and_each_round_follows_the_start_of_a_flush(
     assert len(segments) == len(rounds)
     assert "| 111 (100 to 111) results/s |" in lines[4]
     assert "| 90 (81 to 100) results/s |" in lines[5]
+
+
+async def test_blocking_workers_report_their_rate_and_latencies(tmp_path):
+    systems = {"workers": None}
+    scale = replace(FULL, mix_population=100, systems=systems, workers=(2,), turns=2, seconds=0.1)
+    rate, write, with_rank, _ = [each async for each in game(tmp_path, scale)]
+    assert (rate.name.partition(": ")[2], len(rate.values)) == ("rate of 2", 2)
+    assert min(rate.values) > 0
+    assert 0 < write.middle < with_rank.middle
+
+
+async def test_waits_are_compared_with_a_plain_write(tmp_path):
+    figures = [
+        each async for each in waits(tmp_path, replace(FULL, mix_population=100, seconds=0.1))
+    ]
+    assert len(figures) == 4
+    assert all(figure.ratio("plain write") > 0 for figure in figures)
