@@ -19,6 +19,7 @@ from __future__ import annotations
 import math
 import time
 from pathlib import Path
+from typing import NamedTuple
 
 from agent import pace
 
@@ -30,16 +31,29 @@ OTHER_CALLERS_S = 0.25  # how long a sign of other callers remains valid
 SCHEDULER_STATISTICS = Path("/proc/self/schedstat")
 
 
-def busy_s() -> float:
-    """Return this process's CPU time, plus the time that its event loop has waited for a core.
+class Usage(NamedTuple):
+    """The time for which this process has been busy, in two measures.
 
-    The wait reveals that other processes need the machine's cores. Only Linux reports it.
+    cpu_s: the CPU time of all its threads, which share one core because of the interpreter lock.
+    runnable_s: the time for which its event loop ran or waited for a core. The wait reveals that
+        other processes need the machine's cores. Only Linux reports it.
     """
+
+    cpu_s: float
+    runnable_s: float
+
+    def busy_s_since(self, earlier: Usage) -> float:
+        """Return the greater growth of the two."""
+        return max(self.cpu_s - earlier.cpu_s, self.runnable_s - earlier.runnable_s)
+
+
+def read_usage() -> Usage:
+    """Return this process's usage so far."""
     try:
-        waited_ns = int(SCHEDULER_STATISTICS.read_bytes().split()[1])
-    except (OSError, IndexError, ValueError):
-        waited_ns = 0
-    return time.process_time() + waited_ns / 1e9
+        ran_ns, waited_ns, *_ = map(int, SCHEDULER_STATISTICS.read_bytes().split())
+    except (OSError, ValueError):
+        return Usage(time.process_time(), 0.0)
+    return Usage(time.process_time(), (ran_ns + waited_ns) / 1e9)
 
 
 class CpuShortage:
@@ -47,17 +61,17 @@ class CpuShortage:
 
     def __init__(self) -> None:
         self._level = 0.0
-        self._sampled_s, self._busy_s = time.monotonic(), busy_s()
+        self._sampled_s, self._usage = time.monotonic(), read_usage()
         self._others_called_s = -math.inf
 
     def level(self) -> float:
         """Return the share of the widest gap that is needed, from 0 to 1."""
         now_s = time.monotonic()
         if (elapsed_s := now_s - self._sampled_s) >= SAMPLE_S:
-            total_s = busy_s()
-            excess_s = total_s - self._busy_s - BUSY_TARGET * elapsed_s
+            usage = read_usage()
+            excess_s = usage.busy_s_since(self._usage) - BUSY_TARGET * elapsed_s
             self._level = min(1.0, max(0.0, self._level + GAIN_PER_S * excess_s))
-            self._sampled_s, self._busy_s = now_s, total_s
+            self._sampled_s, self._usage = now_s, usage
         return self._level
 
     def note_other_callers(self) -> None:

@@ -169,7 +169,8 @@ def _replace_clocks(monkeypatch, loop):
     monkeypatch.setattr(pace, "SCAN_REST_TIMES", 0)  # it would multiply each delay within a scan
     # Later tests must not inherit samples from the future.
     monkeypatch.setattr(pace, "requests", pace.RequestRate())
-    monkeypatch.setattr(batching, "busy_s", lambda: 0.0)  # work takes no virtual time
+    # Work takes no virtual time, so CPU time is never short.
+    monkeypatch.setattr(batching, "read_usage", lambda: batching.Usage(0.0, 0.0))
     monkeypatch.setattr(batching, "cpu", batching.CpuShortage())
 
 

@@ -63,6 +63,13 @@ class Pace:
         finally:
             self._waiters -= 1
 
+    def expect_request(self) -> None:
+        """Project the next commit without a pause, because a request has waited for the last one.
+
+        The turn then runs while the write's response travels, before the next request arrives.
+        """
+        self._urgent.set()
+
     def due(self) -> bool:
         """Whether the periodic checks of Redis are due; true once per `check_s`."""
         now_s = asyncio.get_running_loop().time()

@@ -55,7 +55,7 @@ logger = structlog.get_logger()
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.05, 2.0  # short, because Redis is in the same region
 RELEASE_TIMEOUT_S = 1.0  # for releasing the lease at shutdown
-TURN_WAIT_S = 0.1  # short, because it delays the reply to an exchange
+TURN_WAIT_S = 0.1  # short, because it delays an exchange, or a read without `after`
 CLAMPED_SHOWN = 5  # windows that the alarm names
 CAUSES_MAX = 10  # causes logged per outage; an error's text may differ on every attempt
 
@@ -273,6 +273,7 @@ class Projector:
         """
         id_ = (board, window)
         if self._includes(id_, lsn, stamp):
+            self._pace.expect_request()
             return True
         if self._phase == Phase.WAITING and self._holder_watermark is not None:
             self.request_turn_of(self._holder_watermark.claim.agent)
@@ -293,6 +294,13 @@ class Projector:
             async with asyncio.timeout(TURN_WAIT_S):
                 while self.follows and self._writer.watermark.lsn < lsn:
                     await self.moved.wait()
+
+    async def serves_after_turn(self, window: WindowId) -> bool:
+        """Whether this agent serves a window. One that is new to it is projected first."""
+        if self.windows is not None and self.windows.find(window) is None:
+            await self.wait_for(*window, TURN_WAIT_S, lsn=self._parts.state().lsn)
+        materialised = None if self.windows is None else self.windows.find(window)
+        return materialised is not None and materialised.served
 
     async def wait_for_copies(self, timeout_s: float) -> None:
         """Wait until today's copies for `keep_yesterday` are taken or overdue, if it projects."""

@@ -149,6 +149,9 @@ class Projection(Protocol):
     def prioritise(self, window: tuple[str, str]) -> None:
         """If a window is not served, fill it before those that nobody reads."""
 
+    async def serves_after_turn(self, window: tuple[str, str]) -> bool:
+        """Whether a window is served, once the commits that may have created it are projected."""
+
     def lacks_room(self, window: tuple[str, str]) -> bool:
         """Whether a window is missing because Redis has no memory for it."""
 
@@ -491,8 +494,7 @@ class SortedSets:
         """Ask the owner of an absent set whether it is empty; raises if it is being rebuilt."""
         if self._own is not None and shard == self.own and board_window.day is None:
             lsn = absent.progress.lsn
-            await _check_empty(self._own, board_window, lsn, has_meta=absent.has_meta)
-            return True
+            return await _check_empty(self._own, board_window, lsn, has_meta=absent.has_meta)
         assert self.ask_owner is not None
         size, _ = await self.ask_owner(board_window, shard)
         return not size
@@ -500,13 +502,17 @@ class SortedSets:
 
 async def _check_empty(
     own: OwnShard, board_window: BoardWindow, lsn: int, *, has_meta: bool
-) -> None:
-    """Raise `rebuilding` unless this shard's set is absent because the window is empty."""
+) -> bool:
+    """Whether this shard's set is absent because the window is empty; False if it is there now.
+
+    Raises:
+        Unavailable: (`rebuilding`) the set is missing.
+    """
     window = board_window.board.name, board_window.window.id
     if has_meta:
         if await own.projector.is_evicted(window, lsn):
             raise rebuilding(f"Redis has evicted {_name(board_window)}")
-        return
+        return True
     own.projector.prioritise(window)
     single = board_window.window.name == board_window.counted.series.name
     start = board_window.space if single else board_window.counted.prefix
@@ -514,7 +520,10 @@ async def _check_empty(
     if start in spaces if single else spaces:
         if own.projector.lacks_room(window):
             raise rebuilding(f"Redis has no memory for {_name(board_window)}")
+        if await own.projector.serves_after_turn(window):
+            return False
         raise rebuilding(f"{_name(board_window)} is being rebuilt")
+    return True
 
 
 def _name(board_window: BoardWindow) -> str:

@@ -24,7 +24,7 @@ T = TypeVar("T")
 # Results must not depend on the speed of the test machine or on cached pages.
 SETTINGS: dict[str, dict[str, Any]] = {
     "agent": {"clock": "manual"},
-    "api": {"cache_top_pages": False, "late_ms_max": 600_000, "rank_wait_s": 5, "shard_read_s": 5},
+    "api": {"cache_top_pages": False, "late_ms_max": 600_000, "rank_wait_s": 4, "shard_read_s": 5},
     "gossip": {"interval_s": 0.1, "backoff_max_s": 0.2},
 }
 

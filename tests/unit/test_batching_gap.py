@@ -22,12 +22,12 @@ class Process:
         self.now_s = self.busy_s = 0.0
         self._background_share = background_share
         monkeypatch.setattr(batching, "time", SimpleNamespace(monotonic=lambda: self.now_s))
-        monkeypatch.setattr(batching, "busy_s", self._total_busy_s)
+        monkeypatch.setattr(batching, "read_usage", self._usage)
         monkeypatch.setattr(batching, "cpu", batching.CpuShortage())
         monkeypatch.setattr(pace, "requests", pace.RequestRate())
 
-    def _total_busy_s(self):
-        return self.busy_s + self._background_share * self.now_s
+    def _usage(self):
+        return batching.Usage(self.busy_s + self._background_share * self.now_s, self.busy_s)
 
     def run(self, arrivals_s, *, blocking=False):
         """Return each write's latency. A blocking caller writes again after each response."""
@@ -95,12 +95,15 @@ def test_lone_caller_gets_no_gap_while_background_work_uses_the_cpu(monkeypatch)
     assert max(latencies_s) == pytest.approx(FIXED_S + PER_WRITE_S + SYNC_S, rel=0.01)
 
 
-@pytest.mark.parametrize(("content", "waited_s"), [("5 7000000000 3\n", 7), ("", 0), (None, 0)])
+@pytest.mark.parametrize(
+    ("content", "busy_s"),
+    [("1000000000 6000000000 3\n", 7), ("1000000000 0 3\n", 2), ("", 2), (None, 2)],
+)
 def test_time_spent_waiting_for_a_core_counts_if_it_is_known(
-    tmp_path, monkeypatch, content, waited_s
+    tmp_path, monkeypatch, content, busy_s
 ):
     if content is not None:
         (tmp_path / "schedstat").write_text(content)
     monkeypatch.setattr(batching, "SCHEDULER_STATISTICS", tmp_path / "schedstat")
     monkeypatch.setattr(batching, "time", SimpleNamespace(process_time=lambda: 2.0))
-    assert batching.busy_s() == 2 + waited_s
+    assert batching.read_usage().busy_s_since(batching.Usage(0, 0)) == busy_s

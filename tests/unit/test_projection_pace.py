@@ -61,3 +61,10 @@ async def test_waiting_request_causes_no_turns_without_commits():
     pace.begin()
     with pace.waiting():
         assert await pause_of(pace) == pace.check_interval_s
+
+
+async def test_only_the_next_commit_is_projected_early_for_an_expected_request():
+    pace = after_turn(1)
+    pace.expect_request()
+    assert await pause_of(pace) == 0
+    assert await pause_of(after_turn(1, pace)) == SECTION.interval_s

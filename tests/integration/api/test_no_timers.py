@@ -164,6 +164,14 @@ async def test_write_and_its_rank_through_a_reader(tmp_path):
             assert written.entries[0].rank == 1
 
 
+async def test_read_of_a_new_board_does_not_fail_during_the_projectors_pause(tmp_path):
+    async with ring_of(tmp_path, "eu-1") as (agent,):
+        await agent.add()  # the projector pauses after this one
+        await agent.call("PUT", "/v1/boards/new", {"rule": "sum"})
+        await agent.call("POST", "/v1/boards/new/entries", {"member": "ann", "add": 7})
+        assert (await at_once(agent.call("GET", "/v1/boards/new/entries/ann")))["score"] == 7
+
+
 async def test_replicated_write(tmp_path):
     async with ring_of(tmp_path, "eu-1", "us-1") as (eu, us):
         async for total in totals():
@@ -271,7 +279,8 @@ async def test_writes_share_commits_only_while_cpu_time_is_short(tmp_path, monke
 
         assert await commits_of_200_writes() == 200
         with monkeypatch.context() as patch:
-            patch.setattr(batching, "busy_s", asyncio.get_running_loop().time)
+            clock = asyncio.get_running_loop().time
+            patch.setattr(batching, "read_usage", lambda: batching.Usage(clock(), 0.0))
             await eventually(lambda: batching.cpu.level() == 1)
             assert await commits_of_200_writes() == pytest.approx(0.4 / WRITE_GAP_MAX_S, abs=2)
             await asyncio.sleep(1)
