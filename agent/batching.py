@@ -104,9 +104,14 @@ class Gap:
         self._began_s = -math.inf
         self._requests_before = 0
 
-    def begin(self) -> None:
-        """Record that a batch starts now."""
-        self._began_s = time.monotonic()
+    def begin(self, *, needs_gap: bool = True) -> None:
+        """Record that a batch starts now.
+
+        Args:
+            needs_gap: False if its input was a single batch of an earlier stage. That stage then
+                keeps the gap, and a second one would add delay without saving anything.
+        """
+        self._began_s = time.monotonic() if needs_gap else -math.inf
         self._requests_before = pace.requests.count
 
     def end(self) -> None:

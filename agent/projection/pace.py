@@ -48,10 +48,10 @@ class Pace:
 
     def begin(self) -> None:
         """Record the start of a turn; any later wake-up causes another turn."""
-        self._gap.begin()
         self._woken.clear()
         self._urgent.clear()
         self._turn_commits, self._commits = self._commits, 0
+        self._gap.begin(needs_gap=self._turn_commits != 1)
 
     @contextmanager
     def waiting(self) -> Iterator[None]:

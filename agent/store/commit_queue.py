@@ -234,7 +234,7 @@ class CommitQueue:
         if batch:
             self._running, self._running_checks = batch, 0
             if batch[0].lane is self._small:
-                self._gap.begin()
+                self._gap.begin(needs_gap=len(batch) > 1)
         if batch or self._closed:
             self._handover.put(batch)
 

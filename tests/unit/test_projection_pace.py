@@ -51,9 +51,10 @@ async def test_waiting_request_ends_the_pause():
 
 async def test_interval_applies_to_waiting_requests_while_cpu_time_is_short(monkeypatch):
     monkeypatch.setattr(batching.cpu, "gap_s", lambda gap_max_s: gap_max_s)
-    pace = after_turn(1, Pace(ProjectionSection(interval_s=0.07)))
+    pace = after_turn(2, Pace(ProjectionSection(interval_s=0.07)))
     with pace.waiting():
         assert await pause_of(pace) == 0.07
+        assert await pause_of(after_turn(1, pace)) == 0  # the commits are already apart
 
 
 async def test_waiting_request_causes_no_turns_without_commits():

@@ -21,7 +21,7 @@ async def queue(tmp_path, monkeypatch):
     async with running_api(tmp_path) as api:
         await idle()
         monkeypatch.setattr(batching.cpu, "gap_s", lambda gap_max_s: gap_max_s)
-        await write(api.queue)
+        await asyncio.gather(write(api.queue), write(api.queue))
         yield api.queue
 
 
@@ -49,3 +49,10 @@ async def test_many_entries_do_not_wait_for_the_gap(queue, entries):
     assert large.done()
     assert small.done() == (entries <= commit_queue.SMALL_COST_MAX)  # in the same lane
     await small
+
+
+async def test_no_gap_follows_a_commit_of_one_merged_write(queue):
+    await write(queue)
+    following = write(queue)
+    await asyncio.sleep(0.1 * WRITE_GAP_MAX_S)
+    assert following.done()
