@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import uniform
+from statistics import fmean
 
 import msgspec
 from aiohttp import web
@@ -32,7 +34,6 @@ from bench.scale import Scale
 from bench.shard_calls import COUNT_PATH
 from bench.systems import RECEIVER, Round, note_of, system_of, with_readers
 from cluster.local_ring.rank_servers import start_server
-from cluster.process_plan import calls_per_s
 
 FEW = 4  # shards in a second round, whose calls carry more results each
 FEW_TURN = 5  # in multiples of `Scale.seconds`
@@ -44,10 +45,11 @@ async def receiver(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Sustain the receiver's rate, and divide its CPU time between results and calls."""
     rate = scale.rate or shares.TRAFFIC.local / shares.RECEIVERS
     with Clients() as clients:
-        few = await _play(clients, folder, scale, FEW, rate, FEW_TURN * scale.seconds)
-        many = await _play(clients, folder, scale, shares.SHARDS, rate, shares.long_s(scale))
+        few, few_calls = await _play(clients, folder, scale, FEW, rate, FEW_TURN * scale.seconds)
+        many, many_calls = await _play(
+            clients, folder, scale, shares.SHARDS, rate, shares.long_s(scale)
+        )
     (few_us,), (many_us,) = (each.cost.each_us(RECEIVER) for each in (few, many))
-    few_calls, many_calls = (calls_per_s(rate, count) / rate for count in (FEW, shares.SHARDS))
     call_us, note = (many_us - few_us) / (many_calls - few_calls), note_of([few, many])
     load = f"{rate:.0f} results/s, {rate * many_calls:.0f} calls/s"
     yield Figure("sustained receiver: CPU use", "%", (many_us * rate / 1e4,), note=load)
@@ -59,7 +61,8 @@ async def receiver(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 async def _play(
     clients: Clients, folder: Path, scale: Scale, shards: int, rate: float, seconds: float
-) -> Round:
+) -> tuple[Round, float]:
+    """Play a round, and return it with the number of calls to shards per result."""
     folder /= str(shards)
     async with AsyncExitStack() as stack:
         valkey = await start_server(stack, folder / "valkey", "--save", "")
@@ -73,33 +76,42 @@ async def _play(
         counted = Counted(
             [EntryAnswer("", real["entries"][0]["score"])], (), real["position"], fresh
         )
-        await simulate_shards(stack, counted, range(agent.port + 1, agent.port + shards))
+        calls = await simulate_shards(stack, counted, range(agent.port + 1, agent.port + shards))
         system = await system_of([agent], [workload.pid_of(agent)])
         system = replace(await with_readers(stack, system, RECEIVER), name=f"{shards} shards")
         mix = Mix(system.targets, scale.design_players, rate, seconds, has_reads=False)
         mix = replace(mix, has_markers=False)
         await system.warm_up(clients, mix, shares.WARM_UP * scale.seconds)
-        return await system.play(clients, mix)
+        calls.clear()
+        round_ = await system.play(clients, mix)
+        return round_, fmean(calls.values()) * shards / round_.cost.units
 
 
-async def simulate_shards(stack: AsyncExitStack, template: Counted, ports: Iterable[int]) -> None:
-    """Acknowledge writes on these ports until `stack` closes."""
-    server = BoundedServer(partial(_acknowledge, template), lambda *_: None)
+async def simulate_shards(
+    stack: AsyncExitStack, template: Counted, ports: Iterable[int]
+) -> Counter[str]:
+    """Acknowledge writes on these ports until `stack` closes; returns the calls by address."""
+    calls = Counter[str]()
+    server = BoundedServer(partial(_acknowledge, template, calls), lambda *_: None)
     runner = web.ServerRunner(server, shutdown_timeout=max(COMMIT_S))
     await runner.setup()
     stack.push_async_callback(runner.cleanup)
     for port in ports:
         # asyncio's own server would leak a connection that arrives while it closes.
         await Listener(runner, socket.create_server(("127.0.0.1", port)), None).start()
+    return calls
 
 
-async def _acknowledge(template: Counted, request: web.BaseRequest) -> web.Response:
+async def _acknowledge(
+    template: Counted, calls: Counter[str], request: web.BaseRequest
+) -> web.Response:
     """Respond to a call as shard 0 responded to one result."""
     if request.path != COUNT_PATH:
         return web.Response(status=404)
     (answer,), results = template.answers, []
     assert answer is not None
     for call in _calls.decode(await request.read()):
+        calls[request.host] += 1
         entries = (entry for _, entries, _ in call.groups for entry in entries)
         answers = [EntryAnswer(entry.member, answer.score) for entry in entries]
         results.append((True, template._replace(answers=answers)))
