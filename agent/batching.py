@@ -6,10 +6,11 @@ Merged writes, commits, the projector's turns and exchanges with peers each have
 fewer and larger ones use less CPU time. While this process has time to spare, each of them starts
 as soon as the previous one has ended. Otherwise their starts are kept apart by a *gap*.
 
-The gap is not derived from a rate of requests, which would suit only one machine. It widens while
-the process is busy for more than BUSY_TARGET of the time, and narrows while it is less busy. That
-also protects workers that make one call at a time: once they all wait for the gap, the process is
-idle, and the gap narrows again.
+The gap widens while the process is too busy to keep a *reserve* of idle time, and narrows
+otherwise. The reserve is for bursts of reads, which cannot wait for a batch. It grows with the
+number of reads that arrive during one batch. Unlike a rate per second, that number means the
+same on a fast machine and a slow one. It also protects workers that make one call at a time: once
+they all wait for the same batch, nothing arrives during it, and the gap narrows.
 
 Work that no request waits for is not subject to this rule, and batches for as long as it may.
 """
@@ -23,11 +24,12 @@ from typing import NamedTuple
 
 from agent import pace
 
-BUSY_TARGET = 0.85  # the rest is for bursts of reads, which cannot wait for a batch
+RESERVE_MIN, RESERVE_PER_READ, RESERVE_MAX = 0.1, 0.035, 0.45  # shares of the time
+REQUESTS_MIN = 0.1  # arrivals per batch; with fewer, there is nobody to share a batch with
+AVERAGED_BATCHES = 8
 SAMPLE_S = 0.05
-GAIN_PER_S = 10.0  # a process that is always busy reaches the widest gaps in 0.7 s
+GAIN_PER_S = 10.0  # a process that lacks a tenth of the time reaches the widest gaps in a second
 TIMER_RESOLUTION_S = 0.001
-OTHER_CALLERS_S = 0.25  # how long a sign of other callers remains valid
 SCHEDULER_STATISTICS = Path("/proc/self/schedstat")
 
 
@@ -62,21 +64,23 @@ class CpuShortage:
     def __init__(self) -> None:
         self._level = 0.0
         self._sampled_s, self._usage = time.monotonic(), read_usage()
-        self._others_called_s = -math.inf
+        self._requests = self._reads = 0.0  # arrivals per batch, as moving averages
 
     def level(self) -> float:
         """Return the share of the widest gap that is needed, from 0 to 1."""
         now_s = time.monotonic()
         if (elapsed_s := now_s - self._sampled_s) >= SAMPLE_S:
             usage = read_usage()
-            excess_s = usage.busy_s_since(self._usage) - BUSY_TARGET * elapsed_s
+            reserve = min(RESERVE_MAX, max(RESERVE_MIN, RESERVE_PER_READ * self._reads))
+            excess_s = usage.busy_s_since(self._usage) - (1 - reserve) * elapsed_s
             self._level = min(1.0, max(0.0, self._level + GAIN_PER_S * excess_s))
             self._sampled_s, self._usage = now_s, usage
         return self._level
 
-    def note_other_callers(self) -> None:
-        """Record that a request arrived while the callers of a batch were waiting for it."""
-        self._others_called_s = time.monotonic()
+    def note_arrivals(self, requests: int, reads: int) -> None:
+        """Record how many requests arrived during a batch of writes, and how many were reads."""
+        self._requests += (requests - self._requests) / AVERAGED_BATCHES
+        self._reads += (reads - self._reads) / AVERAGED_BATCHES
 
     def gap_s(self, gap_max_s: float) -> float:
         """Return the gap for batches that requests wait for.
@@ -84,7 +88,7 @@ class CpuShortage:
         A lone caller has nobody to share a batch with, so it gets no gap, even if background work
         uses up the CPU.
         """
-        if time.monotonic() - self._others_called_s > OTHER_CALLERS_S:
+        if self._requests < REQUESTS_MIN:
             return 0.0
         return self.level() * gap_max_s
 
@@ -102,7 +106,7 @@ class Gap:
     def __init__(self, gap_max_s: float) -> None:
         self.max_s = gap_max_s
         self._began_s = -math.inf
-        self._requests_before = 0
+        self._requests_before = self._reads_before = 0
 
     def begin(self, *, needs_gap: bool = True) -> None:
         """Record that a batch starts now.
@@ -113,11 +117,12 @@ class Gap:
         """
         self._began_s = time.monotonic() if needs_gap else -math.inf
         self._requests_before = pace.requests.count
+        self._reads_before = pace.reads.count
 
     def end(self) -> None:
         """Record that a batch of writes has ended. Its callers could send nothing meanwhile."""
-        if pace.requests.count != self._requests_before:
-            cpu.note_other_callers()
+        requests = pace.requests.count - self._requests_before
+        cpu.note_arrivals(requests, pace.reads.count - self._reads_before)
 
     def left_s(self) -> float:
         """Return how long the next batch must still wait; 0 if it may start now."""

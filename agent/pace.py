@@ -41,6 +41,7 @@ class RequestRate:
 
 
 requests = RequestRate()  # one per process, like the interpreter lock
+reads = RequestRate()  # the requests that change nothing
 
 
 def is_serving() -> bool:

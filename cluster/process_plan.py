@@ -61,7 +61,7 @@ class Ranking(NamedTuple):
 
 
 def calls_per_s(results_per_s: float, shards: int, receivers: int = 1) -> float:
-    """The merged writes that reach the shards, if the game's writes arrive at random times."""
+    """The merged writes that reach the shards while CPU time is short, at random arrival times."""
     merged = GAME_RESULTS + results_per_s / receivers * write_gap_max_s(shards)
     return results_per_s / merged * shards * (1 - math.pow(1 - 1 / shards, merged))
 

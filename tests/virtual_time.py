@@ -167,8 +167,8 @@ def _replace_clocks(monkeypatch, loop):
             monkeypatch.setattr(module, "monotonic", loop.time)
     monkeypatch.setattr(time, "time_ns", lambda: epoch_ns + round(loop.time() * 1e9))
     monkeypatch.setattr(pace, "SCAN_REST_TIMES", 0)  # it would multiply each delay within a scan
-    # Later tests must not inherit samples from the future.
-    monkeypatch.setattr(pace, "requests", pace.RequestRate())
+    for name in ("requests", "reads"):  # later tests must not inherit samples from the future
+        monkeypatch.setattr(pace, name, pace.RequestRate())
     # Work takes no virtual time, so CPU time is never short.
     monkeypatch.setattr(batching, "read_usage", lambda: batching.Usage(0.0, 0.0))
     monkeypatch.setattr(batching, "cpu", batching.CpuShortage())

@@ -133,6 +133,7 @@ async def show_several(context: RankContext, request: ShowSeveral) -> ReadsAnswe
     # Clients merge ranks when they are busiest, which must not look like a drop in traffic.
     merged_ranks = sum(read.member is not None for read in reads[1:])
     pace.requests.count += merged_ranks
+    pace.reads.count += merged_ranks
     groups: dict[object, list[int]] = {}  # plain ranks are read together, by window
     for at, read in enumerate(reads):
         subject = read.board, read.window, read.neighbors, read.compare, read.profiles, read.exact

@@ -237,6 +237,7 @@ async def _execute(
 ) -> ResultT:
     """Run an action in this shard, with the checks that all actions share."""
     pace.requests.count += 1
+    pace.reads.count += not action.writes
     services = context.services
     if action.load is not None:
         services.overload.check(action.load)

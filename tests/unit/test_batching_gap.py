@@ -18,13 +18,15 @@ SYNC_S, THINK_S = 0.0001, 0.001
 class Process:
     """Runs one batch at a time, while requests arrive from a heap of times."""
 
-    def __init__(self, monkeypatch, background_share=0.0):
+    def __init__(self, monkeypatch, background_share=0.0, reads_per_batch=0):
         self.now_s = self.busy_s = 0.0
         self._background_share = background_share
+        self._reads_per_batch = reads_per_batch
         monkeypatch.setattr(batching, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         monkeypatch.setattr(batching, "read_usage", self._usage)
         monkeypatch.setattr(batching, "cpu", batching.CpuShortage())
         monkeypatch.setattr(pace, "requests", pace.RequestRate())
+        monkeypatch.setattr(pace, "reads", pace.RequestRate())
 
     def _usage(self):
         return batching.Usage(self.busy_s + self._background_share * self.now_s, self.busy_s)
@@ -48,6 +50,7 @@ class Process:
             cpu_s = FIXED_S + PER_WRITE_S * len(batch)
             self.busy_s += cpu_s
             advance(cpu_s + SYNC_S)
+            pace.reads.count += self._reads_per_batch
             gap.end()
             for number, arrived_s in enumerate(batch):
                 latencies_s.append(self.now_s - arrived_s)
@@ -67,10 +70,11 @@ def test_writes_wait_for_one_batch_at_most_while_cpu_time_is_spare(monkeypatch, 
     assert max(latencies_s) < 2 * (FIXED_S + SYNC_S + 6 * PER_WRITE_S)
 
 
-def test_gap_keeps_a_reserve_of_cpu_time(monkeypatch):
-    process = Process(monkeypatch, background_share=0.5)
+@pytest.mark.parametrize(("reads", "reserve"), [(0, 0.1), (8, 0.28), (100, 0.45)])
+def test_gap_keeps_a_reserve_that_grows_with_the_reads(monkeypatch, reads, reserve):
+    process = Process(monkeypatch, background_share=0.2, reads_per_batch=reads)
     latencies_s = process.run(random_arrivals_s(2_000))
-    assert 0.5 + process.busy_s / RUN_S == pytest.approx(batching.BUSY_TARGET, abs=0.02)
+    assert 0.2 + process.busy_s / RUN_S == pytest.approx(1 - reserve, abs=0.02)
     assert median(latencies_s) < WRITE_GAP_MAX_S / 2
 
 
@@ -80,14 +84,14 @@ def test_gap_is_limited_under_any_load(monkeypatch):
 
 
 @pytest.mark.parametrize("workers", [1, 4, 16, 64])
-def test_blocking_workers_lose_no_more_than_the_reserve(monkeypatch, workers):
+def test_blocking_writers_lose_no_more_than_the_least_reserve(monkeypatch, workers):
     def writes():
         arrivals_s = [number * 0.0007 for number in range(workers)]
         return len(Process(monkeypatch).run(arrivals_s, blocking=True))
 
-    with_gaps, share = writes(), batching.BUSY_TARGET
-    monkeypatch.setattr(batching, "BUSY_TARGET", 10)
-    assert with_gaps >= share * writes()
+    with_gaps = writes()
+    monkeypatch.setattr(batching, "GAIN_PER_S", 0)
+    assert with_gaps >= (1 - batching.RESERVE_MIN) * writes()
 
 
 def test_lone_caller_gets_no_gap_while_background_work_uses_the_cpu(monkeypatch):

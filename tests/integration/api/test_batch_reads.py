@@ -157,6 +157,6 @@ async def test_failed_page_does_not_affect_other_reads(api):
 
 async def test_merged_ranks_slow_background_work_like_single_ones(api):
     await fill(api, "paced")
-    requests = pace.requests.count
+    requests, reads = pace.requests.count, pace.reads.count
     await batch(api, [{"board": "paced", "member": name} for name in MEMBERS])
-    assert pace.requests.count - requests == 30
+    assert (pace.requests.count - requests, pace.reads.count - reads) == (30, 30)

@@ -35,7 +35,6 @@ from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.api_rig import start_agent
 from tests.integration.fixtures.loops import running_loops
 from tests.virtual_time import idle
-from tests.waiting import eventually
 
 pytestmark = pytest.mark.virtual_time
 
@@ -272,7 +271,7 @@ async def test_writes_share_commits_only_while_cpu_time_is_short(tmp_path, monke
             before = agent.services.queue.state.seq
             async with asyncio.TaskGroup() as tasks:
                 for number in range(200):
-                    batching.cpu.note_other_callers()  # in virtual time, requests never overlap
+                    batching.cpu.note_arrivals(20, 20)  # in virtual time, requests never overlap
                     tasks.create_task(agent.add("rank=true", f"m{number}"))
                     await asyncio.sleep(0.002)
             return agent.services.queue.state.seq - before
@@ -281,9 +280,10 @@ async def test_writes_share_commits_only_while_cpu_time_is_short(tmp_path, monke
         with monkeypatch.context() as patch:
             clock = asyncio.get_running_loop().time
             patch.setattr(batching, "read_usage", lambda: batching.Usage(clock(), 0.0))
-            await eventually(lambda: batching.cpu.level() == 1)
+            await commits_of_200_writes()  # the gap widens meanwhile
             assert await commits_of_200_writes() == pytest.approx(0.4 / WRITE_GAP_MAX_S, abs=2)
-            await asyncio.sleep(1)
+            for _ in range(3 * batching.AVERAGED_BATCHES):
+                await agent.add()
             for _ in range(5):  # a lone caller has nobody to wait for
                 await at_once(agent.add("rank=true"))
         await asyncio.sleep(1)
