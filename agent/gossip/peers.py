@@ -313,9 +313,9 @@ class Peers:
 
         It is requested from the agent that made it or, if that is unknown or failing, from all.
         """
-        newest_inc = self.state.ring.newest_inc
+        origin = self.state.ring.agent_of.get(inc)
         links = [link for link in self.links.values() if link.is_working]
-        origins = [link for link in links if newest_inc(link.name) == inc]
+        origins = [link for link in links if link.name == origin]
         return await self._exchange_until(is_stored, origins or links, timeout_s)
 
     def request_turn_of(self, name: str) -> None:
