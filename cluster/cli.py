@@ -52,6 +52,7 @@ COMMANDS = {
         "archive": ("archive.archive", "Search the archive of all accepted results."),
         "retract": ("results.retract", "Permanently retract one result."),
         "remove-likes": ("remove_likes.remove_likes", "Remove some actors' likes from a board."),
+        "member": ("member.member", "Export all stored data of a member."),
         "erase": ("erase.erase", "Permanently erase a member in all regions."),
         "purge": ("erase.purge", "Remove erased names from an agent's files now."),
     },

@@ -105,6 +105,8 @@ CURSOR = Query(
     "The `next` or `previous` value of a page. Stays valid while ranks change.",
     least=1,
 )
+EXPORT_CURSOR = Query("cursor", "string", "The `next` value of the previous page.", least=1)
+SCAN = Query("scan", "boolean", "`false` skips the scan for the member's likes and trends.", True)
 GROUP = Query(
     "group", "string", "Read only this group, such as `country:DE`, with ranks within it.", least=1
 )

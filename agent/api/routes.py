@@ -38,6 +38,7 @@ from agent.api.queries import (
     DISQUALIFIED,
     DRY_RUN,
     EXACT,
+    EXPORT_CURSOR,
     FINAL_CODES,
     FORMAT,
     GENERATION,
@@ -74,6 +75,7 @@ from agent.api.queries import (
     REPLACE_PAST,
     RETIRED,
     ROWS,
+    SCAN,
     SCORE,
     SHARD,
     STORED_GENERATION,
@@ -146,6 +148,7 @@ from agent.service.boards import definitions, deletion, listing, overruled
 from agent.service.boards.descriptions import BoardAnswer
 from agent.service.finals import export, feed, late, member, override, pending, review, standings
 from agent.service.finals.standings import FinalAnswer
+from agent.service.member_export.pages import export_member
 from agent.service.tokens import Access
 
 
@@ -822,6 +825,13 @@ _MODERATION = (
         codes=("too_large", "feature_unsupported", *CLOSED_CODES),
     ),
     Route("GET", "/v1/members/{member}", erasures.show_erasure, codes=("not_erased",)),
+    Route(
+        "GET",
+        "/v1/members/{member}/export",
+        export_member,
+        query=(SCAN, EXPORT_CURSOR),
+        codes=("member_erased", "busy"),
+    ),
     Route("POST", "/v1/purge", erasures.start_purge),
     Route("GET", "/v1/archive", archive.show_archive, codes=("busy",)),
     Route("POST", "/v1/archive/erased", archive.find_erased, body="batch"),

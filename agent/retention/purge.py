@@ -11,7 +11,7 @@ accepted once its tombstone is here, so the part that was read stays clean.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
@@ -34,12 +34,34 @@ PAGE_CELLS = 1_000  # read in one step
 SPACES_MAX = 1_000  # searched in one step
 PROBES_PER_CELL = 10  # of `Snapshot.locate`, which cost as much as reading one cell
 LISTS_STEP_S = 0.02
-_LAST_SLOT = b"\xff" * (SLOT_BYTES_MAX + 1)
+LAST_SLOT = b"\xff" * (SLOT_BYTES_MAX + 1)
 _START = (b"", b"")
 # Kinds that only rules without stored actors write. Any other, such as a group, reveals no rule.
 _WITHOUT_ACTORS = (TALLIED_KINDS - {Kind.FLAG}).union(
     KINDS_OF_KEY, (Kind.BEST, Kind.LATEST, Kind.OVERLAY, Kind.SINCE_CORRECTION)
 )
+
+
+def spaces_to_scan(snapshot: Snapshot, spaces: Iterable[bytes]) -> list[bytes]:
+    """Omit the windows whose boards' definitions rule out actors and trend candidates."""
+    skipped = {
+        counted.prefix
+        for board in snapshot.state.catalog
+        if not (board.scoring.keeps_actors or board.scoring.sketched)
+        for counted in board.counted
+    }
+    return [each for each in spaces if not each or shape_prefix(each) not in skipped]
+
+
+def may_have_mentions(snapshot: Snapshot, space: bytes) -> bool:
+    """Whether a space may name actors or candidates. Its cells share a rule, so the first tells."""
+    first = snapshot.stored_after(space, _START, None, 1)
+    if first and first[0].row.slot[0] == Kind.DIVISION:
+        first = snapshot.stored_after(space, (DIVISIONS_MEMBER, b"\xff"), None, 1)
+    if not first or is_own(space) or is_tiers_space(space):
+        return False
+    row = first[0].row
+    return row.member == SKETCH_MEMBER or row.slot[0] not in _WITHOUT_ACTORS
 
 
 class PurgeStep(NamedTuple):
@@ -97,23 +119,15 @@ class CellSearch:
     def _plan(self, snapshot: Snapshot) -> None:
         """Choose the spaces to scan. Those that appear later have no forbidden cells."""
         spaces = snapshot.spaces()
-        skipped = {
-            counted.prefix
-            for board in snapshot.state.catalog
-            if not (self._everywhere or board.scoring.keeps_actors or board.scoring.sketched)
-            for counted in board.counted
-        }
         self._space_count = len(spaces) + 1
-        self._unscanned = [
-            each for each in spaces[::-1] if not each or shape_prefix(each) not in skipped
-        ]
+        self._unscanned = (spaces if self._everywhere else spaces_to_scan(snapshot, spaces))[::-1]
 
     def _next_page(self, snapshot: Snapshot) -> list[Stored]:
         """The next cells of a located member, or else those that may name an actor or candidate."""
         if self._located:
             space, name = self._located[-1]
             after = name, self._after[1]
-            page = snapshot.stored_after(space, after, (name, _LAST_SLOT), PAGE_CELLS)
+            page = snapshot.stored_after(space, after, (name, LAST_SLOT), PAGE_CELLS)
         elif self._after != _START or self._may_name(snapshot, self._unscanned[-1]):
             page = snapshot.stored_after(self._unscanned[-1], self._after, None, PAGE_CELLS)
         else:
@@ -126,16 +140,8 @@ class CellSearch:
         return page
 
     def _may_name(self, snapshot: Snapshot, space: bytes) -> bool:
-        """Whether to read each cell of a space. All have the same rule, so the first one tells."""
-        if self._everywhere:
-            return space != ERASED_SPACE
-        first = snapshot.stored_after(space, _START, None, 1)
-        if first and first[0].row.slot[0] == Kind.DIVISION:
-            first = snapshot.stored_after(space, (DIVISIONS_MEMBER, b"\xff"), None, 1)
-        if not first or is_own(space) or is_tiers_space(space):
-            return False
-        row = first[0].row
-        return row.member == SKETCH_MEMBER or row.slot[0] not in _WITHOUT_ACTORS
+        """Whether to read each cell of a space."""
+        return space != ERASED_SPACE if self._everywhere else may_have_mentions(snapshot, space)
 
     def _forbids(self, row: Row) -> bool:
         """Whether an erasure forbids a row. A damaged row is repaired first."""

@@ -69,6 +69,11 @@ class BanChange(_Set):
     banned: bool
 
 
+def ban_change(ban: Ban) -> BanChange:
+    """Describe one event of a ban's history."""
+    return BanChange(ban.on, **_set_as(ban))
+
+
 class BanAnswer(msgspec.Struct):
     """A member's ban status. `board` is null for a global ban.
 
@@ -271,7 +276,7 @@ async def _status(services: Services, name: str, scope: str, state: State) -> Ba
         banned=ban is not None and ban.on,
         hidden=bool(hiding),
         **(dict.fromkeys(_Set.__struct_fields__) if ban is None else _set_as(ban)),
-        history=[BanChange(each.on, **_set_as(each)) for each in history_of(slots, scope)],
+        history=[ban_change(each) for each in history_of(slots, scope)],
     )
 
 

@@ -211,7 +211,7 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
         why=None if entry is not None else _why(state, board_window, name, read, view),
         score=None if counted is None else scores.show(counted.score),
         reached_at=None if standing is None else time_text(standing.reached_ms),
-        parts=[_part(state, part, amounts) for part in read.parts[:PARTS_MAX]],
+        parts=[writer_part(state, part, amounts) for part in read.parts[:PARTS_MAX]],
         sums=_sums(read.parts, amounts),
         keys=[_key(state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
         more=more,
@@ -355,7 +355,8 @@ def _writer(state: State, inc: int | None) -> tuple[str | None, str | None]:
     return None if member is None else member.region, agent
 
 
-def _part(state: State, part: ExplainedCell, amounts: ScoreFormat) -> WriterPart:
+def writer_part(state: State, part: ExplainedCell, amounts: ScoreFormat) -> WriterPart:
+    """Describe one part of a score, with the agent that wrote it."""
     return WriterPart(
         part.kind,
         *_writer(state, part.inc),

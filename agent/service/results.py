@@ -80,7 +80,7 @@ async def list_results(context: Context, request: ListResults) -> ResultsAnswer:
 
     def read(snapshot: SqliteSnapshot) -> tuple[list[ResultAnswer], bytes | None]:
         page = read_page(snapshot, spaces, member, Kind.RESULT, start, limit, lambda _: True)
-        return [_result(snapshot, rule, member, cell) for cell in page.cells], page.next
+        return [result_answer(snapshot, rule, member, cell) for cell in page.cells], page.next
 
     results, following = await context.services.async_store.read(read)
     return ResultsAnswer(
@@ -91,9 +91,10 @@ async def list_results(context: Context, request: ListResults) -> ResultsAnswer:
     )
 
 
-def _result(
+def result_answer(
     snapshot: SqliteSnapshot, rule: ScoringRule, member: bytes, cell: PageCell
 ) -> ResultAnswer:
+    """Describe the cell of a kept result."""
     hybrid, score, _ = cell.value
     kept = result.unpack(cell.value)
     return ResultAnswer(

@@ -1,4 +1,4 @@
-"""The `--output` file of `board export` and `profile export`."""
+"""The `--output` file of `board export`, `profile export` and `member export`."""
 
 from __future__ import annotations
 
@@ -21,11 +21,18 @@ output_option = click.option(
 
 @contextmanager
 def replacing(output: Path) -> Iterator[Path]:
+    """As `draft_of`, for a table, whose format follows from its name."""
+    if output.suffix.lower() not in (".csv", ".jsonl", ".ndjson"):
+        raise click.UsageError("--output must end in .csv or .jsonl")
+    with draft_of(output) as draft:
+        yield draft
+
+
+@contextmanager
+def draft_of(output: Path) -> Iterator[Path]:
     """Yield a file in a temporary folder, which replaces `output` if the block succeeds."""
     import sqlite3
 
-    if output.suffix.lower() not in (".csv", ".jsonl", ".ndjson"):
-        raise click.UsageError("--output must end in .csv or .jsonl")
     try:
         with TemporaryDirectory(dir=output.parent) as folder:
             draft = Path(folder, output.name)

@@ -216,6 +216,7 @@ async def use_moderation(call):
     assert (await call("disqualify", **CUP, window="all", member=NEAR)).hidden
     assert len((await call("list_disqualifications", **CUP)).disqualifications) == 1
     assert not (await call("reinstate", **CUP, window="all", member=NEAR)).hidden
+    assert [ban.active for ban in (await call("export_member", member=NEAR)).bans] == [False] * 2
     assert (await call("erase_member", member="eve")).changed
     assert (await call("show_erasure", member="eve")).erased_at
     assert (await call("start_purge")).shards == 2
@@ -299,3 +300,23 @@ def test_routes_agree_with_their_actions():
             for query in route.query:
                 if query.name != "format":  # selects between two actions
                     assert fields[query.name].default == query.default, (route.path, query.name)
+
+
+@pytest.mark.parametrize("member", [FAR, NEAR])
+async def test_member_export_needs_every_shard(call, member, monkeypatch):
+    await define(call, "likes", {"rule": "distinct"})
+    for item in (FAR, NEAR):
+        await call("put_actor", board="likes", member=item, actor=member)
+    assert [like.liked for like in (await call("export_member", member=member)).likes] == [
+        FAR,
+        NEAR,
+    ]
+
+    async def time_out(*_):
+        raise TimeoutError
+
+    monkeypatch.setattr(Shards, "_post", time_out)
+    for scan in (True, False):
+        with pytest.raises(Refused) as raised:
+            await call("export_member", member=member, scan=scan)
+        assert raised.value.code == "busy"

@@ -20,6 +20,7 @@ from tests.compatibility.agent_process import export_release
 from tests.integration.fixtures.local_ring_rig import TRACEBACK
 from tests.property.product.comparison import MismatchError, expect
 from tests.property.product.history import History, draw_history
+from tests.property.product.member_exports import check_member_exports
 from tests.property.product.model import NotApplicableError, RejectedError
 from tests.property.product.ring import Ring
 from tests.property.product.shrinking import shrink
@@ -62,6 +63,7 @@ async def run(history, folder, patience_s=PATIENCE_S):
                 if step.compares or len(uncompared) >= STEPS_PER_COMPARISON:
                     await _compare(ring, uncompared)
             await ring.compare()
+            await check_member_exports(ring, model)
             for log in folder.glob("ring/*/*.log"):
                 _, _, traceback = log.read_text().partition(TRACEBACK)
                 expect(f"a traceback in {log.name}", traceback[:3_000], "")
@@ -90,6 +92,7 @@ async def _advance(ring, model, now):
         model.advance(now - 1)
         await ring.set_clock(model.now)
         await ring.compare()
+        await check_member_exports(ring, model)
     model.advance(now)
     await ring.set_clock(now)
 

@@ -117,10 +117,10 @@ class Enter(Step):
         identity = self.board, self.member, self.key
 
         def deliver():
-            board = home.boards[self.board]
+            # If the board was reset meanwhile, the entry is stored in the earlier generation.
+            boards = (*home.boards.values(), *home.former_boards)
+            (board,) = (b for b in boards if (b.name, b.generation) == (self.board, generation))
             is_first = accepted_at <= home.keys.setdefault(identity, accepted_at)
-            if board.generation != generation:
-                return
             tables = [board.table(window) for window in windows]
             tables += [board.bucket(self.at)] if has_bucket else []
             for table, result in zip(tables, results, strict=True):
