@@ -152,6 +152,8 @@ class _Run:
                 latencies = await _probe(prober, pair, seconds)
                 if latencies.lost:
                     raise LoadError(f"{latencies.lost} writes did not cross {' - '.join(pair)}")
+                if latencies.failed:
+                    raise LoadError(f"probes failed: {dict(latencies.failed)}")
                 name = f"acknowledged to visible across {delay_s * 1000:.0f} ms"
                 self._note(f"{name}, p50", latencies.quantile(0.5) or 0.0)
                 self._note(f"{name}, p99", latencies.quantile(0.99) or 0.0)

@@ -24,6 +24,7 @@ from cluster.checker.scores import PAGE, Verdict, fetch
 from cluster.expected import ACTED, BoardSpec, Expectation, Place
 from cluster.expected_windows import Window
 from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.busy import patient_request
 
 FINALS = "certified months"
 CERTIFIED_S = 600.0  # for all months together, because the agents certify them in any order
@@ -139,7 +140,7 @@ async def _certified(
 
 async def _hash_of_export(session: aiohttp.ClientSession, base: str) -> str:
     """Compute the hash of exported rows, as docs/reference/final-standings.md says."""
-    async with session.get(f"{base}?format=jsonl") as response:
+    async with patient_request(session, "GET", f"{base}?format=jsonl") as response:
         response.raise_for_status()
         lines = [json.loads(line) for line in (await response.text()).splitlines()]
     whole = sha256(b"tallyring final 1" + bytes.fromhex(lines[0]["space"]))

@@ -27,6 +27,7 @@ from agent.shards import shard_of
 from cluster.expected import ACTED, BoardSpec, Expectation, Place
 from cluster.expected_windows import ALL, Window
 from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.busy import patient_request
 
 PAGE = 1_000
 REDIS_PAGE = 5_000
@@ -34,8 +35,6 @@ COUNTERS_AT_ONCE = 500
 SINGLES_MAX = 25  # members of each board that are also asked for one by one
 SHOWN_MAX = 20  # differences kept as text; all are counted
 GONE_EVERY = 5  # of so many windows that are kept no longer, one is also asked for over HTTP
-FILLED_S = 30.0  # for a window to be filled
-FILLING_POLL_S = 0.05
 GONE_S = 20.0  # within which the agents have removed them from Redis
 SUBJECTS = {"all": "whole boards", "day": "days", "week": "weeks", "month": "months"}
 GONE, COUNTERS = "windows kept no longer", "counters"
@@ -243,7 +242,8 @@ class _RegionCheck:
         base = f"{self._region.first_url}/v1/boards/{quote(board, safe='')}/entries"
         for window in windows[::GONE_EVERY]:
             verdict.compared += 1
-            async with self._session.get(f"{base}?window={quote(window.id)}") as response:
+            url = f"{base}?window={quote(window.id)}"
+            async with patient_request(self._session, "GET", url) as response:
                 code = (await response.json()).get("code")
             if code != "unknown_window":
                 verdict.differ(
@@ -371,27 +371,21 @@ async def read_sorted_sets(
 
 
 async def fetch(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
-    """GET a document; repeats the request for FILLED_S while the window is being filled.
+    """GET a document, and wait while the agent is overloaded or the window is being rebuilt.
 
     Raises:
-        aiohttp.ClientError: the agent can't be reached, or refuses to answer.
-        TimeoutError: the window is still being filled.
+        aiohttp.ClientError: the agent can't be reached, or rejects the request.
+        TimeoutError: the agent is still unavailable.
     """
-    until = asyncio.get_running_loop().time() + FILLED_S
-    while True:
-        async with session.get(url) as response:
-            document: dict[str, Any] = await response.json()
-            if response.status != 503 or document.get("code") != "rebuilding":
-                response.raise_for_status()
-                return document
-        if asyncio.get_running_loop().time() > until:
-            raise TimeoutError(f"{url}: still rebuilding after {FILLED_S:.0f} s")
-        await asyncio.sleep(FILLING_POLL_S)
+    async with patient_request(session, "GET", url) as response:
+        response.raise_for_status()
+        document: dict[str, Any] = await response.json()
+        return document
 
 
 async def _find(session: aiohttp.ClientSession, url: str) -> dict[str, Any] | None:
     """GET a document; None for a 404."""
-    async with session.get(url) as response:
+    async with patient_request(session, "GET", url) as response:
         if response.status == 404:
             return None
         response.raise_for_status()

@@ -42,6 +42,7 @@ def document(result: Result) -> dict[str, Any]:
         "wire_bytes_per_entry": round(result.wire_bytes_per_entry, 2),
         "cells": result.cells,
         "resident_bytes": result.resident_bytes,
+        "unmeasured": result.unmeasured,
         "keyed": {
             "keys": result.keyed.keys,
             "resent": result.keyed.resent,
@@ -71,6 +72,8 @@ def _quantiles(latencies: Latencies) -> dict[str, Any]:
     return {
         "probes": len(latencies.ms),
         "lost": latencies.lost,
+        "failed": latencies.failed.total(),
+        "failures": dict(latencies.failed),
         "p50": latencies.quantile(0.5),
         "p99": latencies.quantile(0.99),
     }
@@ -78,7 +81,7 @@ def _quantiles(latencies: Latencies) -> dict[str, Any]:
 
 def summary(result: Result) -> list[str]:
     """Lines that say what happened and what was checked. The last one is the outcome."""
-    return [*_events(result), *_latencies(result), *_checks(result), _outcome(result)]
+    return [*_events(result), *_measurements(result), *_checks(result), _outcome(result)]
 
 
 def _events(result: Result) -> Iterator[str]:
@@ -100,14 +103,19 @@ def _events(result: Result) -> Iterator[str]:
         yield f"The regions converged {result.converged_s:.1f} s after the last write."
 
 
-def _latencies(result: Result) -> Iterator[str]:
+def _measurements(result: Result) -> Iterator[str]:
     for when, probes in (("at full load", result.loaded), ("afterwards", result.calm)):
         if probes.lost:  # quantiles would omit these probes
-            slow = f"{probes.lost} of {probes.lost + len(probes.ms)} probes"
+            slow = f"{probes.lost} of {probes.attempts} probes"
             yield f"Replication {when}: {slow} took over {VISIBLE_S:.0f} s."
         elif probes.ms:
             p50, p99 = probes.quantile(0.5), probes.quantile(0.99)
             yield f"Replication {when}: median {p50:,.0f} ms, p99 {p99:,.0f} ms."
+        if probes.failed:
+            failed = f"{probes.failed.total()} of {probes.attempts} probes failed"
+            causes = "; ".join(cause for cause, _ in probes.failed.most_common())
+            yield f"Replication {when}: {failed} ({causes})."
+    yield from (f"Not measured: {each}." for each in result.unmeasured)
 
 
 def _checks(result: Result) -> Iterator[str]:

@@ -6,7 +6,6 @@ import asyncio
 import json
 import signal
 import sys
-from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
@@ -25,6 +24,7 @@ from cluster.demo.departures import EVERY, Departures
 from cluster.demo.replay import ClockError
 from cluster.demo.run import Options, Result
 from cluster.demo.workload import OwnInput, Workload
+from cluster.local_ring.latency import reported_lag_ms
 from cluster.local_ring.ring import LocalRing, RingError
 from cluster.tables.records import InputError
 
@@ -52,8 +52,8 @@ def run_demo(
         result = run(options, console, keep=keep)
     except (RingError, replay.ReplayError, ClockError, aiohttp.ClientError, RedisError) as error:
         raise CommandError(str(error)) from None
-    except TimeoutError:
-        raise CommandError("timed out waiting for the ring", TIMEOUT_HINT) from None
+    except TimeoutError as error:
+        raise CommandError(str(error) or "timed out waiting for the ring", TIMEOUT_HINT) from None
     except asyncio.CancelledError:
         raise CommandError("stopped by SIGTERM") from None
     if as_json:
@@ -121,7 +121,7 @@ def run(options: Options, console: Console, *, keep: bool = False) -> Result:
         async with aiohttp.ClientSession() as session:
             try:
                 while True:
-                    lags = [await _lag(session, agent.url) for agent in ring.agents.values()]
+                    lags = [await reported_lag_ms(session, agent) for agent in ring.agents.values()]
                     worst = max((ms for ms in lags if ms is not None), default=None)
                     text = state(f"lag {lag_text(worst)}")
                     bar.update(task, completed=progress.rows, state=text)
@@ -150,14 +150,6 @@ def run(options: Options, console: Console, *, keep: bool = False) -> Result:
             return await story.run(options, bar.console.print, watch, linger, report_check)
 
     return event_loop.run(whole())
-
-
-async def _lag(session: aiohttp.ClientSession, url: str) -> int | None:
-    with suppress(aiohttp.ClientError, TimeoutError, KeyError):
-        async with session.get(f"{url}/v1/boards/probe/entries?limit=1") as response:
-            ms: int | None = (await response.json())["max_lag_ms"]
-            return ms
-    return None
 
 
 async def _stay(ring: LocalRing, options: Options, console: Console) -> None:

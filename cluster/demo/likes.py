@@ -22,6 +22,7 @@ import aiohttp
 
 from cluster.demo.replay import checked
 from cluster.expected import Entry
+from cluster.local_ring.busy import patient_request
 
 PLAYERS = 50
 MEMBERS = ("9E", "AA", "AS", "B6", "DL", "EV", "F9", "FL", "HA", "MQ", "UA", "US", "VX", "WN")
@@ -149,17 +150,19 @@ async def send_taps(
     Raises:
         ReplayError: the agent rejected a request.
         aiohttp.ClientError: the agent can't be reached.
+        TimeoutError: it stays overloaded.
     """
     base = f"{url}/v1/boards/{quote(board, safe='')}"
     for tap in taps[:SHORT_FORMS]:
         method = "PUT" if tap.present else "DELETE"
         path = f"{base}/actors/{quote(tap.member, safe='')}/{quote(tap.player, safe='')}"
-        async with session.request(method, path) as response:
+        async with patient_request(session, method, path) as response:
             await checked(response)
     for start in range(SHORT_FORMS, len(taps), TAPS_AT_ONCE):
         entries = [
             {"member": tap.member, "actor": tap.player, "present": tap.present}
             for tap in taps[start : start + TAPS_AT_ONCE]
         ]
-        async with session.post(f"{base}/entries", json={"entries": entries}) as response:
+        batch = {"entries": entries}
+        async with patient_request(session, "POST", f"{base}/entries", json=batch) as response:
             await checked(response)

@@ -24,6 +24,7 @@ import msgspec
 from agent.errors import first_error
 from cluster.demo.workload import Row, Workload
 from cluster.expected import BoardSpec, Entry, Expectation
+from cluster.local_ring.busy import patient_request
 
 
 class ClockError(Exception):
@@ -53,7 +54,9 @@ class Clocks:
             if now_ms <= self._shown[region]:
                 return
             url = f"{self._urls[region]}/v1/clock"
-            async with self._session.post(url, json={"now": now_ms}) as response:
+            async with patient_request(
+                self._session, "POST", url, json={"now": now_ms}
+            ) as response:
                 if response.status != 200:
                     raise ClockError(f"{url}: {response.status} {await response.text()}")
                 await response.read()
@@ -72,7 +75,6 @@ ENTRIES_MAX = 4_000  # per request: balances throughput against steady progress
 IN_FLIGHT = 3  # concurrent requests per agent: one is parsed while another is committed
 QUEUED_MAX = 2  # batches per region that wait for a sender; a full queue blocks the input
 REQUEST_S = 60.0
-BUSY_S = 0.2
 COUNTERS = "counters"  # the built-in board behind /v1/counters
 
 
@@ -94,7 +96,6 @@ class Progress:
     rows: int = 0
     entries: int = 0
     requests: int = 0
-    busy: int = 0
     keys: int = 0
     resent: int = 0
     duplicates: int = 0
@@ -205,6 +206,7 @@ class Replay:
             ReplayError: an agent rejected a batch.
             ClockError: an agent refused to move its clock.
             aiohttp.ClientError: an agent can't be reached.
+            TimeoutError: an agent stays overloaded.
         """
         self.progress.started = time.monotonic()
         try:
@@ -303,13 +305,8 @@ class Replay:
 
     async def _post(self, session: aiohttp.ClientSession, url: str, body: bytes) -> _Answer:
         headers = {"Content-Type": "application/json"}
-        while True:
-            async with session.post(url, data=body, headers=headers) as response:
-                if response.status == 503 and (await response.json()).get("definite"):
-                    self.progress.busy += 1
-                else:
-                    return _answer.decode(await checked(response))
-            await asyncio.sleep(BUSY_S)
+        async with patient_request(session, "POST", url, data=body, headers=headers) as response:
+            return _answer.decode(await checked(response))
 
 
 async def checked(response: aiohttp.ClientResponse) -> bytes:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import sqlite3
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
@@ -20,7 +21,7 @@ from typing import Any
 
 import aiohttp
 
-from agent.errors import first_error
+from agent.errors import StoreError, first_error
 from cluster.checker.actors import Estimates, check_actors
 from cluster.checker.finals import ShownFinal, check_finals
 from cluster.checker.groups import GroupLeader, check_groups
@@ -30,7 +31,13 @@ from cluster.demo.replay import REQUEST_S, Clocks, Progress, Replay
 from cluster.demo.workload import Workload
 from cluster.expected import Expectation
 from cluster.expected_windows import EPOCH_MS
-from cluster.local_ring.latency import PROBE_BOARD, Latencies, Prober, until_included
+from cluster.local_ring.latency import (
+    PROBE_BOARD,
+    Latencies,
+    Prober,
+    reported_lag_ms,
+    until_included,
+)
 from cluster.local_ring.ring import LocalRing
 
 
@@ -74,6 +81,7 @@ class Result:
 
     times: the start and end of the manual clocks, in Unix ms; None with the system clock.
     taps: None without likes.
+    unmeasured: the measurements that failed, each with its cause. They do not affect `good`.
     """
 
     regions: tuple[str, ...]
@@ -95,6 +103,7 @@ class Result:
     wire_bytes: int = 0
     cells: dict[str, int] = field(default_factory=dict)
     resident_bytes: dict[str, int] = field(default_factory=dict)
+    unmeasured: list[str] = field(default_factory=list)
 
     @property
     def proven(self) -> bool:
@@ -119,6 +128,7 @@ EVIDENCE_S = 20.0  # maximum wait for the partition to block some traffic
 LOADED_PROBES_PER_S = 5.0
 CALM_PROBES_PER_S = 40.0
 CALM_S = 1.5
+RETRY_S = 0.1
 # A short backoff reconnects a partitioned agent quickly, and is cheap on one machine.
 SETTINGS = {"gossip": {"backoff_max_s": 2.0}}
 MANUAL = {"agent": {"clock": "manual"}}
@@ -206,13 +216,21 @@ async def run(
             result.calm = await prober.run(
                 workload.regions, CALM_PROBES_PER_S, lambda: time.monotonic() > end
             )
-        for name, agent in ring.agents.items():
-            result.resident_bytes[name] = agent.resident_bytes
-            result.cells[name] = agent.cells
-            result.keyed.records[name] = agent.records
+        _measure_sizes(ring, result)
         if linger is not None:
             await linger(ring, result)
     return result
+
+
+def _measure_sizes(ring: LocalRing, result: Result) -> None:
+    """Read the agents' files, which they may be changing or locking meanwhile."""
+    for name, agent in ring.agents.items():
+        result.resident_bytes[name] = agent.resident_bytes
+        try:
+            result.cells[name] = agent.cells
+            result.keyed.records[name] = agent.records
+        except (OSError, sqlite3.Error, StoreError) as error:
+            result.unmeasured.append(f"the cells of {name} ({error})")
 
 
 async def _check(
@@ -331,22 +349,27 @@ class _CutScenario:
         self._tapped.set()
 
     async def _send(self, taps: Mapping[str, Sequence[Tap]]) -> None:
-        async with asyncio.TaskGroup() as group:
-            for name, region_taps in taps.items():
-                url = self._ring[name].url
-                group.create_task(send_taps(self.session, url, self._board, region_taps))
+        try:
+            async with asyncio.TaskGroup() as group:
+                for name, region_taps in taps.items():
+                    url = self._ring[name].url
+                    group.create_task(send_taps(self.session, url, self._board, region_taps))
+        except ExceptionGroup as failed:
+            raise first_error(failed) from failed
 
     async def measure_catch_up(self) -> None:
         """Measure how long after the heal every region has all earlier writes."""
         await self._healed.wait()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CONVERGE_S):
-                done_ms = await until_included(self._ring.agents.values(), self._healed_ms)
-                self.result.cut.caught_up_s = (done_ms - self._healed_ms) / 1000
+        try:
+            done_ms = await _wait_until_included(self._ring, self._healed_ms)
+        except TimeoutError:
+            self.result.unmeasured.append(f"the time to catch up (over {CONVERGE_S:.0f} s)")
+        else:
+            self.result.cut.caught_up_s = (done_ms - self._healed_ms) / 1000
 
     async def _cut(self) -> None:
         """Partition the victim, once every region has the earlier likes."""
-        await until_included(self._ring.agents.values(), self._liked_ms)
+        await _wait_until_included(self._ring, self._liked_ms)
         self._say(f"partitioning {self.victim}; it still accepts writes")
         self._ring.cut_off(self.victim)
         self.result.cut.region = self.victim
@@ -361,7 +384,9 @@ class _CutScenario:
             async with asyncio.timeout(EVIDENCE_S):
                 while not self._ring.refused[1]:  # noqa: ASYNC110 -- a counter has no event
                     await asyncio.sleep(0.02)
-        cut.lag_ms = await _lag_ms(self._ring[self.victim].url)
+        cut.lag_ms = await reported_lag_ms(self.session, self._ring[self.victim])
+        if cut.lag_ms is None:
+            self.result.unmeasured.append(f"the lag of {self.victim} (it reported none)")
         self._healed_ms = time.time_ns() // 1_000_000
         self._ring.heal()
         self._healed.set()
@@ -383,19 +408,17 @@ class _CutScenario:
         keyed.answered, keyed.late = progress.duplicates, progress.late
         self._say("waiting until every region includes every write")
         try:
-            async with asyncio.timeout(CONVERGE_S):
-                converged_ms = await until_included(self._ring.agents.values(), ended_ms)
-                result.converged_s = (converged_ms - ended_ms) / 1000
+            converged_ms = await _wait_until_included(self._ring, ended_ms)
+            result.converged_s = (converged_ms - ended_ms) / 1000
         except TimeoutError:
             self._say(f"not converged after {CONVERGE_S:.0f} s")
         result.wire_bytes = self._ring.wire_bytes - self._wire_before
 
 
-async def _lag_ms(url: str) -> int | None:
-    """The `max_lag_ms` that an agent reports; None if it is unknown."""
-    async with (
-        aiohttp.ClientSession() as session,
-        session.get(f"{url}/v1/boards/{PROBE_BOARD.name}/entries?limit=1") as response,
-    ):
-        lag: int | None = (await response.json()).get("max_lag_ms")
-        return lag
+async def _wait_until_included(ring: LocalRing, since_ms: int) -> int:
+    """As `until_included`, but repeats failed requests. Raises TimeoutError after CONVERGE_S."""
+    async with asyncio.timeout(CONVERGE_S):
+        while True:
+            with suppress(aiohttp.ClientError):
+                return await until_included(ring.agents.values(), since_ms)
+            await asyncio.sleep(RETRY_S)

@@ -10,12 +10,15 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
 import aiohttp
 from redis.asyncio import Redis
+from redis.exceptions import RedisError
 
 from agent.shards import shard_of
 from cluster.expected import BoardSpec
@@ -29,10 +32,21 @@ VISIBLE_S = 30.0  # after this a probe counts as lost
 
 @dataclass(slots=True)
 class Latencies:
-    """Latencies in ms from acknowledged to visible, and the number of lost probes."""
+    """The outcomes of probes, one for each write and region that reads it.
+
+    ms: the latencies from acknowledged to visible.
+    lost: how many were not visible within VISIBLE_S.
+    failed: by cause, how many could not be measured, because their write or a read failed.
+    """
 
     ms: list[float] = field(default_factory=list)
     lost: int = 0
+    failed: Counter[str] = field(default_factory=Counter)
+
+    @property
+    def attempts(self) -> int:
+        """The number of probes with any outcome."""
+        return len(self.ms) + self.lost + self.failed.total()
 
     def quantile(self, part: float) -> float | None:
         """A quantile of the latencies; None without probes."""
@@ -52,7 +66,7 @@ class Prober:
         self._numbers = itertools.count()
 
     async def __aenter__(self) -> Prober:
-        self._session = aiohttp.ClientSession()
+        self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=VISIBLE_S))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -66,8 +80,7 @@ class Prober:
     ) -> Latencies:
         """Probe between these regions until `until()`; each region writes in turn.
 
-        Raises:
-            aiohttp.ClientError: a write was rejected.
+        A probe that fails is counted in the result, and is not retried.
         """
         latencies = Latencies()
         writers = itertools.cycle(names)
@@ -83,9 +96,15 @@ class Prober:
         assert self._session is not None, "a Prober is used with `async with`"
         member = f"{writer}-{next(self._numbers)}"
         url = f"{self._regions[writer].url}/v1/boards/{PROBE_BOARD.name}/entries"
-        async with self._session.post(url, json={"member": member, "add": 1}) as response:
-            response.raise_for_status()
-            await response.read()
+        try:
+            async with self._session.post(url, json={"member": member, "add": 1}) as response:
+                document = await response.json()
+        except (aiohttp.ClientError, TimeoutError) as error:
+            latencies.failed[type(error).__name__] += len(readers)
+            return
+        if not response.ok:
+            latencies.failed[f"{document['code']}, {response.status}"] += len(readers)
+            return
         acknowledged = time.perf_counter()
         async with asyncio.TaskGroup() as group:
             for reader in readers:
@@ -96,13 +115,27 @@ class Prober:
     ) -> None:
         redis, keys = self._redis[reader], self._regions[reader].keys(f"{PROBE_BOARD.name}:all")
         key = keys[shard_of(member.encode(), len(keys))]
-        while await redis.zscore(key, member) is None:
-            taken = time.perf_counter() - acknowledged
-            if taken > VISIBLE_S:
-                latencies.lost += 1
-                return
-            await asyncio.sleep(max(POLL_S, taken * POLL_PART))
-        latencies.ms.append((time.perf_counter() - acknowledged) * 1000)
+        try:
+            async with asyncio.timeout(VISIBLE_S):
+                while await redis.zscore(key, member) is None:
+                    elapsed_s = time.perf_counter() - acknowledged
+                    await asyncio.sleep(max(POLL_S, elapsed_s * POLL_PART))
+        except TimeoutError:
+            latencies.lost += 1
+        except RedisError as error:
+            latencies.failed[type(error).__name__] += 1
+        else:
+            latencies.ms.append((time.perf_counter() - acknowledged) * 1000)
+
+
+async def reported_lag_ms(session: aiohttp.ClientSession, region: LocalAgent) -> int | None:
+    """The `max_lag_ms` that a region reports; None if it is unknown, or the request fails."""
+    url = f"{region.url}/v1/boards/{PROBE_BOARD.name}/entries?limit=1"
+    with suppress(aiohttp.ClientError, TimeoutError):
+        async with session.get(url) as response:
+            lag_ms: int | None = (await response.json()).get("max_lag_ms")
+            return lag_ms
+    return None
 
 
 async def until_included(

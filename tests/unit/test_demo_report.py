@@ -1,5 +1,7 @@
 """The demo's summary distinguishes a slow machine from wrong values."""
 
+from collections import Counter
+
 from cluster.checker.scores import Verdict
 from cluster.commands.demo_report import document, summary
 from cluster.demo.run import Result
@@ -42,3 +44,18 @@ def test_differences_before_convergence_are_attributed_to_the_timeout():
     result.converged_s = None
     result.verdict.differ("'ann' is missing")
     assert summary(result)[-1].startswith("FAILED by a timeout; differences may")
+
+
+def test_failed_probes_are_reported_next_to_the_measured_ones():
+    result = passed()
+    result.loaded = Latencies([5.0] * 7, failed=Counter({"busy, 503": 2, "RedisError": 1}))
+    result.calm = Latencies(failed=Counter({"busy, 503": 4}))
+    *lines, outcome = summary(result)
+    assert outcome == "PASSED"
+    assert [line for line in lines if line.startswith("Replication")] == [
+        "Replication at full load: median 5 ms, p99 5 ms.",
+        "Replication at full load: 3 of 10 probes failed (busy, 503; RedisError).",
+        "Replication afterwards: 4 of 4 probes failed (busy, 503).",
+    ]
+    loaded = document(result)["visible_ms"]["replaying"]
+    assert (loaded["failed"], loaded["failures"]) == (3, {"busy, 503": 2, "RedisError": 1})
