@@ -9,6 +9,7 @@ from tallyring import Malformed, UnknownBoard, UnknownWindow
 
 from cluster.testing.ring import Ring
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.payout_rig import Job, Review
 from tests.unit.documents import fences, page
 
 *RECIPES, COMMANDS = (block.body for block in fences(page("docs/guides/levels.md")))
@@ -71,13 +72,29 @@ def test_command_lists_all_pages_of_a_prefix(ring):
     assert [word for word in words if word.startswith("level")] == LEVELS
 
 
-def test_tournaments(ring, game, guide):
+async def review_and_pay_friday(url, folder):
+    """Change the payout job as the guide says, and remove the leader during the review."""
+    job, review = Job(folder, url, url, window="season"), Review(url, "cup.friday", "season:main")
+    job.edit(", board='xp'", "")
+    job.edit("if not final.window", 'if not final.board.startswith("cup.") or not final.window')
+    assert [row.member for row in await review.held_rows()] == ["eve", "bob"]
+    await job.run()
+    assert job.payments() == []
+    await review.remove_and_approve("eve")
+    await job.run()
+    assert job.payments() == [("bob", 100)]
+
+
+def test_tournaments(ring, game, guide, tmp_path):
     for name, days in (("friday", 1), ("winter", 90)):
         guide.create_tournament(game, name, ring.now, ring.now + timedelta(days=days))
         game.add(f"cup.{name}", "guest", 3)
     game.merge_member("guest", into="bob")
+    game.add("cup.friday", "eve", 900)
     assert guide.tournaments(game) == ["cup.friday", "cup.winter"]
-    ring.advance(days=9)
+    ring.advance(days=9)  # beyond `keep`
+    asyncio.run(review_and_pay_friday(ring.url("eu"), tmp_path))
+    ring.advance(days=8)
     ring.converge()
     expired, running = game.member_ranks("bob", prefix="cup.").boards
     assert (expired.window, expired.entry, running.entry.score) == (None, None, 3)

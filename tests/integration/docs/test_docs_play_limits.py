@@ -1,5 +1,6 @@
 """The guide to limits on play holds across a partition."""
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta, timezone
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ from tallyring import Client, Entry, GrowOnly, KeyExpired, OutOfRange, RateLimit
 from agent.shards import shard_of
 from cluster.local_ring.agent import free_port
 from cluster.testing.ring import Ring
+from tests.integration.fixtures.payout_rig import Job, Review
 from tests.unit.documents import fences, page
 
 
@@ -349,3 +351,40 @@ def test_allowances_follow_a_sign_in(
         assert [guide.remaining(game, board, user, ring.now) for board in ("coins", "race")] == left
     guide.award_coins(eu, user, "signed in", 100, ring.now)
     assert totals(ring, clients, "coins", user) == [max(coins, 100)] * 2
+
+
+@pytest.mark.parametrize(
+    ("board", "winners"), [("puzzle", ["ann", "bob"]), ("race", ["ann"])], ids=["puzzle", "race"]
+)
+def test_prizes_follow_the_limits_and_the_review(ring, clients, guide, tmp_path, board, winners):
+    (eu, us), day = clients, f"day:{ring.now:%Y-%m-%d}"
+    job = Job(tmp_path, ring.url("eu"), ring.url("us"), board, "day", first=day)
+    review = Review(ring.url("eu"), board, day)
+    eu.update(board, bands=[{"name": "winner", "top": 1}])
+
+    def play(game, player, score):
+        ring.advance(seconds=1)
+        if board == "puzzle":
+            guide.submit_puzzle(game, player, score, ring.now)
+        else:
+            guide.submit_race(game, player, f"{ring.now}", score, ring.now)
+
+    for player, score in (("eve", 900), ("ann", 70), ("cy", 10), ("cy", 20), ("cy", 30)):
+        play(eu, player, score)
+    ring.advance(minutes=5)  # ties are resolved to the minute
+    play(us, "bob", 70)
+    ring.converge()
+    play(us, "cy", 800)  # over the limit
+
+    async def review_and_pay():
+        await review.hold()
+        ring.converge()
+        ring.advance(days=1)
+        assert (await review.held_rows())[0].member == "eve"
+        await job.run()
+        assert job.payments() == []
+        await review.remove_and_approve("eve")
+        await job.run()
+
+    asyncio.run(review_and_pay())
+    assert job.balances() == dict.fromkeys(winners, 100)

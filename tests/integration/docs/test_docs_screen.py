@@ -13,7 +13,7 @@ from tests.integration.fixtures.api_rig import running_api
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.examples import run_example
-from tests.integration.fixtures.payout_rig import Job
+from tests.integration.fixtures.payout_rig import REMOVAL, Job, Review
 from tests.unit.documents import differences, fences, page, sections
 from tests.unit.shown_output import assert_shown
 from tests.waiting import eventually
@@ -21,12 +21,12 @@ from tests.waiting import eventually
 BLOCKS = fences(page("docs/guides/leaderboard-screen.md"))
 WEEK = "week:2026-W48"
 WEDNESDAY, MONDAY = "2026-11-25T12:00:00Z", "2026-11-30T13:00:00Z"
+NEXT_MONDAY = "2026-12-07T13:00:00Z"
 ENTRIES = "/v1/boards/xp/entries"
 COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
 LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
 PAID = [("ann", 100), ("bob", 20), ("cy", 20)]
 PRIZES = page("docs/guides/prizes.md")
-(REMOVAL,) = (each.body for each in fences(sections(PRIZES, 3)["Remove a cheater"]))
 _, FINAL, FINAL_OUTPUT, _ = fences(sections(PRIZES, 2)["Read the final standings"])
 
 
@@ -185,8 +185,7 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         assert (await eu.final_rank("xp", "previous:week", "ann")).band == "winner"
 
         # The winner is disqualified, and the job's region fails before it has seen the revision.
-        commands = REMOVAL.replace(" eve ", " ann ").splitlines()
-        outputs = [await cli.says(*shlex.split(command)[1:]) for command in commands]
+        outputs = await Review(ring["eu"].url).run(REMOVAL, "ann")
         assert "was merged into another member" in outputs[0]
         assert "1 leave" in outputs[1]
         await listed(us, 1)
@@ -194,3 +193,20 @@ async def test_the_screen_and_the_payout_job(tmp_path, monkeypatch):
         for _ in range(2):
             await job.run()
             assert job.payments() == [*PAID, ("bob", 80), ("dee", 20), ("ann", -100)]
+        await ring.start("eu")
+        await review_the_next_week(ring, (eu, us), job)
+
+
+async def review_the_next_week(ring, regions, job):
+    """Bob leads with 50, and is found to be a cheater before anything is paid."""
+    review, paid = Review(ring["us"].url), job.payments()
+    await review.hold()
+    await settled(ring)
+    await set_clocks(regions, NEXT_MONDAY)
+    assert [row.member for row in await review.held_rows()] == ["bob", "user", "cy"]
+    await job.run()
+    assert job.payments() == paid
+    await review.remove_and_approve("bob")
+    await settled(ring)
+    await job.run()
+    assert job.payments() == [*paid, ("user", 100), ("cy", 20)]

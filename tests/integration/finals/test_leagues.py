@@ -1,5 +1,6 @@
 """Leagues on one region with two shards: the guides' recipes, exports, waiting and expiry."""
 
+import asyncio
 import csv
 import json
 import shlex
@@ -15,6 +16,8 @@ from tallyring.redis import Reader
 from cluster.cli import main
 from cluster.testing.ring import Ring
 from tests.integration.fixtures.examples import run_example
+from tests.integration.fixtures.local_ring_rig import members
+from tests.integration.fixtures.payout_rig import Job, Review
 from tests.unit.documents import fences, page
 
 TIERS = [{"name": "low", "promote": 1}, {"name": "high", "relegate": 3}]
@@ -105,7 +108,37 @@ def test_league_guide(ring, game, cli, capsys, tmp_path):
     assert "are valid" in cli(f"final ladder {cy.window} --output {export}")
     export.write_text(export.read_text().replace('"move":"up"', '"move":null', 1))
     assert "move" in cli(f"final verify {export}", exit_code=1)
+    asyncio.run(review_a_week_of_the_league(ring, game, tmp_path))
     cli("board retire ladder --yes")
+
+
+async def review_a_week_of_the_league(ring, game, folder):
+    """One cheater is the champion, and another is promoted from a division of two."""
+    url, week = ring.url("eu"), f"week:{ring.now:%G-W%V}"
+    review, job = Review(url, "ladder"), Job(folder, url, url, "ladder", first=week)
+    bot, honest = members(0, 2)  # of one shard, and so of one division
+
+    def tiers():
+        return [game.tier("ladder", "league", member).tier for member in (bot, honest)]
+
+    await review.hold()
+    game.set_tier("ladder", "league", "eve", "gold")
+    for member, points in (("eve", 900), ("ann", 30), ("cy", 20), (bot, 800), (honest, 10)):
+        game.add("ladder", member, points)
+    until(lambda: game.rank("ladder", honest, group="league").total == 2)
+    ring.advance(days=7)
+    assert (await review.held_rows())[0].groups["league"].band == "champion"
+    until(lambda: tiers() == ["silver", "bronze"])
+    game.add("ladder", honest, 7)
+    await job.run()
+    assert job.payments() == []
+    game.disqualify("ladder", week, bot)
+    await review.remove_and_approve("eve")
+    await job.run()
+    assert job.payments() == [("ann", 50)]
+    until(lambda: tiers() == ["bronze", "silver"])
+    until(lambda: game.rank("ladder", honest, group="league").tier == "silver")
+    assert game.rank("ladder", honest).score == 7
 
 
 @pytest.mark.parametrize(("window", "has_league"), [("week", True), ("day", False), ("all", False)])
@@ -133,7 +166,7 @@ def test_an_export_has_a_league_only_in_its_window(ring, game, cli, tmp_path, wi
 
 def test_groups_guide(game, cli):
     blocks = fences(page("docs/guides/groups.md"))
-    start, unscored, own_tiers = (each.body for each in blocks if each.info == "sh")
+    start, unscored, own_tiers, *_of_clans = (each.body for each in blocks if each.info == "sh")
     run_script(cli, start)
     assert "skill:expert/" in run_script(cli, own_tiers)
     assert "country:DE: 1 member" in run_script(cli, unscored)
