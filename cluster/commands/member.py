@@ -44,6 +44,8 @@ def export(api: Api, name: str, output: Path | None, no_scan: bool) -> None:
     groups, tiers, final standings, likes, bans, corrections and merges. Its field not_searched
     names other places, such as the archive. If a shard does not respond, nothing is written.
     """
+    if not name:
+        raise click.UsageError("MEMBER must not be empty")
     if output is None:
         document = _read(api, name, scans=not no_scan)
         click.echo(_as_json(document, indent=None if api.as_json else 2))

@@ -425,6 +425,7 @@ async def test_command_joins_the_pages_into_one_document(agent, tmp_path, monkey
         assert "next" not in document
     assert (await cli.answers("member", "export", ANN, "--no-scan"))["likes"] == []
     assert "check the spelling" in (await cli.call("member", "export", "an")).stderr
+    assert "must not be empty" in (await cli.call("member", "export", "")).stderr
 
     written = output.read_text()
     await send(agent, "DELETE", f"members/{ANN}")
