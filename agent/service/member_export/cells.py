@@ -10,6 +10,7 @@ from typing import Literal
 import msgspec
 
 from agent.boards.bans import ban_in, ban_of, board_in, history_of, window_in
+from agent.boards.erasures import is_of_item
 from agent.boards.windows.record_buckets import key_and_incarnation
 from agent.crdt import idempotency_record, profile, recent_keys, tier
 from agent.crdt.cell import Key, Row
@@ -70,7 +71,7 @@ class CellsSearch:
                 return space, member, b""
             slot = after[2] if space == after[0] else b""
             page = snapshot.stored_after(space, (member, slot), (member, LAST_SLOT), STEP_CELLS)
-            rows = [cell.row for cell in page if self._erasure.forbids(cell.row)]
+            rows = [cell.row for cell in page if self._is_of_member(cell.row)]
             data.unreadable += [unreadable(row) for row in rows if not is_row(row)]
             if intact := [*filter(is_row, rows)]:
                 self._describe(snapshot, intact, data, is_first_page=not slot)
@@ -78,6 +79,10 @@ class CellsSearch:
                 return page[-1].row.key
             cells_read += len(page)
         return None
+
+    def _is_of_member(self, row: Row) -> bool:
+        """An erasure also removes the member's like of an item of its name, which is a mention."""
+        return self._erasure.forbids(row) and not is_of_item(row)
 
     def _describe(
         self,

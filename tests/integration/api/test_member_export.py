@@ -431,3 +431,11 @@ async def test_command_joins_the_pages_into_one_document(agent, tmp_path, monkey
     await send(agent, "DELETE", f"members/{ANN}")
     assert "member_erased" in await cli.fails("member", "export", ANN, "--output", output)
     assert output.read_text() == written
+
+
+async def test_liked_item_with_the_name_of_the_member_is_only_a_like(agent):
+    await agent.define("posts", rule="distinct", members="items")
+    await write(agent, "posts", actor=ANN)
+    document = await export(agent)
+    assert values(document["likes"], "liked") == [(ANN,)]
+    assert document["scores"] == []
