@@ -149,15 +149,34 @@ class _Judge:
 
         After the newest row, it omits the windows that a longer `grace` could still reopen.
         """
-        series, first, last = self._counted.series, window, window
-        while (earlier := series.before(first)) and self._can_join(earlier):
-            first = earlier
-        while (later := series.after(last)) and self._can_join(later):
-            if later.start_ms > newest_ms and later.end_ms + GRACE_MS_MAX > self._now_ms:
-                break
-            last = later
+        series, (lowest_ms, highest_ms) = self._counted.series, self._free_span(window)
+
+        def can_begin(at_ms: int) -> bool:
+            first = series.upcoming(at_ms)
+            return first is not None and first.start_ms >= lowest_ms and not self.cause(first)
+
+        def is_too_late(at_ms: int) -> bool:
+            last = series.latest_ended(at_ms) or window
+            may_reopen = last.start_ms > newest_ms and last.end_ms + GRACE_MS_MAX > self._now_ms
+            return may_reopen or self.cause(last) is not None
+
+        # Within that span, only the oldest and the newest windows can have a cause.
+        earlier, later = range(lowest_ms, window.start_ms), range(window.end_ms, highest_ms + 1)
+        from_ms = lowest_ms + bisect_left(earlier, True, key=can_begin)
+        to_ms = window.end_ms + bisect_left(later, True, key=is_too_late) - 1
+        first, last = series.upcoming(from_ms) or window, series.latest_ended(to_ms) or window
         return PastRange(self._generation, series.name, first.start_ms, last.end_ms)
 
-    def _can_join(self, window: Window) -> bool:
-        is_new = window.end_ms <= self._now_ms and not self._counted.is_past(window)
-        return is_new and self.cause(window) is None
+    def _free_span(self, window: Window) -> tuple[int, int]:
+        """The times around a window in which no other is certified, in a range, or running."""
+        counted, space = self._counted, self._counted.space_of(window)
+        certified = [each for each in self._certified if each.startswith(counted.marks + b":")]
+        nearest = (  # IDs sort by time
+            max((each for each in certified if each < space), default=b""),
+            min((each for each in certified if each > space), default=b""),
+        )
+        windows = (counted.series.window(each[len(counted.prefix) :].decode()) for each in nearest)
+        taken: list[Window | PastRange] = [*filter(None, windows), *counted.past]
+        ends = [each.end_ms for each in taken if each.end_ms <= window.start_ms]
+        starts = [each.start_ms for each in taken if each.start_ms >= window.end_ms]
+        return max([TIME_MS_MIN, *ends]), min([self._now_ms, *starts])
