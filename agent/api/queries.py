@@ -92,6 +92,18 @@ RANK = Query(
 )
 TARGET = Query("window", "string", "Name or ID of the window that receives the scores.", "all")
 REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and corrections.", False)
+REPLACE_UNDONE = Query(
+    "replace",
+    "boolean",
+    "Undo whatever imports counted from each member's first row to its last.",
+    False,
+)
+REGROUP = Query(
+    "regroup",
+    "boolean",
+    "Close the gaps in divisions afterwards. A large undo needs this only in its last request.",
+    True,
+)
 REPLACE_PAST = Query(
     "replace",
     "boolean",

@@ -28,7 +28,7 @@ from agent.boards.windows.past import past_ranges
 from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import PREVIOUS, Window
 from agent.boards.windows.spec import buckets_of, name_of_id, series_of
-from agent.crdt.adjustment import REGISTERS_MARKER, REMOVALS_MARKER
+from agent.crdt.adjustment import PAST_MARKER, REGISTERS_MARKER, REMOVALS_MARKER
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind, name_of
 from agent.crdt.space import BOARD_NAME, BOARDS_SPACE, Space, decode_space, encode_space, is_own
@@ -305,6 +305,7 @@ def board_of(name: str, cells: BoardCells) -> Board:
         has_items=definition is not None and definition.members == "items",
         has_adjusted_registers=REGISTERS_MARKER in cells,
         has_removals=REMOVALS_MARKER in cells,
+        has_history=PAST_MARKER in cells,
     )
 
 

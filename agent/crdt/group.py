@@ -11,13 +11,13 @@ them like the score.
 An empty group means that the member has left. An imported group has the earliest possible time,
 and the time of its import as the minor, so it loses to every entry and replaces earlier imports.
 The group of a past row has the minor 1. An import replaces it and keeps its major, so that a later
-entry still wins.
+entry still wins. An undo empties it with the minor 2, and any group that is named next replaces it.
 A locked group has the latest possible time, and a minor that falls with the time of its write.
 Once the lock is off, later groups have that major too, and a higher minor that rises with time. A
 seat that replaces another has a positive major, which counts the replacements. A seat that is given
 after its window was certified is *provisional*: it has the least major, so it loses to all others,
 and its minor counts the replacements. A merged guest's seat is *released*: its division is empty,
-and its minor is 1, so it wins over a concurrent replacement.
+and its minor is 1, so it wins over a concurrent replacement. An undo releases it with the minor 2.
 
 Only its own incarnation fills a division, whose name contains that incarnation. Divisions
 therefore never exceed their size, without any coordination. A tier that is not divided has the one
@@ -41,6 +41,7 @@ DIVISIONS_MEMBER = SKETCH_MEMBER
 
 _IMPORTED = hybrid_clock.of_ms(TIME_MS_MIN)
 _PAST_ROW = 1
+_UNDONE = 2
 _PROVISIONAL = -CLOCK_MS_MAX
 _UNDIVIDED = "/all"
 _DIVISION = re.compile(r".+/(all|[0-9a-f]{1,16}-[1-9][0-9]*)", re.DOTALL)
@@ -58,6 +59,8 @@ def named(current: Value | None, group: bytes, at_ms: int | None, now_ms: int) -
         return value if value > current else None
     if at_ms is not None:
         value = (at_ms << hybrid_clock.COUNTER_BITS, 0, group)
+        if current is not None and is_unassigned(current):
+            return max(value, (current[0] + 1, 0, group))
         return value if current is None or value > current else None
     time = (now_ms << hybrid_clock.COUNTER_BITS) + 1
     if current is None or current[0] < time:
@@ -93,6 +96,26 @@ def of_past_row(current: Value | None, value: Value) -> Value:
     if current is not None and is_imported and hybrid_clock.ms_of(value[0]) <= current[1]:
         return value[0], *current[1:]
     return value[0], _PAST_ROW, value[2]
+
+
+def is_of_past_row(value: Value) -> bool:
+    """Whether a past row has named a group."""
+    return value[1] == _PAST_ROW and value[0] != hybrid_clock.LATEST
+
+
+def undone(current: Value) -> Value:
+    """The value after the past row that named a group, or locked it, was undone."""
+    return current[0], max(_UNDONE, current[1] + 1), b""
+
+
+def undone_seat(current: Value) -> Value:
+    """The value after the past rows that seated a member were undone."""
+    return released_seat(current)[0], _UNDONE, b""
+
+
+def is_unassigned(value: Value | None) -> bool:
+    """Whether a member never had a group or a seat, or only one that was undone."""
+    return value is None or (value[1] == _UNDONE and not value[2])
 
 
 def seat(division: bytes, now_ms: int, replaced: Value | None = None) -> Value:
@@ -141,6 +164,12 @@ def with_seat_taken(current: Value | None, size: int) -> Value:
 def division_name(tier: bytes, inc: int, number: int) -> bytes:
     """The group of a division's members, such as `bronze/5a3c9e0011f2a7b-17`."""
     return b"%s/%x-%d" % (tier, inc, number)
+
+
+def seating_order(seat: Value) -> tuple[bytes, int, int]:
+    """A key that sorts one incarnation's seats in a tier in the order in which they were given."""
+    name, _, number = seat[2].rpartition(b"-")
+    return name, int(number), abs(seat[0])
 
 
 def undivided(tier: str) -> str:

@@ -1,7 +1,7 @@
 """Past sums: the counter slots that hold imported results on a `sum` board.
 
     slot  = + or - | incarnation 0 | first time | last time | hash of all times, in 8 bytes each
-    value = (amount, last time, b"")
+    value = (amount, last time, b"" or UNDONE)
 
 One import adds up a member's results in a window, and stores the sum under their times.
 A slot per result would be simpler, but every read of a total loads all of a member's counter slots.
@@ -10,6 +10,10 @@ Gains and losses have separate sums, so that a sum of 0 never stands for results
 Every region computes the same slots, and cells merge by maximum, so a repeated import counts once.
 A sum is changed by raising one slot of its pair. If two regions each bring the pair to the same
 difference, the maxima also have that difference, whatever each had before.
+
+A sum of 0 ranks its member, because a file can contain real zeros. So a sum that is undone or
+replaced also gets the mark UNDONE in both slots. Their amounts still cancel each other, but they
+rank nobody and break no tie (total.py). Importing the rows again raises a slot without the mark.
 
 Totals, sliding windows, merges and corrections treat these slots like any other counter's.
 The encoding is frozen: tests/property/test_past_imports.py.
@@ -27,11 +31,14 @@ from typing import NamedTuple
 
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
+from agent.crdt.transfer import HISTORY
 
 _AT_MS = attrgetter("at_ms")
 _SLOT = Struct(">B8xqq8s")
 SLOT_PREFIXES = tuple(bytes([kind]) + bytes(8) for kind in (Kind.UP, Kind.DOWN))
 """What the slots begin with. Those of a merge's transfers do too."""
+UNDONE = b"u"
+_UNDONE_BODIES = frozenset({UNDONE, HISTORY + UNDONE})
 
 
 class Result(NamedTuple):
@@ -58,7 +65,10 @@ class Span(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """The cells to write, the change of the score, and the results that were not stored before."""
+    """The cells to write, and the change of the score.
+
+    new: the results that were not stored before; for an undo, those that it removes.
+    """
 
     cells: dict[bytes, Value]
     change: int
@@ -89,14 +99,19 @@ def is_past_sum(slot: bytes) -> bool:
     return len(slot) == _SLOT.size and slot.startswith(SLOT_PREFIXES)
 
 
+def is_undone(value: Value) -> bool:
+    """Whether a counter slot belongs to a sum that was dropped, or is a merge's copy of one."""
+    return value[2] in _UNDONE_BODIES
+
+
 def _sums_in(cells: Mapping[bytes, Value]) -> dict[_Times, int]:
-    """The past sums among a member's cells, except those that are 0 and so hold nothing."""
+    """The past sums among a member's cells, including those that are 0."""
     sums = defaultdict[_Times, int](int)
     for slot in filter(is_past_sum, cells):
         kind, first_ms, last_ms, digest = _SLOT.unpack(slot)
         amount = cells[slot][0]
         sums[_Times(Span(first_ms, last_ms), digest)] += amount if kind == Kind.UP else -amount
-    return {times: amount for times, amount in sums.items() if amount}
+    return sums
 
 
 def _sums_of(results: Iterable[Result], breaks: Sequence[int] = ()) -> dict[_Times, int]:
@@ -112,7 +127,11 @@ def _sums_of(results: Iterable[Result], breaks: Sequence[int] = ()) -> dict[_Tim
 
 
 def plan(
-    cells: Mapping[bytes, Value], results: Sequence[Result], replaced: Span | None
+    cells: Mapping[bytes, Value],
+    results: Sequence[Result],
+    replaced: Span | None,
+    *,
+    marks_undone: bool = False,
 ) -> Plan | Overlap:
     """Decide how a member's results enter one window.
 
@@ -121,32 +140,112 @@ def plan(
     Args:
         results: in the order of their times. Empty only with `replaced`.
         replaced: a span around the results in which earlier sums are dropped without a comparison.
+        marks_undone: dropped sums stop ranking the member, which version 0.9 would not understand.
     """
+    sums = _sums_in(cells)
+    matches = _match(sums, results, replaced)
+    if isinstance(matches, Overlap):
+        return matches
+    others = (times for times, amount in sums.items() if amount and times not in matches.sums)
+    targets = _sums_of(results, sorted(times.span.first_ms for times in others))
+    if results and not targets:
+        targets[_times_of([results[-1].at_ms])] = 0  # results of 0 also rank their member
+
+    writes: dict[bytes, Value] = {}
+    for times in matches.sums - targets.keys():
+        pair = _Pair(cells, times)
+        writes |= pair.undone() if marks_undone else pair.changed_to(0)
+    for times, target in targets.items():
+        writes |= _Pair(cells, times).changed_to(target)
+    change = sum(targets.values()) - sum(sums[times] for times in matches.sums)
+    new = [each for each in results if each not in matches.results] if writes else []
+    return Plan(writes, change, new)
+
+
+def plan_undo(
+    cells: Mapping[bytes, Value], results: Sequence[Result], replaced: Span | None
+) -> Plan | Overlap:
+    """Decide how a member's results leave one window. The arguments are those of `plan`."""
+    sums = _sums_in(cells)
+    matches = _match(sums, results, replaced)
+    if isinstance(matches, Overlap):
+        return matches
+    row_times = {each.at_ms for each in results}
+    zeros = {times for times, amount in sums.items() if not amount and {*times.span} <= row_times}
+    writes: dict[bytes, Value] = {}
+    removed = {each for each in results if not each.amount}
+    for times in matches.sums | zeros:
+        if marked := _Pair(cells, times).undone():
+            writes |= marked
+            removed.update(_results_in(times.span, results))
+    change = -sum(sums[times] for times in matches.sums)
+    return Plan(writes, change, sorted(removed) if writes else [])
+
+
+class _Matches(NamedTuple):
+    """The stored sums that some results repeat or replace, and the results that repeat one."""
+
+    sums: set[_Times]
+    results: set[Result]
+
+
+def _match(
+    sums: Mapping[_Times, int], results: Sequence[Result], replaced: Span | None
+) -> _Matches | Overlap:
     covered = replaced or Span(results[0].at_ms, results[-1].at_ms)
-    sums, known = _sums_in(cells), set[Result]()
-    targets: dict[_Times, int] = {}
+    matches = _Matches(set(), set())
     for times, stored in sums.items():
         span = times.span
-        start = bisect_left(results, span.first_ms, key=_AT_MS)
-        within = results[start : bisect(results, span.last_ms, key=_AT_MS)]
+        if not stored:  # it holds nothing, so it contradicts nothing
+            if replaced and replaced.covers(span):
+                matches.sums.add(times)
+            continue
+        within = _results_in(span, results)
         if not (span.overlaps(replaced) if replaced else within):
             continue
         if not covered.covers(span):
             return Overlap(span, is_covered=False)
         if _sums_of(within).get(times) == stored:
-            known.update(each for each in within if each.amount * stored >= 0)
+            matches.results.update(each for each in within if each.amount * stored >= 0)
         elif not replaced:
             return Overlap(span, is_covered=True)
-        targets[times] = 0
-    targets |= _sums_of(results, sorted(each.span.first_ms for each in sums if each not in targets))
-    steps = {times: target - sums.get(times, 0) for times, target in targets.items()}
-    steps = {times: step for times, step in steps.items() if step}
-    if results and not steps and not any(map(is_past_sum, cells)):
-        steps[_times_of([results[-1].at_ms])] = 0  # results of 0 also rank their member
+        matches.sums.add(times)
+    return matches
 
-    writes = {}
-    for times, step in steps.items():
-        slot = _SLOT.pack(Kind.DOWN if step < 0 else Kind.UP, *times.span, times.digest)
-        writes[slot] = (cells.get(slot, (0,))[0] + abs(step), times.span.last_ms, b"")
-    new = [each for each in results if each not in known] if writes else []
-    return Plan(writes, sum(steps.values()), new)
+
+def _results_in(span: Span, results: Sequence[Result]) -> Sequence[Result]:
+    start = bisect_left(results, span.first_ms, key=_AT_MS)
+    return results[start : bisect(results, span.last_ms, key=_AT_MS)]
+
+
+class _Pair:
+    """The two slots of one sum. Each method returns the cells that have to change."""
+
+    def __init__(self, cells: Mapping[bytes, Value], times: _Times) -> None:
+        self._up_slot = _SLOT.pack(Kind.UP, *times.span, times.digest)
+        self._down_slot = _SLOT.pack(Kind.DOWN, *times.span, times.digest)
+        slots = self._up_slot, self._down_slot
+        self._stored = {slot: cells[slot] for slot in slots if slot in cells}
+        self._up, self._down = (cells.get(slot, (0,))[0] for slot in slots)
+        self._at_ms = times.span.last_ms
+
+    def changed_to(self, target: int) -> dict[bytes, Value]:
+        """Give the sum a value. It ranks its member, even at 0."""
+        step = target - (self._up - self._down)
+        if step > 0 or not (step or self._stored):
+            return {self._up_slot: (self._up + step, self._at_ms, b"")}
+        if step < 0:
+            return {self._down_slot: (self._down - step, self._at_ms, b"")}
+        if target or not all(map(is_undone, self._stored.values())):
+            return {}
+        # Only a greater amount clears a mark. The `+` slot keeps it, because 0 is not a rise.
+        return {
+            self._up_slot: (self._up + 1, self._at_ms, UNDONE),
+            self._down_slot: (self._down + 1, self._at_ms, b""),
+        }
+
+    def undone(self) -> dict[bytes, Value]:
+        """Bring the sum to 0, and mark both slots."""
+        value = (max(self._up, self._down), self._at_ms, UNDONE)
+        slots = self._up_slot, self._down_slot
+        return {slot: value for slot in slots if self._stored.get(slot) != value}

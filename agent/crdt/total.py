@@ -6,6 +6,7 @@ definition with which every incremental update must agree.
 
     cells                  score                               time reached
     counters               `+` less `-` less compensations     counter.py
+    undone past sums       as counters                         none
     an adjustment          adds its offset to the counters     its own, if it is later
     discounts              less their overlap: discount.py     none
     flags                  how many actors are present         none
@@ -17,12 +18,13 @@ from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import partial, reduce
 from typing import NamedTuple
 
 from agent.crdt import counter, discount, hyperloglog, result
 from agent.crdt.adjustment import Action, adjustment_in
 from agent.crdt.cell import Value
+from agent.crdt.past_sums import is_undone
 from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind
 from agent.limits import INT64_MAX, INT64_MIN
 
@@ -39,6 +41,8 @@ NEVER_MS = -(2**63)
 """The time reached of totals that have none."""
 REMOVED_FLAG = 2**40
 """Added to `Total.slots` while a removal hides the member at score 0."""
+UNDONE_SLOT = 2**26
+"""What an undone counter slot adds to `Total.slots`, so the remainder counts the other cells."""
 
 
 class Total(NamedTuple):
@@ -47,7 +51,7 @@ class Total(NamedTuple):
     reached_ms: when the score was reached.
     rose: whether the score ever increased. If so, only increases determine `reached_ms`.
     slots: counts each counter slot once and every other cell twice, so it is 1 only if the total
-        follows from a single counter slot.
+        follows from a single counter slot. It also holds REMOVED_FLAG and UNDONE_SLOT.
     """
 
     score: int
@@ -68,8 +72,15 @@ def saturated(score: int) -> int:
     return score if INT64_MIN <= score <= INT64_MAX else min(max(score, INT64_MIN), INT64_MAX)
 
 
+def ranks_at_zero(total: Total) -> bool:
+    """Whether a score of 0 is ranked: the member has more than undone slots, and no removal."""
+    return total.slots < REMOVED_FLAG and total.slots % UNDONE_SLOT != 0
+
+
 def contribution(kind: int, value: Value) -> Total:
     """The total of a single counter slot, compensation, flag or adjustment."""
+    if value[2] and kind in COUNTER_KINDS and is_undone(value):
+        return total_with((value[0] if kind == _UP else -value[0], NEVER_MS, False, UNDONE_SLOT))
     if kind == _UP:
         return total_with((value[0], value[1], value[0] > 0, 1))
     if kind == _DOWN:
@@ -99,8 +110,12 @@ def combine(one: Total | None, two: Total) -> Total:
 
 
 def grown(total: Total | None, kind: int, old: Value | None, new: Value) -> Total:
-    """The total after one cell grew from `old` to `new`, computed without the other cells."""
-    if kind == _UP and total is not None and total[2] and new[0] > 0:  # the common case, inlined
+    """The total after one cell grew from `old` to `new`, computed without the other cells.
+
+    If `new` is undone, the time reached may have to move back, which only `total_of` can tell.
+    """
+    has_body = new[2] or (old is not None and old[2])
+    if kind == _UP and total is not None and total[2] and new[0] > 0 and not has_body:  # common
         score, reached_ms, _, slots = total
         if new[1] > reached_ms:
             reached_ms = new[1]
@@ -109,8 +124,9 @@ def grown(total: Total | None, kind: int, old: Value | None, new: Value) -> Tota
         return total_with((score + new[0] - old[0], reached_ms, True, slots))
     change = contribution(kind, new)
     if old is not None:
-        score = change.score - contribution(kind, old).score
-        change = total_with((score, change.reached_ms, change.rose, 0))
+        before = contribution(kind, old)
+        score, slots = change.score - before.score, change.slots - before.slots
+        change = total_with((score, change.reached_ms, change.rose, slots))
     return combine(total, change)
 
 
@@ -274,6 +290,8 @@ def score_of(slots: Iterable[tuple[bytes, Value]]) -> int:
 def _of_counters(slots: list[tuple[bytes, Value]]) -> Total:
     if len(slots) == 1:  # the common case, and much faster
         return contribution(slots[0][0][0], slots[0][1])
+    if any(value[2] for _, value in slots):  # some may be undone
+        return reduce(combine, (contribution(slot[0], value) for slot, value in slots))
     rise_ms = counter.last_rise_ms(slots)
     reached_ms = max(value[1] for _, value in slots) if rise_ms is None else rise_ms
     return total_with((counter.value(slots), reached_ms, rise_ms is not None, len(slots)))

@@ -71,6 +71,11 @@ def sliding_slot(slot: bytes) -> bytes:
     return bytes([_SLIDING]) + slot
 
 
+def vacated_slot(seat_slot: bytes) -> bytes:
+    """The slot that keeps the division of a seat that an undo has released. It affects no score."""
+    return _slot(Kind.TRANSFER, 0, b"", b"vacated" + seat_slot)
+
+
 def as_bucket(cells: Sequence[tuple[bytes, Value]]) -> Sequence[tuple[bytes, Value]]:
     """A member's cells in one window as a sliding window reads them, with one form per slot."""
     for slot, _ in cells:  # runs for every member of every bucket, and few have such a cell

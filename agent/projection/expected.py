@@ -256,7 +256,7 @@ def read_members(
     for member, slots in members:
         slot, value = slots[0]
         is_single = len(slots) == 1 and is_value(value)  # the most frequent case
-        if is_single and slot[0] == up:
+        if is_single and slot[0] == up and not value[2]:
             score, reached_ms, data = value[0], value[1], b""
         elif is_single and slot == register:
             score, reached_ms, data = rule.standing_in(value)

@@ -132,12 +132,13 @@ SHARD_IMPORT(import_for_shard)
 
 async def _plan(region: Region, part: RowImport) -> ImportPlan:
     now_ms = region.board_now_ms()
+    located = await region.async_store.read(lambda snapshot: part.with_located(snapshot.locate))
     try:
         return await region.async_store.read(
-            lambda snapshot: plan_import(part, snapshot.state, snapshot.load, now_ms)
+            lambda snapshot: plan_import(located, snapshot.state, snapshot.load, now_ms)
         )
     except (StoreError, DamagedCell):  # the writer will hit the same error, and report it
-        return ImportPlan(Imported(), [part])
+        return ImportPlan(Imported(), [located])
 
 
 async def _import_here(region: Region, rows: Rows) -> ImportReceipt:

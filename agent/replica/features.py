@@ -44,6 +44,7 @@ MOVED_ENDS = "moved_ends"  # a changed `end` of a single season
 SIGN_IN = "sign_in"  # merges release seats, move closed buckets, and hide only what has moved
 PAST = "past"  # imported results in ended windows, which then get no final standings
 ACCOUNTS = "accounts"  # permanent merge records, and totals that include an account's history
+UNDO = "undo"  # past sums that were undone or replaced rank nobody
 
 FEATURES = frozenset(
     {
@@ -84,5 +85,6 @@ FEATURES = frozenset(
         SIGN_IN,
         PAST,
         ACCOUNTS,
+        UNDO,
     }
 )

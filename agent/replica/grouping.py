@@ -88,7 +88,8 @@ class GroupWriter:
         key, now_ms = (space, member, slot), self._writer.now_ms
         current = self.values.get(key) or self._cells.value(key)
         if grouping.size is not None:
-            if groups.group_in(current) or grouping.tiers or (imports and current is not None):
+            was_seated = not groups.is_unassigned(current)
+            if groups.group_in(current) or grouping.tiers or (imports and was_seated):
                 return False
             division = self._take_seat(space, grouping, group)
             value: Value | None = groups.seat(division, now_ms, current)
@@ -107,9 +108,10 @@ class GroupWriter:
         """Whether an entry of this time, or a later one, has decided the member's group."""
         key = (space, member, named[1])
         current = self.values.get(key) or self._cells.value(key)
-        if named[0].size is not None:  # even if a merge has released the seat since
-            return current is not None
-        return current is not None and current[0] >= hybrid_clock.of_ms(at_ms)
+        if current is None or groups.is_unassigned(current):
+            return False
+        is_seat = named[0].size is not None  # it counts even if a merge has released it since
+        return is_seat or current[0] >= hybrid_clock.of_ms(at_ms)
 
     def seat_entrants(self, space: bytes, members: Sequence[bytes]) -> None:
         """Seat a window's unseated members, in each league whose tiers for it are known."""
@@ -140,6 +142,25 @@ class GroupWriter:
             needs_seat = not groups.group_in(current)
         if needs_seat:
             self.values[key] = groups.seat(division, self._writer.now_ms, current)
+
+    def close_division(self, space: bytes, grouping: Grouping, division: bytes) -> None:
+        """Give no more seats in a division, if it is the one that this incarnation is filling."""
+        inc, tier = self._writer.inc, groups.tier_of_division(division.decode()).encode()
+        key = (space, groups.DIVISIONS_MEMBER, groups.open_division_slot(inc, grouping.name, tier))
+        current = self.values.get(key) or self._cells.value(key)
+        if current is not None and groups.division_name(tier, inc, current[0]) == division:
+            self.values[key] = current[0] + 1, 0, b""
+
+    def move_seat(self, space: bytes, member: bytes, grouping: Grouping, division: bytes) -> bool:
+        """Give a member the next seat of its tier; returns False if it has left that division."""
+        key = space, member, grouping.slot
+        current = self._cells.value(key)
+        if groups.group_in(current) != division:
+            return False
+        tier = groups.tier_of_division(division.decode()).encode()
+        new_division = self._take_seat(space, grouping, tier)
+        self.values[key] = groups.seat(new_division, self._writer.now_ms, current)
+        return True
 
     def _seatable_window(self, league: BoardLeague, space: bytes) -> Window | None:
         """The league's window of a space, if this agent knows the members' tiers for it."""

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import product
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import BoardEntries, Effect, Note, ReadSet, Standing, errors_of
@@ -56,6 +56,9 @@ REPLACED = "replaced by an import"
 WINDOW_COST = 3  # of importing into one member's window, relative to an ordinary entry
 COMMIT_COST_MAX = 600  # a smaller limit would spend much of an import's time on syncs
 
+Locate: TypeAlias = Callable[[Collection[bytes], bytes], set[MemberKey]]
+"""Finds where some members have cells, among the spaces with a prefix."""
+
 
 class ImportPlan(NamedTuple):
     """The commits of an import. Their results add to `summary`, which has what is already known."""
@@ -81,6 +84,10 @@ class RowImport(Operation):
     def cost(self) -> int:
         """Imported rows rarely share a member and a window, so each of their windows counts."""
         return max(1, WINDOW_COST * self.row_windows * len(self.board_entries.entries))
+
+    def with_located(self, _locate: Locate, /) -> RowImport:
+        """The rows with whatever their plan needs besides cells with known keys."""
+        return self
 
     def plan(self, batch: WriteBatch) -> ImportPlan:
         """Split the rows into commits, or perform a dry run. `batch` is discarded afterwards."""

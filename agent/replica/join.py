@@ -20,6 +20,7 @@ from agent.crdt.adjustment import ADJUSTMENT_SLOT, Baseline, baseline_of
 from agent.crdt.cell import Key, MemberKey, Row, Value
 from agent.crdt.compensation import Counted
 from agent.crdt.idempotency_record import space_of
+from agent.crdt.past_sums import is_undone
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import (
     COUNTER_KINDS,
@@ -107,6 +108,8 @@ class Join:
                 batch.retire(Cause.BEHIND, "a peer has a higher counter than the local database")
             owner = (space, member)
             batch.totals[owner] = grown(batch.total(owner), kind, old, value)
+            if body and is_undone(value):
+                batch.undone.add(owner)
             return True
         self._derive(row, current, self.join)
         if space == BANS_SPACE:
@@ -172,6 +175,8 @@ class Join:
             batch.totals[owner] = with_adjustment(total, old, row[3:6], lambda: self._slots(owner))
         else:
             batch.totals[owner] = grown(total, kind, old, row[3:6])
+            if kind in COUNTER_KINDS and is_undone(row.value):
+                batch.undone.add(owner)
         if kind == Kind.COMPENSATION or (kind == Kind.ADJUSTMENT and row.major):  # not an import
             batch.totals[owner] = with_overlap(batch.totals[owner], self._overlap_change(row, old))
 

@@ -20,7 +20,7 @@ from agent.boards.rules.merge import Cells, bucket_cells, credited, debited, win
 from agent.boards.rules.sum import Sum
 from agent.crdt import tier
 from agent.crdt.adjustment import MARKED
-from agent.crdt.group import group_in, released_seat, tier_of_division
+from agent.crdt.group import group_in, is_unassigned, released_seat, tier_of_division
 from agent.crdt.merge_record import ALL_BOARDS, RECEIVED, merged_into, scopes_in
 from agent.crdt.profile import PROFILE_SLOT
 from agent.crdt.slot import COUNTER_KINDS
@@ -306,7 +306,7 @@ class Planner:
         released: Cells = {}
         for grouping in leagues + divided if self._has_accounts else leagues:
             seat = guest.get(grouping.slot)
-            if group_in(seat) or (grouping.tiers and has_score and seat is None):
+            if group_in(seat) or (grouping.tiers and has_score and is_unassigned(seat)):
                 released[grouping.slot] = released_seat(seat)
             if group_in(seat) and self._has_accounts:
                 replacements, _, _ = released[grouping.slot]
@@ -324,7 +324,8 @@ class Planner:
         for grouping in window.definition.groups or ():
             if grouping.size is not None and not has_score:
                 continue
-            group, is_lacking = group_in(guest.get(grouping.slot)), grouping.slot not in user
+            group = group_in(guest.get(grouping.slot))
+            is_lacking = is_unassigned(user.get(grouping.slot))
             if not group:
                 if is_lacking and (former := guest.get(self._former_seat(window, grouping))):
                     yield grouping.name, group_in(former)

@@ -80,6 +80,7 @@ class Imported:
     replaced: dict[int, Score] = field(default_factory=dict)  # the previous score by row index
     added_to: dict[int, Score] = field(default_factory=dict)  # likewise
     scores_kept: dict[str, int] = field(default_factory=dict)  # members by window
+    merged: list[int] = field(default_factory=list)  # undone rows that a merge had moved
 
     def add(self, other: Imported) -> None:
         """Include the outcome of further rows."""
@@ -90,6 +91,7 @@ class Imported:
         self.repeats_live += other.repeats_live
         self.groups_kept += other.groups_kept
         self.corrected += other.corrected
+        self.merged += other.merged
         self.replaced |= other.replaced
         self.added_to |= other.added_to
         for window, rows in other.closed.items():

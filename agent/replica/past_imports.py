@@ -1,4 +1,4 @@
-"""Imports of dated results into running windows, and into the ended ones of past ranges.
+"""Imports dated results into running windows and the ended ones of past ranges, or undoes that.
 
 A member's past sums are checked together, on a snapshot, and then written a few windows per commit.
 Each window's sums depend only on its own rows and cells, so a repeat completes an interrupted
@@ -10,50 +10,29 @@ docs/reference/concurrent-updates.md has the table of outcomes.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from agent.boards.catalog import Board, board_of
-from agent.boards.rules.base import BoardEntries, Counting, Effect, ReadSet, errors_of
-from agent.boards.rules.history import Source, source_of
+from agent.boards.rules.base import Counting, Effect, ReadSet, errors_of
 from agent.boards.rules.sum import Sum, SumCounting, only_grows
 from agent.boards.windows.routing import Route, WindowRouting
 from agent.boards.windows.spec import name_of_id
-from agent.crdt import group, past_sums
-from agent.crdt.adjustment import (
-    ADJUSTMENT_SLOT,
-    MARKED,
-    PAST_MARKER,
-    REMOVALS_MARKER,
-    Action,
-    adjustment_in,
-)
-from agent.crdt.cell import Key, Row, Value
-from agent.crdt.past_sums import Overlap, Plan, Result, Span
-from agent.crdt.slot import Kind
-from agent.crdt.total import score_of
-from agent.crdt.transfer import as_bucket, sliding_slot
-from agent.entry import name_bytes, rfc3339
-from agent.errors import Conflict, Malformed, OutOfRange, Refused, Unavailable
-from agent.limits import COUNTER_SLOT_MAX
+from agent.crdt.adjustment import MARKED, PAST_MARKER
+from agent.crdt.cell import MemberKey
+from agent.crdt.past_sums import Result, Span
+from agent.crdt.space import board_prefix
+from agent.entry import name_bytes
+from agent.errors import Malformed, OutOfRange, Refused, Unavailable
 from agent.replica.corrections import write_marker
 from agent.replica.features import ACCOUNTS, PAST
-from agent.replica.grouping import EntryGroup, GroupWriter
-from agent.replica.imports import (
-    COMMIT_COST_MAX,
-    WINDOW_COST,
-    ImportPlan,
-    ImportResults,
-    is_in_group,
-    results_board,
-)
-from agent.replica.join import Join
+from agent.replica.grouping import EntryGroup
+from agent.replica.imports import COMMIT_COST_MAX, ImportPlan, ImportResults, Locate, results_board
 from agent.replica.operation import Imported, Operation
+from agent.replica.past_sum_writer import PastSumWriter, WindowPlan, WindowRows, date_groups
 from agent.replica.state import State
 from agent.replica.write_batch import WriteBatch
-
-RESULTS_PER_COST = 8  # adding up a window's results is cheap, unless they name groups
 
 
 def stores_sums(board: Board) -> bool:
@@ -80,20 +59,32 @@ class ImportPast(ImportResults):
 
     markers: those of the past ranges that the entries need.
     replace: on a board with past sums, overwrite the earlier sums that the entries contradict.
+    is_undo: on such a board, remove the entries instead.
+    located: for `replace`, where the members have cells.
     """
 
     markers: Sequence[bytes] = ()
     replace: bool = False
+    is_undo: bool = False
+    located: Collection[MemberKey] | None = None
+
+    def with_located(self, locate: Locate) -> ImportPast:
+        """Find the members' windows, so that `replace` need not visit every one between rows."""
+        if not self.replace:
+            return self
+        members = {entry.member.encode(errors="replace") for entry in self.board_entries.entries}
+        located = locate(members, board_prefix(self.board_entries.board))
+        return replace(self, located=located)
 
     def plan(self, batch: WriteBatch) -> ImportPlan:
         """Check past sums member by member. Other rows are independent of each other."""
         stored = past_board(batch.state, self.board_entries.board)
         if not stores_sums(stored):
             return ImportResults.plan(self, batch)
-        checker = _SumChecker(batch, self._board(batch), self.board_entries)
-        plans = checker.check(replaces=self.replace)
+        checker = _SumChecker(batch, self._board(batch), self)
+        plans = checker.check()
         parts = () if self.dry_run else _split_by_cost(plans)
-        commits = [WritePastSums(stored, self.markers, part) for part in parts]
+        commits = [WritePastSums(stored, self.markers, part, self.is_undo) for part in parts]
         return ImportPlan(checker.summary, commits)
 
     def _board(self, batch: WriteBatch) -> Board:
@@ -112,7 +103,7 @@ class ImportPast(ImportResults):
 
     def _count(self, batch: WriteBatch, board: Board) -> Effect:
         effect = ImportResults._count(self, batch, board)
-        _date_groups(batch, effect.values, effect.values)
+        date_groups(batch, effect.values, effect.values)
         return effect
 
     def reads(self, batch: WriteBatch) -> ReadSet:
@@ -148,47 +139,6 @@ def _record_ranges(batch: WriteBatch, board: Board, markers: Sequence[bytes]) ->
         write_marker(batch, board, marker)
 
 
-def _date_groups(batch: WriteBatch, values: dict[Key, Value], keys: Iterable[Key]) -> None:
-    """Turn the new groups with these keys into those of past rows, which a total overrides."""
-    for key in keys:
-        if key[2][0] == Kind.GROUP and key in values:
-            values[key] = group.of_past_row(batch.value(key), values[key])
-
-
-class WindowRows(NamedTuple):
-    """One member's valid results in one window, in the order of their times.
-
-    at_ms: a time in the window.
-    replaced: the span in which the member's earlier sums are overwritten.
-    groups: the groups that the import's rows name, by row.
-    """
-
-    member: bytes
-    route: Route
-    at_ms: int
-    results: list[Result]
-    replaced: Span | None
-    groups: Mapping[int, Sequence[EntryGroup]]
-
-
-class WindowPlan(NamedTuple):
-    """What to write in a window while the member has the cells `stored` there.
-
-    keeps_score: the member has an imported or corrected score here, which wins.
-    """
-
-    window: WindowRows
-    stored: Sequence[Row]
-    plan: Plan
-    keeps_score: bool
-
-    @property
-    def cost(self) -> int:
-        """The work of writing it, if it has to be planned again."""
-        results_per_cost = 1 if self.window.groups else RESULTS_PER_COST
-        return WINDOW_COST + len(self.window.results) // results_per_cost
-
-
 def _split_by_cost(plans: Iterable[WindowPlan]) -> Iterator[list[WindowPlan]]:
     """Split windows into commits. There is always one, which records the ranges."""
     part: list[WindowPlan] = []
@@ -213,6 +163,7 @@ class WritePastSums(Operation):
     checked: Board
     markers: Sequence[bytes]
     plans: Sequence[WindowPlan]
+    is_undo: bool = False
 
     from_client = True
 
@@ -233,29 +184,32 @@ class WritePastSums(Operation):
             raise _changed_meanwhile("the board's definition has changed")
         board = _with_ranges(stored, self.markers)
         self._check_accepted(batch, board)
-        sums = _Sums(batch, board)
+        sums = PastSumWriter(batch, board, is_undo=self.is_undo)
         try:
             plans = [*map(sums.updated, self.plans)]
         except Refused as error:
             raise _changed_meanwhile(error.detail) from error
-        _record_ranges(batch, stored, self.markers)
+        if plans or not self.is_undo:
+            _record_ranges(batch, stored, self.markers)
         sums.write(plans)
         return Imported()
 
     def _check_accepted(self, batch: WriteBatch, board: Board) -> None:
         """Raise Refused if a member was erased since the check, or a window has closed."""
         state = batch.state
-        routings = {
-            each.marks: WindowRouting([each], state.marks, state.agent, batch.now_ms)
-            for each in board.counted
-        }
+        routings = defaultdict[bytes, list[WindowRouting]](list)
+        for each in (*board.counted, *(self.checked.counted if self.is_undo else ())):
+            routings[each.marks].append(
+                WindowRouting([each], state.marks, state.agent, batch.now_ms)
+            )
         for window in (plan.window for plan in self.plans):
             route = window.route
             if batch.erased(window.member) and not board.has_items:
                 raise _changed_meanwhile("a member was erased")
             prefix = route.space.removesuffix(route.window.encode())
-            routing = routings[prefix + name_of_id(route.window).encode()]
-            if route not in routing.at(window.at_ms).open:
+            candidates = routings[prefix + name_of_id(route.window).encode()]
+            is_open = any(route in each.at(window.at_ms).open for each in candidates)
+            if not (is_open or window.is_closed):
                 raise _changed_meanwhile(f"{route.window} no longer accepts rows")
 
 
@@ -268,95 +222,6 @@ def _cells_in(windows: Iterable[WindowRows]) -> ReadSet:
     return ReadSet(groups={(each.route.space, each.member, b"") for each in windows})
 
 
-class _Sums:
-    """Plans and writes past sums and their groups, window by window."""
-
-    def __init__(self, batch: WriteBatch, board: Board) -> None:
-        assert isinstance(board.scoring, Sum)
-        self._batch, self._board, self._rule = batch, board, board.scoring
-        self._pooled = tuple(each.marks + b":" for each in board.counted if each.is_pooled)
-        self.assigner = GroupWriter(board, batch, batch.writer())
-
-    def is_pooled(self, route: Route) -> bool:
-        """Whether a sliding window reads this one."""
-        return route.space.startswith(self._pooled)
-
-    def _stored(self, window: WindowRows) -> Sequence[Row]:
-        return self._batch.rows_of((window.route.space, window.member, b""))
-
-    def updated(self, plan: WindowPlan) -> WindowPlan:
-        """An earlier plan, or a new one if the member's cells have changed since."""
-        return plan if self._stored(plan.window) == plan.stored else self.plan(plan.window)
-
-    def plan(self, window: WindowRows) -> WindowPlan:
-        """Decide on the window's cells, or raise Refused."""
-        route, results = window.route, window.results
-        stored = self._stored(window)
-        cells = {row.slot: row.value for row in stored}
-        keeps_score = source_of(cells) is not Source.ENTRIES
-        if keeps_score:
-            cells = dict(as_bucket([*cells.items()]))
-        plan = past_sums.plan(cells, results, window.replaced)
-        if isinstance(plan, Overlap):
-            if not keeps_score or self.is_pooled(route):
-                raise _conflict(plan, route)
-            plan = Plan({}, 0, results)
-        if plan.cells and not keeps_score:
-            self._check_range(score_of(cells.items()) if cells else 0, plan, results, route)
-        if any(amount > COUNTER_SLOT_MAX for amount, _, _ in plan.cells.values()):
-            text = f"the sum in window {route.window!r} is too large for a counter"
-            raise OutOfRange("out_of_range", text, field="score")
-        known = adjustment_in(cells.get(ADJUSTMENT_SLOT))
-        is_rewound = known and known.action is Action.REMOVED and not known.is_merge
-        if known and is_rewound and plan.cells and not keeps_score:  # results of 0 rank it too
-            plan.cells[ADJUSTMENT_SLOT] = known._replace(action=Action.RETURNED).pack()
-        return WindowPlan(window, stored, plan, keeps_score)
-
-    def _check_range(self, score: int, plan: Plan, results: list[Result], route: Route) -> None:
-        """Columns are checked result by result, because an overflow would carry into the next."""
-        amounts = [each.amount for each in results] if self._rule.format.columns else [plan.change]
-        score += plan.change - sum(amounts)
-        for amount in amounts:
-            self._rule.check_merge(score, amount, route.window)
-            score += amount
-
-    def assign_groups(self, window: WindowRows) -> set[int]:
-        """Collect the member's groups in `assigner`; returns the rows whose group is not taken."""
-        assert self._board.definition is not None
-        if not self._board.definition.groups:
-            return set()
-        assigner, space, member = self.assigner, window.route.space, window.member
-        assigner.seat_entrants(space, [member] if window.results else [])
-        last_named: dict[Key, tuple[EntryGroup, int]] = {}
-        for result in window.results:
-            for named in window.groups.get(result.row, ()):
-                assigner.assign(space, member, named, result.at_ms)
-                last_named[space, member, named[1]] = named, result.row
-        _date_groups(self._batch, assigner.values, last_named)
-        return {
-            row
-            for key, (named, row) in last_named.items()
-            if not is_in_group(assigner.values.get(key) or self._batch.value(key), named)
-        }
-
-    def write(self, plans: Iterable[WindowPlan]) -> None:
-        """Write the planned cells, and the members' groups."""
-        batch, join = self._batch, Join(self._batch)
-        values: dict[Key, Value] = {}
-        for window, _, plan, keeps_score in plans:
-            cells = plan.cells
-            if keeps_score and cells:  # for sliding windows, and for a rewind of that score
-                cells = {sliding_slot(slot): value for slot, value in cells.items()}
-                write_marker(batch, self._board, REMOVALS_MARKER)  # these cells imply no row
-            for slot, value in cells.items():
-                values[window.route.space, window.member, slot] = value
-            self.assign_groups(window)
-        batch.load_more(ReadSet({*values}, {key[:2] for key in values}))
-        for key, value in values.items():
-            join.adopt(Row(*key, *value, 0, 0))
-        batch.write_all(self.assigner.values)
-
-
 class _Member(NamedTuple):
     """One member's valid results, in the order of their times, and their windows."""
 
@@ -367,17 +232,19 @@ class _Member(NamedTuple):
 class _SumChecker:
     """Checks rows as past sums, without writing. A member's are accepted or rejected together."""
 
-    def __init__(self, batch: WriteBatch, board: Board, board_entries: BoardEntries) -> None:
+    def __init__(self, batch: WriteBatch, board: Board, rows: ImportPast) -> None:
         assert isinstance(board.scoring, Sum)
-        self._batch, self._board, self._rule = batch, board, board.scoring
+        board_entries, writer = rows.board_entries, batch.writer()
+        self._batch, self._board, self._rule, self._rows = batch, board, board.scoring, rows
         self._entries = dict(zip(board_entries.indexes, board_entries.entries, strict=True))
-        self._counting = Counting(board, board_entries, batch, batch.writer(), batch.state.hlc)
+        self._counting = Counting(board, board_entries, batch, writer, batch.state.hlc)
+        self._live_routing = writer.routing(batch.state.catalog.board(board.name))
         self._amount_of = SumCounting(self._rule, self._counting).amount_of
-        self._sums = _Sums(batch, board)
+        self._sums = PastSumWriter(batch, board, is_undo=rows.is_undo)
         self._groups: dict[int, list[EntryGroup]] = {}
         self.summary = Imported()
 
-    def check(self, *, replaces: bool) -> list[WindowPlan]:
+    def check(self) -> list[WindowPlan]:
         """Count every row in `summary`; returns the plans of the accepted members."""
         rows_by_member = defaultdict[str, list[int]](list)
         for row, entry in self._entries.items():
@@ -385,19 +252,23 @@ class _SumChecker:
         members = []
         for name, rows in rows_by_member.items():
             try:
-                member = self._member(name, rows, replaces=replaces)
+                member = self._member(name, rows)
             except Refused as error:
                 self._refuse(rows, error)
             else:
                 members.append(member)
 
         self._batch.load_more(_cells_in(window for each in members for window in each.windows))
-        accepted = []
+        accepted: list[WindowPlan] = []
         for member in members:
             try:
                 plans = [*map(self._sums.plan, member.windows)]
             except Refused as error:
                 self._refuse((each.row for each in member.results), error)
+                continue
+            if self._rows.is_undo:
+                self._count_undone(member, plans)
+                accepted += filter(self._is_worth_undoing, plans)
             else:
                 self._count(member, plans)
                 accepted += plans
@@ -406,30 +277,32 @@ class _SumChecker:
     def _refuse(self, rows: Iterable[int], error: Refused) -> None:
         self.summary.refused += errors_of([(row, error) for row in rows])
 
-    def _member(self, text: str, rows: list[int], *, replaces: bool) -> _Member:
+    def _member(self, text: str, rows: list[int]) -> _Member:
         name = name_bytes(text)
         self._counting.check_member(name)
         results = sorted(map(self._result, rows))
-        replaced = Span(results[0].at_ms, results[-1].at_ms) if replaces else None
+        replaced = Span(results[0].at_ms, results[-1].at_ms) if self._rows.replace else None
         windows: dict[Route, WindowRows] = {}
 
         def window_of(route: Route, at_ms: int) -> WindowRows:
             if route not in windows:
-                windows[route] = WindowRows(name, route, at_ms, [], replaced, self._groups)
+                rows = WindowRows(name, route, at_ms, [], replaced, self._groups)
+                windows[route] = self._with_state(rows) if self._rows.is_undo else rows
             return windows[route]
 
         if replaced:  # also the windows whose rows were deleted from the source
-            for route, at_ms in self._routes_during(replaced):
+            for route, at_ms in self._stored_routes(name, replaced):
                 window_of(route, at_ms)
         valid = []
         for result in results:
-            try:
-                routes = self._counting.routes(result.row, result.at_ms)
-            except OutOfRange as error:
-                self._refuse([result.row], error)
-                continue
+            if not self._rows.is_undo:
+                try:
+                    self._counting.routes(result.row, result.at_ms)
+                except OutOfRange as error:
+                    self._refuse([result.row], error)
+                    continue
             valid.append(result)
-            for route in routes.open:
+            for route in self._routes_at(result.at_ms):
                 window_of(route, result.at_ms).results.append(result)
         return _Member(valid, [*windows.values()])
 
@@ -442,37 +315,64 @@ class _SumChecker:
             self._groups[row] = self._sums.assigner.checked(entry.groups)
         return Result(self._counting.time_of(entry), amount, row)
 
-    def _routes_during(self, span: Span) -> Iterable[tuple[Route, int]]:
-        starts = [each.start_ms for counted in self._board.counted for each in counted.past]
-        at_ms = max(span.first_ms, min(starts, default=self._batch.now_ms))
-        while at_ms <= span.last_ms:
-            routes = self._counting.routing.at(at_ms)
-            yield from ((route, at_ms) for route in routes.open)
-            at_ms = routes.to_ms
+    def _routes_at(self, at_ms: int) -> Sequence[Route]:
+        """An undo also examines closed windows, for its report and for their sliding windows."""
+        routes = self._counting.routing.at(at_ms)
+        if not self._rows.is_undo:
+            return routes.open
+        is_collected = self._batch.state.marks.collects
+        return [*routes.open, *(each for each in routes.closed if not is_collected(each.space))]
+
+    def _with_state(self, window: WindowRows) -> WindowRows:
+        """Unlike an import, an undo may change a window during its grace period."""
+        has_ended = window.route not in self._live_routing.at(window.at_ms).open
+        is_closed = has_ended and window.route not in self._counting.routing.at(window.at_ms).open
+        return window._replace(is_closed=is_closed, has_ended=has_ended and window.route.shown)
+
+    def _stored_routes(self, member: bytes, span: Span) -> Iterator[tuple[Route, int]]:
+        """The windows in which a member has cells and that overlap a span, each with a time."""
+        assert self._rows.located is not None, "`replace` needs `with_located`"
+        for space in sorted(space for space, name in self._rows.located if name == member):
+            if (located := self._batch.state.catalog.window_of(space)) is None:
+                continue
+            at_ms = max(span.first_ms, located.window.start_ms)
+            if at_ms <= span.last_ms and at_ms < located.window.end_ms:
+                yield from ((each, at_ms) for each in self._routes_at(at_ms) if each.space == space)
 
     def _count(self, member: _Member, plans: list[WindowPlan]) -> None:
         summary, new, overridden = self.summary, set[Result](), set[Result]()
         groups_kept = set[int]()
-        for window, _, plan, keeps_score in plans:
-            route = window.route
-            if keeps_score and plan.new:
-                overridden.update(plan.new)
+        for plan in plans:
+            route, results = plan.window.route, plan.plan.new
+            if plan.keeps_score and results:
+                overridden.update(results)
                 summary.scores_kept[route.window] = summary.scores_kept.get(route.window, 0) + 1
-            if not keeps_score or self._sums.is_pooled(route):
-                new.update(plan.new)
-            groups_kept |= self._sums.assign_groups(window)
+            if not plan.keeps_score or self._sums.is_pooled(route):
+                new.update(results)
+            groups_kept |= self._sums.change_groups(plan)
         summary.groups_kept += groups_kept
         summary.imported += len(new)
         summary.superseded += len(overridden - new)
         summary.unchanged += len(member.results) - len(new | overridden)
 
+    def _is_worth_undoing(self, plan: WindowPlan) -> bool:
+        """Nothing reads further cells of a closed window, unless a sliding window does."""
+        is_read = not plan.is_frozen or self._sums.is_pooled(plan.window.route)
+        return is_read and bool(plan.plan.cells)
 
-def _conflict(overlap: Overlap, route: Route) -> Conflict:
-    times = " to ".join(dict.fromkeys(map(rfc3339, overlap.span)))
-    if overlap.is_covered:
-        text = f"an earlier import has other results for {times} in {route.window!r}"
-        hint = "if these are all of the member's rows of that time, import them with `replace`"
-    else:
-        text = f"these rows cover only a part of an earlier import, of {times} in {route.window!r}"
-        hint = "include all of the member's rows of that time, or none"
-    return Conflict("import_conflict", text, field="at", hint=hint)
+    def _count_undone(self, member: _Member, plans: list[WindowPlan]) -> None:
+        summary, undone, groups_kept = self.summary, set[Result](), set[int]()
+        for plan in plans:
+            name, results = plan.window.route.window, plan.window.results
+            if self._sums.keeps_rows(plan):
+                summary.closed[name] = summary.closed.get(name, 0) + len(results)
+            if self._is_worth_undoing(plan):
+                undone.update(plan.plan.new)
+                groups_kept |= self._sums.change_groups(plan)
+                if plan.keeps_score:
+                    summary.scores_kept[name] = summary.scores_kept.get(name, 0) + 1
+        if any(plan.was_moved for plan in plans):
+            summary.merged.append(member.results[0].row)
+        summary.groups_kept += groups_kept
+        summary.imported += len(undone)
+        summary.unchanged += len(member.results) - len(undone)

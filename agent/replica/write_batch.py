@@ -30,7 +30,7 @@ from agent.crdt.own_counter import (
 )
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE, RING_SPACE
-from agent.crdt.total import Total
+from agent.crdt.total import Total, total_of
 from agent.errors import RemovedAgent
 from agent.limits import INT64_MAX, INT64_MIN
 from agent.replica.exchange import NO_BOOT, Boot
@@ -78,6 +78,7 @@ class WriteBatch(msgspec.Struct):
     records_delta: the change in the number of stored idempotency records.
     copied: the system spaces of which `state` has a copy that is private to this batch.
     implied: the changed cells whose values are implied by this batch's records.
+    undone: the members with a newly undone slot. `outcome` corrects the time in their totals.
     """
 
     state: State
@@ -99,6 +100,7 @@ class WriteBatch(msgspec.Struct):
     grouped: dict[SlotGroup, dict[bytes, Row]] = {}
     copied: set[bytes] = set()
     implied: set[Key] = set()
+    undone: set[MemberKey] = set()
     changed_counters: Counters = {}
     _counters: dict[Column, _Counters] = {}
     _key_records: dict[EntryKey, tuple[Row, ...]] = {}
@@ -335,8 +337,23 @@ class WriteBatch(msgspec.Struct):
             space = row.member
         return state.marks.collects(space) or state.erased.forbids(row)
 
+    def _recompute_times(self) -> None:
+        """Recompute when the members in `undone` reached their scores, from all of their cells."""
+        groups = {(*owner, b"") for owner in self.undone}
+        self.load_more(ReadSet(groups=groups - self.loaded.groups.keys()))
+        cells = {each[:2]: {row.slot: row.value for row in self.rows_of(each)} for each in groups}
+        for (space, member, slot), row in self.rows.items():
+            if (space, member) in cells:
+                cells[space, member][slot] = row.value
+        for owner, slots in cells.items():
+            total, timed = self.totals.get(owner), total_of(slots.items())
+            if total is not None and timed is not None:
+                self.totals[owner] = total._replace(reached_ms=timed.reached_ms, rose=timed.rose)
+
     def outcome(self) -> Outcome:
         """Everything that the batch changes, with the state after it."""
+        if self.undone:
+            self._recompute_times()
         state = self.state
         rows = list(self.rows.values())
         spaces = {key[0] for key in self.rows}

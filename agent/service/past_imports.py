@@ -5,19 +5,27 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
-from agent.boards.catalog import Board
+from agent.boards.catalog import Board, SlidingWindow
 from agent.boards.finals.protocol import certifies
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry, load_time_ms, rfc3339
 from agent.errors import Indefinite, Malformed, Unavailable
 from agent.region.importing import PLAN_ROWS_MAX, ImportReceipt, import_for_shard, import_rows
-from agent.region.past_windows import Cause, Refusal, Survey, decide, replication_lag_ms, survey
+from agent.region.past_windows import (
+    Cause,
+    Decision,
+    Refusal,
+    Survey,
+    decide,
+    replication_lag_ms,
+    survey,
+)
 from agent.region.shard_client import ShardCall
 from agent.replica.past_imports import ImportPast, past_board, stores_sums
 from agent.service.dispatch import Context, action
@@ -84,8 +92,8 @@ class PastRows(NamedTuple):
     def operations(self) -> Iterator[ImportPast]:
         """Split the rows into parts, but never those of one member.
 
-        With `replace`, a member's work depends on its windows and not on its rows, so each member
-        gets a part of its own.
+        With `replace`, a member's work also depends on the windows in which it has cells, so each
+        member gets a part of its own.
         """
         by_member = defaultdict[str, dict[int, Entry]](dict)
         for index, entry in zip(self.indexes, self.entries, strict=True):
@@ -93,12 +101,13 @@ class PastRows(NamedTuple):
         part: dict[int, Entry] = {}
         for rows in by_member.values():
             if part and (self.replace or len(part) + len(rows) > PLAN_ROWS_MAX):
-                yield self._operation(part)
+                yield self.operation(part)
                 part = {}
             part |= rows
-        yield self._operation(part)
+        yield self.operation(part)
 
-    def _operation(self, rows: dict[int, Entry]) -> ImportPast:
+    def operation(self, rows: dict[int, Entry]) -> ImportPast:
+        """The operation for some rows, by their indexes."""
         board_entries = BoardEntries(self.board, [*rows.values()], [*rows])
         return ImportPast(board_entries, self.dry_run, self.markers, self.replace)
 
@@ -141,6 +150,22 @@ async def _survey_region(services: Services, board: Board) -> list[Survey]:
     return surveys
 
 
+async def decide_windows(
+    services: Services, board: Board, entries: list[Entry], now_ms: int
+) -> tuple[int, Decision]:
+    """The time of the newest row, and the decision on the ended windows of all rows."""
+    times = await asyncio.to_thread(sorted, (load_time_ms(entry, now_ms) for entry in entries))
+    surveys = await _survey_region(services, board)
+    return times[-1], await asyncio.to_thread(decide, board, times, surveys, now_ms)
+
+
+async def record_ranges(services: Services, board: Board, markers: list[bytes]) -> None:
+    """Record new past ranges in shard 0 before any row is written: it certifies for all shards."""
+    if not all(marker in board.cells for marker in markers):
+        rows = PastRows(board.name, [], [], "application/json", False, False, markers)
+        await SHARD_IMPORT_PAST.run_in(services, 0, rows)
+
+
 @action("admin", writes=True)
 async def import_past(context: Context, request: ImportPastBatch) -> PastImportSummary:
     """Import dated results into their running windows, and into ended ones without final standings.
@@ -158,32 +183,28 @@ async def import_past(context: Context, request: ImportPastBatch) -> PastImportS
         raise Malformed(
             "applies only to a `sum` board without kept results",
             field="replace",
-            hint="retract a wrong kept result; other boards need a reset to undo an import",
+            hint="retract a wrong kept result; other boards cannot correct an import",
         )
     entries = result_entries(board, request.batch)
     leave_data(entries, request.data_format)
-    times = await asyncio.to_thread(sorted, (load_time_ms(entry, now_ms) for entry in entries))
-    surveys = await _survey_region(services, board)
-    ranges, refusals = await asyncio.to_thread(decide, board, times, surveys, now_ms)
+    newest_ms, (ranges, refusals) = await decide_windows(services, board, entries, now_ms)
     markers = sorted(each.marker for each in ranges)
+    if not request.dry_run:
+        await record_ranges(services, board, markers)
 
-    empty = PastRows(
-        board.name, [], [], request.data_format, request.dry_run, request.replace, markers
-    )
-    if not request.dry_run and not all(marker in board.cells for marker in markers):
-        await SHARD_IMPORT_PAST.run_in(services, 0, empty)  # it certifies for all shards
-    rows = empty._replace(entries=entries, indexes=[*range(len(entries))])
+    indexes, options = [*range(len(entries))], (request.dry_run, request.replace, markers)
+    rows = PastRows(board.name, entries, indexes, request.data_format, *options)
     receipt = await import_rows(services, SHARD_IMPORT_PAST, rows)
-    _check_still_running(board, min(times[-1], now_ms), now_ms, services.board_now_ms())
+    _check_still_running(board, min(newest_ms, now_ms), now_ms, services.board_now_ms())
 
     summary = summary_of(context, request, None, receipt)
     closed = Counter({each.window.id: each.rows for each in refusals if each.counted.shown})
     summary.closed = dict(closed | Counter(summary.closed))
     return PastImportSummary(
         **msgspec.structs.asdict(summary),
-        missed=_missed(board, refusals, now_ms),
+        missed=missed_windows(refusals, board.slidings, now_ms),
         scores_kept=receipt.summary.scores_kept,
-        running=[*_running_with_finals(board, times[-1], now_ms)],
+        running=[*_running_with_finals(board, newest_ms, now_ms)],
     )
 
 
@@ -203,15 +224,17 @@ def _check_still_running(board: Board, newest_ms: int, decided_ms: int, now_ms: 
             raise Indefinite(detail, hint="repeat the request")
 
 
-def _missed(board: Board, refusals: list[Refusal], now_ms: int) -> list[MissedWindows]:
-    """Group refusals, which are oldest first, by the windows that users can read."""
-    slidings = [(each, each.window(now_ms).start_ms) for each in board.slidings]
+def missed_windows(
+    refusals: list[Refusal], slidings: Iterable[SlidingWindow], now_ms: int
+) -> list[MissedWindows]:
+    """Group refusals, which are oldest first, by their own windows and by these sliding ones."""
+    starts = [(each, each.window(now_ms).start_ms) for each in slidings]
     missed: dict[tuple[str, Cause], MissedWindows] = {}
     for counted, window, cause, rows in refusals:
         names = [window.name] if counted.shown else []
         names += [
             sliding.name
-            for sliding, start_ms in slidings
+            for sliding, start_ms in starts
             if sliding.counted == counted and start_ms <= window.start_ms
         ]
         age_ms = max(0, now_ms - counted.series.closes_ms(window))

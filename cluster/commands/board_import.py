@@ -8,7 +8,7 @@ import click
 
 from cluster.commands.api import Api, api_options
 from cluster.commands.table_options import date_order_option, decimal_mark_option, reader_options
-from cluster.commands.terminal import dry_run_option
+from cluster.commands.terminal import dry_run_option, yes_option
 
 
 @click.command(
@@ -38,9 +38,14 @@ from cluster.commands.terminal import dry_run_option
     " Implies --results.",
 )
 @click.option(
+    "--undo",
+    is_flag=True,
+    help="With --past, on a sum board: remove the rows of an earlier import of the same file.",
+)
+@click.option(
     "--partial",
     is_flag=True,
-    help="With --past: continue although rows miss windows that are certified or expired.",
+    help="With --past: continue although some windows are certified or expired, and cannot change.",
 )
 @click.option(
     "--replace",
@@ -97,6 +102,7 @@ from cluster.commands.terminal import dry_run_option
 )
 @reader_options
 @dry_run_option
+@yes_option
 @api_options
 def import_board(api: Api, **options: Any) -> None:
     """Import scores into BOARD from SOURCE: a CSV or JSON file, - for stdin, or a Redis URL.
@@ -106,7 +112,8 @@ def import_board(api: Api, **options: Any) -> None:
     run an interrupted import again to finish it.
 
     To fill the charts and past windows of a board from rows such as `date,page,views`, pass
-    --results --past.
+    --results --past. To remove them again, repeat that command with --undo. In a terminal, the
+    command asks before an import of the past that cannot be undone.
     """
     from cluster.commands.board_import_run import run_import
 

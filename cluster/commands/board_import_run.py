@@ -9,6 +9,7 @@ from collections.abc import Generator, Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, tzinfo
+from functools import partial
 from itertools import cycle
 from os.path import realpath
 from pathlib import Path
@@ -23,10 +24,20 @@ from agent.boards.definition import COUNTERS, Definition
 from agent.boards.groupings import find_grouping
 from agent.errors import Malformed
 from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError, plural, progress_bar, safe, say, typed
+from cluster.commands.terminal import (
+    CommandError,
+    confirm,
+    is_interactive,
+    plural,
+    progress_bar,
+    safe,
+    say,
+    typed,
+)
 from cluster.commands.transfer.dates import DatePlacer
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.past_import import PastImport
+from cluster.commands.transfer.past_undo import PastUndo
 from cluster.commands.transfer.places import PLACE, PLACE_FIELD, Places
 from cluster.commands.transfer.redis_access import database_id, is_redis_url, masked
 from cluster.commands.transfer.redis_source import RedisSource, Selection
@@ -45,6 +56,7 @@ COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "cou
 @dataclass(frozen=True, slots=True)
 class _FileOptions:
     past: bool
+    undo: bool
     partial: bool
     results: bool
     member_column: str | None
@@ -84,6 +96,7 @@ def run_import(  # noqa: PLR0913 -- one per option
     prefix: str,
     window: str | None,
     dry_run: bool,
+    yes: bool,
     replace: bool,
     rounding: bool,
     **file_options: Any,
@@ -117,7 +130,7 @@ def run_import(  # noqa: PLR0913 -- one per option
         for warning in warnings:
             if warning not in shown:
                 shown.add(warning)
-                click.echo("\r\x1b[2K" * sys.stderr.isatty(), nl=False, err=True)  # erase the bar
+                _erase_progress_bar()
                 say(f"warning: {safe(warning)}", err=True)
 
     def readers() -> Generator[Source, None, None]:
@@ -138,8 +151,13 @@ def run_import(  # noqa: PLR0913 -- one per option
         ):
             arguments = api, board, target, definition, progress, warn, replace, options.sum_rows
             if options.past:
-                job: Import = PastImport(
-                    *arguments, is_partial=options.partial, has_ids=bool(options.id_column)
+                job: Import = (PastUndo if options.undo else PastImport)(
+                    *arguments,
+                    is_partial=options.partial,
+                    has_ids=bool(options.id_column),
+                    confirm=partial(
+                        _confirm_permanent, board, asks=not yes and is_interactive(api.as_json)
+                    ),
                 )
             else:
                 job = Import(*arguments, options.pages)
@@ -158,7 +176,17 @@ def run_import(  # noqa: PLR0913 -- one per option
             f" should also count, import all in one command: {_combined_command(summary.window)}"
         )
     warn(summary.warnings)
-    api.show(asdict(summary), lambda: _report(summary, is_past=options.past))
+    api.show(asdict(summary), lambda: _report(summary, options))
+
+
+def _confirm_permanent(board: str, *, asks: bool) -> None:
+    if asks:
+        _erase_progress_bar()
+        confirm(f"The rows would be added to {safe(board)} permanently.")
+
+
+def _erase_progress_bar() -> None:
+    click.echo("\r\x1b[2K" * sys.stderr.isatty(), nl=False, err=True)
 
 
 def _with_keys(
@@ -267,6 +295,8 @@ def _check_usage(
         raise click.UsageError("--pages cannot be combined with --results, --sum-rows or Redis")
     if options.partial and not options.past:
         raise click.UsageError("--partial requires --past")
+    if options.undo and not options.past:
+        raise click.UsageError("--undo requires --past; only an import of the past can be undone")
     if options.id_column and not options.results:
         raise click.UsageError("--id-column requires --results")
     if options.time_of_day and not options.results:
@@ -337,21 +367,26 @@ def _zone(options: _FileOptions, definition: Definition) -> tzinfo | None:
         ) from None
 
 
-def _report(summary: Summary, *, is_past: bool) -> str:
+def _report(summary: Summary, options: _FileOptions) -> str:
+    is_past, count = options.past, summary.undone or summary.imported
     target = f"{summary.board} {summary.window or 'results'}"
     verb = "would import" if summary.dry_run else "imported"
-    lines = [f"{target}: {verb} {summary.imported:,} of {plural(summary.rows, 'row')}"]
+    if options.undo:
+        verb = "would undo" if summary.dry_run else "undid"
+    lines = [f"{target}: {verb} {count:,} of {plural(summary.rows, 'row')}"]
     superseded = summary.superseded - summary.corrected
     combined = (
         "added to a row of the same time" if is_past else "combined with another source's row"
     )
+    groups_kept = "with a group or tier that was not " + ("removed" if options.undo else "applied")
     counts = {
-        "already imported": summary.unchanged,
+        "not found, or already undone" if options.undo else "already imported": summary.unchanged,
         "repeated in the source": summary.duplicates,
         combined: summary.combined,
         "superseded by a correction, or by a better or newer score": superseded,
         CORRECTED: summary.corrected,
-        "with a group or tier that was not applied": summary.groups_kept,
+        groups_kept: summary.groups_kept,
+        "moved to another division, to fill the released seats": summary.reseated,
         "rounded": summary.rounded,
         "skipped: no score": summary.skipped,
         "skipped: the member was erased": summary.erased,
@@ -361,7 +396,7 @@ def _report(summary: Summary, *, is_past: bool) -> str:
     for window in sorted(closed)[-CLOSED_SHOWN_MAX:]:
         counts[f"not counted in closed window {window}"] = closed[window]
     counts["more closed windows; --json lists all"] = len(closed) - CLOSED_SHOWN_MAX
-    lines += [f"  {count:,} {label}" for label, count in counts.items() if count > 0]
+    lines += [f"  {rows:,} {label}" for label, rows in counts.items() if rows > 0]
     if closed:
         lines.append("With --past, rows also count in closed windows without final standings.")
     return "\n".join([*lines, "Nothing was changed."] if summary.dry_run else lines)

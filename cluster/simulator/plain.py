@@ -116,12 +116,13 @@ def _of_counter(slots: Mapping[bytes, Value]) -> Score | None:
     downs = [value for slot, value in slots.items() if slot[:1] == b"-"]
     compensations = [value for slot, value in slots.items() if slot[:1] == b"V"]
     adjusted = adjustment(slots) if b"O" in slots else None
-    if not ups and not downs and not compensations and not adjusted:
-        return None
     total = (
         sum(v[0] for v in ups) - sum(v[0] for v in downs) - sum(v[0] - v[1] for v in compensations)
     )
     total += overlap(list(slots.items()))  # the product's; corrections.py checks the outcome
+    ups, downs = ([v for v in values if v[2] not in (b"u", b"hu")] for values in (ups, downs))
+    if not (total or ups or downs or compensations or adjusted):  # at most undone past sums
+        return None
     times = [v[1] for v in ups if v[0]]
     if adjusted:
         total += adjusted.offset

@@ -1,5 +1,8 @@
 """Totals and history across merges beside 0.9.0, and their repeats once the ring is upgraded."""
 
+import pytest
+
+from cluster.commands.terminal import CommandError
 from tests.compatibility.agent_process import wait_for
 from tests.compatibility.finals_history import MONDAY, noon
 from tests.compatibility.sign_in_history import LONG_AGO
@@ -11,9 +14,9 @@ def import_total(agent, board, member, score):
     agent.api.send("POST", f"/v1/boards/{board}/import/scores", {"entries": entries})
 
 
-def import_row(agent, board, member, score):
+def import_row(agent, board, member, score, route="past"):
     entries = [{"member": member, "score": score, "at": noon(LONG_AGO)}]
-    agent.api.send("POST", f"/v1/boards/{board}/import/past", {"entries": entries})
+    agent.api.send("POST", f"/v1/boards/{board}/import/{route}", {"entries": entries})
 
 
 def merge(agent, guest):
@@ -43,10 +46,17 @@ def test_both_versions_agree_and_a_repeat_after_the_upgrade_includes_the_history
         import_row(new, "elo", "ann", 1_200)
         all_show("xp", {"user-a": 980, "user-b": 500})
         all_show("elo", {"ann": 1_200})
+        import_row(old, "xp", "wrong", 7)
+        for agent, code in ((old, "unknown_route"), (new, "feature_unsupported")):
+            with pytest.raises(CommandError) as refusal:
+                import_row(agent, "xp", "wrong", 7, "past/undo")
+            assert refusal.value.document["code"] == code
+        all_show("xp", {"user-a": 980, "user-b": 500, "wrong": 7})
 
         upgrade(old, MONDAY)
         for guest in "ab":
             merge(old, guest)
         import_row(old, "elo", "ann", 1_200)
+        import_row(old, "xp", "wrong", 7, "past/undo")
         all_show("xp", {"user-a": 500, "user-b": 500})
         all_show("elo", {"ann": 1_500})

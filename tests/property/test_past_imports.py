@@ -64,18 +64,20 @@ class Region(MemoryAgent):
     def board(self):
         return self.committer.state.catalog.board("b")
 
-    def operation(self, amounts, replace=False, dry_run=False):
+    def operation(self, amounts, replace=False, dry_run=False, is_undo=False):
         entries = [Entry("ann", add=n, at=NOW_MS - age * DAY_MS) for age, n in amounts.items()]
         times = sorted(entry.at for entry in entries)
         ranges, _ = decide(self.board, times, [Survey(0, set(), {}, 0)], NOW_MS)
-        return ImportPast(rows_of(*entries), dry_run, [each.marker for each in ranges], replace)
+        markers = [each.marker for each in ranges]
+        operation = ImportPast(rows_of(*entries), dry_run, markers, replace, is_undo)
+        return operation.with_located(self.store.snapshot().locate)
 
-    def load(self, amounts, replace=False):
+    def load(self, amounts, replace=False, is_undo=False):
         """Import after a dry run, which must predict the outcome and change nothing."""
         lsn = self.committer.state.lsn
-        (predicted,) = self.run(self.operation(amounts, replace, dry_run=True))
+        (predicted,) = self.run(self.operation(amounts, replace, True, is_undo))
         assert self.committer.state.lsn == lsn
-        (summary,) = self.run(self.operation(amounts, replace))
+        (summary,) = self.run(self.operation(amounts, replace, False, is_undo))
         assert summary == predicted
         return summary
 

@@ -17,6 +17,7 @@ SITUATIONS = {
     "past row in a running window",
     "past row in an ended window",
     "past row repeated",
+    "past row undone",
     "past window certified",
     "past window deleted",
     "past window expired",
@@ -49,11 +50,20 @@ def ignoring(ignored):
     return cause
 
 
+def adding_again(pair, target):
+    return {pair._up_slot: (pair._up + target, pair._at_ms, b"")}
+
+
+def keeping_the_amount(pair):
+    return {pair._up_slot: (pair._up, pair._at_ms, past_sums.UNDONE)}
+
+
 FAULTS = {
     "ranges ignored": (steps, "certifiable", certifiable_despite_ranges, "rows after its end"),
     "no unconfirmed": (past_windows._Judge, "cause", ignoring("unconfirmed"), "not certified"),
     "no certified": (past_windows._Judge, "cause", ignoring("certified"), "not certified"),
-    "earlier sums ignored": (past_sums, "_sums_in", lambda _cells: {}, "the score"),
+    "earlier sums ignored": (past_sums._Pair, "changed_to", adding_again, "import_conflict"),
+    "undo ignored": (past_sums._Pair, "undone", keeping_the_amount, "the score"),
 }
 
 

@@ -28,7 +28,7 @@ from agent.crdt.own_counter import (
     OwnCounter,
 )
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
-from agent.crdt.total import REMOVED_FLAG, ResultTotal, Total, saturated, score_of, total_of
+from agent.crdt.total import ResultTotal, Total, ranks_at_zero, saturated, score_of, total_of
 from agent.crdt.transfer import ADJUSTED, DEBIT, as_bucket, flags_of
 from agent.entry import SECONDS, Entry, Score, check_in_path, given_time, load_time_ms, time_ms
 from agent.errors import (
@@ -85,6 +85,7 @@ class CountedBoard:
     counted: the series that entries are counted in; those of windows come first, in their order.
     has_adjusted_registers: whether a `best` or `latest` score was ever corrected or imported.
     has_removals: whether a score was ever removed.
+    has_history: whether past results were ever imported.
     has_items: whether its members are items, to which erasures do not apply.
     is_import: whether this is the copy with which an import counts its dated results.
     history_spaces: the windows in which those results are recorded as past rows.
@@ -95,6 +96,7 @@ class CountedBoard:
     counted: tuple[CountedSeries, ...]
     has_adjusted_registers: bool = field(default=False, kw_only=True)
     has_removals: bool = field(default=False, kw_only=True)
+    has_history: bool = field(default=False, kw_only=True)
     has_items: bool = field(default=False, kw_only=True)
     is_import: bool = field(default=False, kw_only=True)
     history_spaces: frozenset[bytes] = field(default=frozenset(), kw_only=True)
@@ -501,7 +503,7 @@ class ScoringRule:
 
     def standing(self, total: Total | None) -> Standing | None:
         """The standing of a member from its total; None: it has none."""
-        if total is None or (not total[0] and total[3] >= REMOVED_FLAG):
+        if total is None or not (total[0] or ranks_at_zero(total)):
             return None
         return _standing_of((saturated(total[0]), total[1], b""))
 

@@ -24,9 +24,9 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, adjustment_in
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, adjustment_in, baseline_of
 from agent.crdt.cell import Value, join
-from agent.crdt.past_sums import is_past_sum
+from agent.crdt.past_sums import is_past_sum, is_undone
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.total import score_of
 from agent.crdt.transfer import (
@@ -104,7 +104,7 @@ def source_of(cells: Cells) -> Source:
 
 def is_history(slot: bytes, value: Value) -> bool:
     """Whether a cell is a past sum, or moves or cancels one."""
-    return is_past_sum(slot) or (value[2] == HISTORY and slot[0] in COUNTER_KINDS)
+    return is_past_sum(slot) or (value[2].startswith(HISTORY) and slot[0] in COUNTER_KINDS)
 
 
 def stored_history(cells: Cells) -> int:
@@ -173,3 +173,26 @@ def after_rewind(start: Cells, end: Cells, cells: Cells) -> dict[bytes, Value]:
         if has_total(value) != has_total(start.get(slot))
     }
     return changes | settled({**cells, **changes})
+
+
+def rewind_after_import(cells: Cells) -> dict[bytes, Value]:
+    """The rewind's correction to write if a member's past sums have changed to those in `cells`.
+
+    A rewind that left a member only its history must rank that member exactly while it has some.
+    """
+    known = adjustment_in(cells.get(ADJUSTMENT_SLOT))
+    if known is None or known.is_merge:
+        return {}
+    past_sums = [value for slot, value in cells.items() if is_past_sum(slot)]
+    if not all(map(is_undone, past_sums)):
+        returned = known._replace(action=Action.RETURNED)
+        return {ADJUSTMENT_SLOT: returned.pack()} if known.action is Action.REMOVED else {}
+    has_entries_since = known.baseline != baseline_of(cells.items())
+    if known.action is Action.REMOVED or has_entries_since or score_of(cells.items()):
+        return {}
+    history_times = {at_ms for _, at_ms, _ in past_sums}
+    if known.action is Action.SET and known.reached_ms not in history_times:
+        return {}  # the score that it restored had entries too
+    # The earlier acceptance makes this the greater value.
+    removal = known._replace(action=Action.REMOVED, accepted_ms=known.accepted_ms - 1)
+    return {ADJUSTMENT_SLOT: removal.pack()}

@@ -31,6 +31,7 @@ from agent.crdt.adjustment import (
     adjustment_in,
 )
 from agent.crdt.cell import Value, join
+from agent.crdt.past_sums import UNDONE, is_undone
 from agent.crdt.slot import COUNTER_KINDS, Kind
 from agent.crdt.total import NEVER_MS, score_of
 from agent.crdt.transfer import (
@@ -102,6 +103,8 @@ def _debit_counters(rule: ScoringRule, cells: Cells, *, is_shown: bool) -> None:
         flags = flags_of(slot)
         if slot[0] in COUNTER_KINDS and not flags & DEBIT and not is_total_mark(value):
             body = HISTORY if moves_history and is_history(slot, value) else b""
+            if is_undone(value):
+                body += UNDONE
             _raise(cells, debit_slot(OPPOSITE[slot[0]], slot, flags), (*value[:2], body))
     if rest := score_of(rule.pooled([[*cells.items()]])):
         _debit_rest(cells, rest, 0, 0)

@@ -398,12 +398,16 @@ class SumCounting:
     def _add_zero(
         self, member: bytes, at_ms: int, effects: list[EffectParts] | None
     ) -> dict[str, int]:
-        """Adding 0 makes an unknown member known, and a slot that a record names must exist."""
+        """Adding 0 makes an unknown member known, and a slot that a record names must exist.
+
+        A member that is known from its history needs a slot too, because that can be undone.
+        """
         scores, self._has_zeros = {}, True
+        needs_slot = effects is not None or self._board.has_history
         for window, _, shape, shown, changed, before in self._windows:
             old = changed.get(member) or before[member]
             total, value = total_part(old), counter.add(slot_part(old), 0, at_ms)
-            if old[6] == ABSENT and (effects is not None or total is None):
+            if old[6] == ABSENT and (needs_slot or total is None):
                 status = CHANGED if effects is None else IMPLIED
                 changed[member] = own_counter(grown(total, Kind.UP, None, value), value, status)
             if shown:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar, NamedTuple
 
 from agent.boards.definition import COUNTERS, Definition
 from agent.limits import DATA_TOTAL_BYTES_MAX
@@ -28,13 +28,21 @@ SUM_ROWS = "pass --sum-rows to add up each member's rows"
 PAGES = "if these are pages of one list, pass --pages to count only each member's last row"
 REPLACE = "pass --replace to set the scores to those of the source"
 IF_SAVED_HERE = f"if it was saved from this window, its scores count twice, and you must {REPLACE}"
-NOTHING_WRITTEN = "nothing was imported"
-PARTLY_WRITTEN = "the import is incomplete; run it again to finish, no row counts twice"
 NOTHING_COUNTS = (
     "NO ROW COUNTS: no open window contains any of the dates. Check the dates, pass --past, or"
     " import into a board whose window, such as a season, covers them"
 )
 _PROBE_DATA = '"tallyring import probe"'
+
+
+class Wording(NamedTuple):
+    """What to say about the state after a failure, and the labels of the progress bar."""
+
+    nothing_written: str = "nothing was imported"
+    partly_written: str = "the import is incomplete; run it again to finish, no row counts twice"
+    others_written: str = "the other rows were imported"
+    validating: str = "Validating"
+    writing: str = "Importing"
 
 
 @dataclass(slots=True)
@@ -46,7 +54,8 @@ class Summary:
     another group than they name, and `skipped` those without a score.
     `combined` counts the rows merged into another source's, `replaced` those that overwrite
     a different score, and `corrected` those of `superseded` whose score was set or removed.
-    With `--past`, `missed` says why rows are missing from windows, as the API does.
+    With `--past`, `missed` says why rows are missing from windows, as the API does. With `--undo`,
+    `undone` takes the place of `imported`, and `reseated` counts members that changed divisions.
     """
 
     board: str
@@ -66,6 +75,8 @@ class Summary:
     groups_kept: int = 0
     replaced: int = 0
     corrected: int = 0
+    undone: int = 0
+    reseated: int = 0
     missed: list[dict[str, Any]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
@@ -87,6 +98,8 @@ class Import:
     replace: bool = False
     sum_rows: bool = False
     pages: bool = False
+
+    wording: ClassVar[Wording] = Wording()
 
     def __post_init__(self) -> None:
         """Start without errors."""
@@ -118,13 +131,15 @@ class Import:
                         self._combined += 1
                         self._overlap = self._overlap or self._overlap_warning(earlier, row)
                         self._combine(spool, earlier, row)
-        self._raise_errors(NOTHING_WRITTEN)
+        self._raise_errors(self.wording.nothing_written)
         total = len(spool)
         in_file_order = self.window is None and self.definition.rule == "latest"
         rows = spool.last_of_each_time if in_file_order else spool.__iter__
         if not dry_run and (self.window is None or spool.has_data):
             self._send(rows(), total, dry_run=True)
         self.warn(warnings := [*self._source_warnings(), *spool.warnings()])
+        if not dry_run:
+            self._before_writing()
         summary = self._send(rows(), total, dry_run=dry_run)
         summary.warnings[:0] = warnings
         if summary.too_late and summary.too_late + summary.erased == summary.rows:
@@ -136,6 +151,9 @@ class Import:
         summary.skipped = sum(source.skipped for source in self._sources)
         summary.rows = self._rows + summary.skipped
         return summary
+
+    def _before_writing(self) -> None:
+        """The last chance to stop: every warning has been shown, and nothing is written yet."""
 
     def _source_warnings(self) -> list[str]:
         """A file's list is not partial if another file has the remaining pages."""
@@ -301,7 +319,9 @@ class Import:
         self, rows: Iterable[Row], total: int, *, dry_run: bool, may_be_export: bool = False
     ) -> Summary:
         summary = Summary(self.board, self.window, dry_run)
-        outcome = NOTHING_WRITTEN if dry_run else PARTLY_WRITTEN
+        wording = self.wording
+        outcome = wording.nothing_written if dry_run else wording.partly_written
+        label = wording.validating if dry_run else wording.writing
         positions: deque[str] = deque(maxlen=IN_FLIGHT)
         send = partial(self._import, dry_run=dry_run)
         try:
@@ -310,12 +330,12 @@ class Import:
                     self._check_export(batch, response)
                 self._count(summary, batch, response)
                 positions.append(response["position"])
-                self.progress("Validating" if dry_run else "Importing", summary.rows, total)
+                self.progress(label, summary.rows, total)
         except CommandError as error:
             option = "choose one with --window" * (error.document.get("code") == "unknown_window")
             hint = "; ".join(filter(None, (error.hint, option, outcome)))
             raise CommandError(error.message, hint, error.document | {"hint": hint}) from None
-        self._raise_errors(NOTHING_WRITTEN if dry_run else "the other rows were imported")
+        self._raise_errors(wording.nothing_written if dry_run else wording.others_written)
         if not dry_run:
             wait_for_ranks(self.api, self.board, self.window, positions)
         return summary
@@ -359,9 +379,9 @@ class Import:
         refused = self._post([*rows.values()], dry_run=True)["refused"] if rows else ()
         return {indexes[each["index"]] for each in refused if each["code"] == "key_conflict"}
 
-    def _post(self, batch: list[Row], *, dry_run: bool) -> dict[str, Any]:
+    def _post(self, batch: list[Row], *, dry_run: bool, **options: str) -> dict[str, Any]:
         path = f"{self._path}/import/{self._kind}"
-        query = {"window": self.window, "dry_run": "true" if dry_run else None}
+        query = {"window": self.window, "dry_run": "true" if dry_run else None, **options}
         query["replace"] = "true" if self.replace else None
         response = self.api.send("POST", path, {"entries": [*map(self._entry, batch)]}, query)
         for problem in response["refused"]:

@@ -3,23 +3,30 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import Any
+from typing import Any, ClassVar
 
 from agent.boards.windows.zones import DAY_MS
 from agent.limits import BATCH_ENTRIES_MAX
 from cluster.commands.terminal import CommandError, plural, typed
-from cluster.commands.transfer.importing import NOTHING_COUNTS, NOTHING_WRITTEN, Import, Summary
+from cluster.commands.transfer.importing import NOTHING_COUNTS, Import, Summary
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row, Spool
 
 SUM_BATCH_ROWS = 4_000
 KEEP_DAYS_MAX = 3_660
 KEEP_SPARE_DAYS = 30  # in a suggested `keep`, so that the oldest rows do not expire at once
-PARTIAL = "pass --partial to import the rows into their other windows"
+NO_UNDO = (
+    "this import cannot be undone: only a `sum` board can undo one. Check the columns with"
+    " --dry-run, or import into a new board first"
+)
+ONLY_RETRACTION = (
+    "this import cannot be undone, because the board keeps results. Wrong rows can only be"
+    " retracted one by one, and their IDs can then never be imported again"
+)
 _CAUSES = {
     "certified": "they have final standings or are about to, and an import never changes those",
     "closing": "they are in their grace period; import again when it has ended",
@@ -37,10 +44,16 @@ class PastImport(Import):
 
     is_partial: continue although some windows cannot take their rows.
     has_ids: the rows have IDs, so a repeated row is a duplicate and is not added up.
+    confirm: asks whether to continue with an import that cannot be undone.
     """
 
     is_partial: bool = False
     has_ids: bool = False
+    confirm: Callable[[], None] = lambda: None
+
+    missed_detail: ClassVar[str] = "some windows cannot take their rows"
+    partial_hint: ClassVar[str] = "pass --partial to import the rows into their other windows"
+    kept_score_note: ClassVar[str] = "which is taken to include these rows"
 
     def __post_init__(self) -> None:
         """Select the route."""
@@ -57,6 +70,10 @@ class PastImport(Import):
             summary.warnings.remove(NOTHING_COUNTS)
             summary.warnings.append("NO ROW COUNTS: no window accepts any of the dates")
         return summary
+
+    def _before_writing(self) -> None:
+        if not self._stores_sums:
+            self.confirm()
 
     def _add(self, spool: Spool, row: Row) -> None:
         if not self._stores_sums or self.has_ids:
@@ -101,17 +118,19 @@ class PastImport(Import):
         summary = super()._send(rows, total, dry_run=dry_run, may_be_export=may_be_export)
         missed = [*map(self._describe, summary.missed)]
         if missed and not self.is_partial:
-            outcome = NOTHING_WRITTEN if dry_run else "the other windows have them"
-            detail = f"some windows cannot take their rows; {outcome}"
-            document = {"detail": detail, "hint": PARTIAL, "errors": missed}
+            outcome = self.wording.nothing_written if dry_run else "the other windows were changed"
+            detail, hint = f"{self.missed_detail}; {outcome}", self.partial_hint
+            document = {"detail": detail, "hint": hint, "errors": missed}
             message = "\n  ".join([detail, *missed])
-            raise CommandError(message, PARTIAL, document | {"missed": summary.missed})
+            raise CommandError(message, hint, document | {"missed": summary.missed})
         summary.warnings += missed
         summary.warnings += [
             f"{window} keeps the imported or corrected score of {plural(members, 'member')},"
-            " which is taken to include these rows"
+            f" {self.kept_score_note}"
             for window, members in sorted(self._scores_kept.items())
         ]
+        if not self._stores_sums:
+            summary.warnings.append(NO_UNDO if self.definition.results is None else ONLY_RETRACTION)
         if self._running:
             summary.warnings.append(
                 "rows of running windows will be part of their final standings and prizes:"

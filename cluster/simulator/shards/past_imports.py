@@ -1,4 +1,4 @@
-"""A sharded run that imports dated results, with interruptions and repeats in any region."""
+"""A sharded run that imports dated results, with interruptions, repeats and undos anywhere."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from agent.entry import Entry
 from agent.region.past_windows import Decision, decide, replication_lag_ms, survey
 from agent.replica.operation import Imported
 from agent.service.past_imports import PastRows
+from agent.service.past_undo import UndoRows
 from agent.store.lists.marks import final_in
 from cluster.simulator import plain
 from cluster.simulator.events import HOUR_MS, START_MS, ShardStep
@@ -24,6 +25,7 @@ from cluster.simulator.shards.world import ShardedWorld
 
 FILE_ROWS = 12
 INTERRUPTED_SHARE = 0.3
+MISTAKE_MS, MISTAKE_NUMBER = START_MS - 1_000 * HOUR_MS, 1_000
 
 
 class _Row(NamedTuple):
@@ -45,6 +47,7 @@ class PastWorld(ShardedWorld):
         self._files, self._covered_ms = list[list[_Row]](), START_MS - 4 * HOUR_MS
         self._counted = defaultdict[bytes, set[_Row]](set)  # by space; also live entries
         self._past = set[bytes]()  # the windows that accepted rows after their end
+        self._mistakes = set[_Row]()  # the wrong rows that were ever imported
 
     def _is_quiet(self) -> bool:
         return (self._ring.now_ms // HOUR_MS + self._seed) % 3 != 0
@@ -71,6 +74,30 @@ class PastWorld(ShardedWorld):
             self._covered_ms = until_ms
         for rows in (self._files[-1], r.choice(self._files)):
             self._import(r.choice(REGIONS), rows, r)
+        if self._is_sum:
+            self._import_or_undo_mistake(r)
+
+    def _import_or_undo_mistake(self, r: Random) -> None:
+        """Each member has one wrong row, which only `all` accepts.
+
+        One region imports it, and any region that has received it may undo it.
+        """
+        row = _Row(MISTAKE_MS, r.choice(MEMBERS), MISTAKE_NUMBER)
+        node = self._node(r.choice(REGIONS), row.member)
+        if node.agent is None or self._ring.has("detach", node):
+            return
+        kind = UndoRows if row in self._mistakes else PastRows
+        entry = Entry(row.member, add=row.number, at=row.at_ms)
+        request = kind(BOARD, [entry], [0], "", False, False, [])
+        (summary,) = node.agent.run([*request.operations()], self._ring.now_ms)
+        assert isinstance(summary, Imported), summary
+        _, all_time = self._spaces(node, self._ring.now_ms)
+        if summary.imported and kind is PastRows:
+            self._mistakes.add(row)
+            self._counted[all_time].add(row)
+        elif summary.imported:
+            self._counted[all_time].discard(row)
+            self.seen["past row undone"] += 1
 
     def _import(self, region: str, rows: list[_Row], r: Random) -> None:
         """Follow the service's steps, at any shard. Other work may run before the commits."""

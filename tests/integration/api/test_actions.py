@@ -174,6 +174,11 @@ async def use_actors_and_results(call):
     await call("delete_actor", **post, actor="ann")
     assert not (await call("show_actor", **post, actor="ann")).present
 
+    await define(call, "views", {"rule": "sum", "groups": [{"name": "skill", "size": 2}]})
+    history = {"entries": [{"member": FAR, "score": 3, "at": NOON, "groups": {"skill": "low"}}]}
+    assert (await call("import_past", board="views", batch=history)).imported == 1
+    assert (await call("undo_past_import", board="views", batch=history)).undone == 1
+
     await define(call, "runs", DAILY | {"rule": "best", "results": "keep"})
     rows = [{"member": FAR, "score": 3, "at": NOON, "key": "run"}]
     await call("import_results", board="runs", batch={"entries": rows})

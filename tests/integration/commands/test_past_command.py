@@ -172,7 +172,7 @@ async def test_an_edited_file_needs_replace_and_keeps_live_entries(board):
     await board.shows("all", ann=111)
     await board.load(edited, "--replace")
     await board.shows("all", ann=105, bob=9)
-    await board.shows("previous:day", ann=0)
+    await board.shows("previous:day")
 
 
 @pytest.mark.parametrize(
