@@ -16,6 +16,7 @@ from cluster.commands.terminal import CommandError, plural, progress_bar, safe
 
 if TYPE_CHECKING:
     from cluster.commands.transfer.exporting import Exported
+    from cluster.commands.transfer.past_export import PastExported
 
 
 @click.command("export", epilog="Example: tallyring board export xp --output xp.csv")
@@ -25,6 +26,12 @@ if TYPE_CHECKING:
     "--window",
     help="Window ID, name or previous:NAME. Default: all, or else the board's first window; with"
     " --final, its first window that is certified.",
+)
+@click.option(
+    "--past",
+    is_flag=True,
+    help="Export all retained days as dated rows, for 'board import --past'. --window selects"
+    " another repeating window by its name. Default: the shortest.",
 )
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
 @click.option(
@@ -40,6 +47,7 @@ def export_board(
     board: str,
     output: Path,
     window: str | None,
+    past: bool,
     final: bool,
     profiles: str | None,
     **query: int | None,
@@ -55,9 +63,17 @@ def export_board(
     """
     from cluster.commands.final_export import ExportError
     from cluster.commands.transfer.exporting import default_window, export_final, export_live
+    from cluster.commands.transfer.past_export import export_past
 
     if not final and query["version"] is not None:
         raise click.UsageError("--version requires --final")
+    if past and (final or profiles):
+        raise click.UsageError("--past cannot be combined with --final or --profiles")
+    if past:
+        with replacing(output) as draft, progress_bar() as progress:
+            days = export_past(api, board, window, draft, progress, query["generation"])
+        api.show(asdict(days), lambda: _past_report(days, output))
+        return
     window = window or default_window(api, board, final=final)
     try:
         with replacing(output) as draft, progress_bar() as progress:
@@ -75,6 +91,12 @@ def export_board(
             "export again, pause the writers, or use --final after the window closes",
         )
     api.show(asdict(summary), lambda: _report(summary, output))
+
+
+def _past_report(summary: PastExported, output: Path) -> str:
+    rows, windows = plural(summary.rows, "row"), plural(summary.windows, "window")
+    span = f" ({summary.first} to {summary.last})" if summary.windows > 1 else ""
+    return f"{summary.board} {summary.window}: {rows} of {windows}{span} written to {output}"
 
 
 def _report(summary: Exported, output: Path) -> str:

@@ -47,7 +47,11 @@ _JSON_ARRAY = re.compile(
 _PADDING = re.compile(r"^ +|(?<! ) +(?=[\r\n]*\Z)")
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
-_EXPORT_HEADERS = ({"rank", "member", "reached_at"}, {"member", "tier", "source", "since"})
+_EXPORT_HEADERS = (
+    {"rank", "member", "reached_at"},
+    {"date", "member", "scored_at"},
+    {"member", "tier", "source", "since"},
+)
 _PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also needs the BOM
 _CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
 _Row = tuple[int, list[str], list[str]]  # a CSV row's first line number, lines and cells

@@ -57,7 +57,7 @@ class Exported:
     clamped: int = 0
 
 
-def _describe(api: Api, board: str) -> dict[str, Any]:
+def describe(api: Api, board: str) -> dict[str, Any]:
     """Get a board, even if it is retired."""
     path = f"/v1/boards/{segment(board)}"
     try:
@@ -78,7 +78,7 @@ def _describe(api: Api, board: str) -> dict[str, Any]:
 
 def default_window(api: Api, board: str, *, final: bool) -> str:
     """`all`, or the first window with final standings; failing that, the board's default."""
-    windows = _describe(api, board)["definition"]["windows"]
+    windows = describe(api, board)["definition"]["windows"]
     preferred = (w for w in windows if (w.get("certify") if final else w["name"] == "all"))
     return str(next(preferred, windows[0])["name"])
 
@@ -97,7 +97,7 @@ def export_live(
 
     Only pages of ranks, the fallback of `window_pages`, can miss a member that moves.
     """
-    described = _describe(api, board)
+    described = describe(api, board)
     definition = described["definition"]
     if generation is None:
         generation = described["generation"]
@@ -195,7 +195,7 @@ def export_final(
 
 def _id_if_retired(api: Api, board: str, window: str, generation: int | None) -> str:
     """Resolve a window's name on a retired board, whose final standings are found only by ID."""
-    described = _describe(api, board)
+    described = describe(api, board)
     if not described.get("retired") or generation not in (None, described["generation"]):
         return window
     path = f"/v1/boards/{segment(board)}/scores"

@@ -1,0 +1,181 @@
+"""Writes all retained windows of one name as dated rows, which `board import --past` reads."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import chain
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from agent.boards.definition import Definition
+from agent.boards.windows.series import Calendar, Series, Window
+from agent.boards.windows.spec import all_series
+from agent.boards.windows.zones import DAY_MS
+from agent.entry import rfc3339
+from agent.score_text import to_text
+from cluster.commands.api import Api, segment
+from cluster.commands.terminal import CommandError, say
+from cluster.commands.transfer.exporting import GROUPS_OMITTED, describe
+from cluster.commands.transfer.group_columns import GroupColumns, live_columns, with_groups
+from cluster.commands.transfer.live_rows import Row, window_pages
+from cluster.commands.transfer.past_import import KEEP_DAYS_MAX
+from cluster.commands.transfer.retries import Progress
+from cluster.tables.text import csv_line, escape, json_cell
+from cluster.tables.times import unix_ms
+
+SHORTEST_FIRST = ("hour", "day", "week", "month", "year")
+
+
+@dataclass(slots=True)
+class PastExported:
+    """The outcome. `first` and `last` are the oldest and newest of the `windows` that had rows."""
+
+    board: str
+    window: str
+    rows: int = 0
+    windows: int = 0
+    first: str | None = None
+    last: str | None = None
+
+
+def export_past(
+    api: Api, board: str, name: str | None, output: Path, progress: Progress, generation: int | None
+) -> PastExported:
+    """Export one row per member and window, oldest first. A shard that is down is an error."""
+    described = describe(api, board)
+    definition = msgspec.convert(described["definition"], Definition)
+    series = _series(board, definition, name)
+    generation = described["generation"] if generation is None else generation
+    windows = _retained(api, board, series, described["generation"], generation)
+    grouped = _group_columns(described, generation)
+    summary = PastExported(board, series.name)
+
+    def rows() -> Iterator[Row]:
+        for number, window in enumerate(windows):
+            progress("Exporting", number, len(windows))
+            before = summary.rows
+            for row in _window_rows(api, board, window, generation, grouped):
+                summary.rows += 1
+                yield row | _times(series, window, row["reached_at"])
+            if summary.rows > before:
+                summary.windows += 1
+                summary.first = summary.first or window.id
+                summary.last = window.id
+
+    columns = [column.name for column in definition.columns or ()]
+    has_data = definition.scoring.register is not None
+    _write(output, rows(), columns, grouped, has_data=has_data)
+    return summary
+
+
+def _series(board: str, definition: Definition, name: str | None) -> Series:
+    """The repeating window with a name; by default the shortest."""
+    names = {spec.name for spec in definition.windows}
+    repeating: dict[str, Series] = {}
+    for series in all_series(definition.windows):  # a sliding window's buckets come last
+        if series.repeats and series.name in names:
+            repeating.setdefault(series.name, series)
+    choices = [*dict.fromkeys(each for each in (*SHORTEST_FIRST, *repeating) if each in repeating)]
+    if not choices:
+        raise CommandError(
+            f"board {board!r} has no repeating window, such as `day`, and so no past",
+            "export each of its windows without --past",
+        )
+    if name is not None and name not in repeating:
+        raise CommandError(
+            f"--window: {name!r:.60} is not the name of a repeating window of {board!r}",
+            f"with --past, use {' or '.join(choices)}",
+        )
+    return repeating[name or choices[0]]
+
+
+def _retained(api: Api, board: str, series: Series, latest: int, generation: int) -> list[Window]:
+    """The windows that may still be stored, oldest first.
+
+    The end of an earlier generation is not recorded, so the greatest `keep` applies to it.
+    """
+    path = f"/v1/boards/{segment(board)}/scores"
+    newest = api.get(path, window=series.name, generation=latest, limit=1)["window"]
+    window = series.window(newest)
+    assert window is not None
+    keep_ms = series.keep_ms if generation == latest else None
+    oldest_ms = window.start_ms - series.grace_ms - (keep_ms or KEEP_DAYS_MAX * DAY_MS)
+    windows = []
+    while window is not None and window.end_ms >= oldest_ms:
+        windows.append(window)
+        window = series.before(window)
+    return windows[::-1]
+
+
+def _group_columns(described: dict[str, Any], generation: int) -> GroupColumns:
+    """The groupings that a row can name, which excludes leagues."""
+    named = [each for each in described["definition"].get("groups") or () if not each.get("tiers")]
+    if named and (described.get("retired") or generation != described["generation"]):
+        say(GROUPS_OMITTED, err=True)
+        return GroupColumns()
+    return live_columns({"groups": named})
+
+
+def _window_rows(
+    api: Api, board: str, window: Window, generation: int, grouped: GroupColumns
+) -> Iterator[Row]:
+    pages = window_pages(api, board, window.id, generation)
+    try:
+        first = next(pages)
+    except CommandError as error:
+        if error.document.get("code") != "unknown_window":  # it has expired
+            raise
+        return
+    if not first["scores"] and first["next"] is None:
+        return
+    rows = (row for page in chain([first], pages) for row in page["scores"])
+    if grouped.groups:
+        for row in with_groups(api, board, window.id, grouped.groups, rows):
+            yield row | {"groups": grouped.fields(row)["groups"]}
+    else:
+        yield from rows
+
+
+def _times(series: Series, window: Window, reached_at: str | None) -> Row:
+    """A window's date keeps its meaning in another time zone. Hours and seasons have a time."""
+    start = date = rfc3339(window.start_ms)
+    if isinstance(series, Calendar) and series.name != "hour":
+        zone = ZoneInfo(series.shape_parts[0])
+        date = datetime.fromtimestamp(window.start_ms // 1000, zone).date().isoformat()
+    reached_ms = unix_ms(datetime.fromisoformat(reached_at or start), None)
+    is_within = reached_at and window.start_ms <= reached_ms < window.end_ms
+    return {"date": date, "scored_at": reached_at if is_within else start}
+
+
+def _write(
+    output: Path,
+    rows: Iterable[Row],
+    columns: Sequence[str],
+    grouped: GroupColumns,
+    *,
+    has_data: bool,
+) -> None:
+    if output.suffix.lower() != ".csv":
+        fields = ["date", "member", "score", "scored_at"]
+        fields += ["data"] * has_data + ["groups"] * bool(grouped.groups)
+        with output.open("w", encoding="utf-8") as file:
+            for row in rows:
+                record = {name: row[name] for name in fields}
+                file.write(json.dumps(record, ensure_ascii=False) + "\n")
+        return
+    added = ["scored_at", *["data"] * has_data, *(f"groups.{name}" for name in grouped.groups)]
+    added = [f"{name}.1" if name in columns else name for name in added]  # as in other exports
+    with output.open("w", encoding="utf-8-sig", newline="") as file:  # Excel needs the BOM
+        file.write(csv_line(["date", "member", *(columns or ["score"]), *added]))
+        for row in rows:
+            scores = [row["score"][name] for name in columns] or [row["score"]]
+            cells = [row["date"], escape(row["member"]), *map(to_text, scores), row["scored_at"]]
+            cells += [json_cell(row["data"])] * has_data
+            cells += [escape(row["groups"][name] or "") for name in grouped.groups]
+            file.write(csv_line(cells))
