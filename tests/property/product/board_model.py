@@ -71,6 +71,15 @@ class Table:
     def import_clan(self, member, name, now, *, replaces):
         self.name_clan(member, Clan(now, name, "entry" if replaces else "total"))
 
+    def leave_imported_groups(self, member):
+        """After an undo, a member without a score leaves. Its division is dissolved."""
+        clans, seats = self.groups.get("clan", {}), self.groups.get("league", {})
+        if member in clans and clans[member].kind == "history":
+            del clans[member]
+        if seats.pop(member, None):
+            for seat in seats.values():
+                seat.division = None
+
     def seat(self, grouping, member, seat):
         """The first seat wins."""
         seats = self.groups[grouping]

@@ -20,6 +20,8 @@ class Result:
     key: identifies it, so that a repeat can be recognized.
     ranks: whether it ranks its member even if the score is 0.
     cancels: the moved result that it takes back from a guest.
+    is_undone: it is a past row that counts as never imported, even in a backup.
+    undoes: the moved past rows that it takes back from a guest.
     """
 
     kind: str
@@ -32,6 +34,8 @@ class Result:
     ranks: bool = True
     is_discounted: bool = False
     cancels: Result | None = None
+    is_undone: bool = False
+    undoes: tuple[Result, ...] = ()
 
 
 class Score:
@@ -138,7 +142,7 @@ class Sum(Score):
         return [
             each
             for each in self.results
-            if not (each.is_discounted or (has_total and each.kind == "history"))
+            if not (each.is_discounted or each.is_undone or (has_total and each.kind == "history"))
         ]
 
     def value(self):
@@ -166,6 +170,27 @@ class Sum(Score):
         self.history.append(result)
         self._count(result)
 
+    def has_moved(self, key):
+        return any(each.key == key and not each.is_undone for each in self.moved)
+
+    def undo_history(self, key):
+        """Forget a past row; returns whether it was known.
+
+        The user keeps a row that has moved until the merge is repeated, and the guest owes it.
+        """
+        if self.seen.pop(key, None) is None:
+            return False
+        rows = [each for each in self.history if each.key == key]
+        self.history = [each for each in self.history if each not in rows]
+        moved = tuple(each for each in rows if each in self.moved)
+        for each in rows:
+            each.is_undone = each not in moved
+        if moved:
+            amount = -sum(each.value for each in moved)
+            debt = Result("history", amount, moved[0].at, self.member, ranks=False, undoes=moved)
+            self.results.append(debt)
+        return True
+
     def _count(self, result):
         """A corrected score includes the member's history."""
         if result.kind != "history" or self.corrected_at is None:
@@ -178,6 +203,10 @@ class Sum(Score):
 
     def receive(self, results):
         """After a correction, whatever arrives adds in full."""
+        for debt in results:
+            if debt.undoes and all(each in self.results for each in debt.undoes):
+                for each in (debt, *debt.undoes):
+                    each.is_undone = True
         if self.corrected_at is not None:
             results = [replace(each, kind="entry") for each in results]
         self.results += results
@@ -389,4 +418,6 @@ def sliding_value(member, definition, days):
         score.results += filter(day.beats_moved, day.results) if is_best else day.results
     if definition.rule == "latest":
         score.results = [each for each in score.results if each.owner == member] or score.results
+    if definition.rule == "distinct" and any(days):  # a like that was withdrawn ranks its item at 0
+        return score.value() or 0
     return score.value()

@@ -8,11 +8,11 @@ from dataclasses import replace
 from math import inf
 
 from tests.property.product.board_model import ASSIGNED, Board, TierChange
-from tests.property.product.model import REGIONS, require
+from tests.property.product.model import REGIONS, RejectedError, require
 from tests.property.product.scores import Result, new_score
 from tests.property.product.step import Step, step
 from tests.property.product.steps_scoring import groups_field
-from tests.property.product.windows import DAY, GRACE, SEASON, day_at, sliding_days, timestamp
+from tests.property.product.windows import ALL, DAY, GRACE, SEASON, day_at, sliding_days, timestamp
 
 
 def _current_window(board, name):
@@ -224,6 +224,64 @@ class ImportRow(Step):
 
 
 @step
+class UndoRow(Step):
+    """Undoes a past row. `replaces`: it was imported with several values, so none is compared."""
+
+    board: str
+    member: str
+    value: int
+    at: int
+    clan: str | None = None
+    replaces: bool = False
+
+    routes = ("undo_past_import",)
+    weight = 9
+
+    @classmethod
+    def draw(cls, pick):
+        def can_undo(row):
+            definition = pick.model.board(row.board).definition
+            return definition.rule == "sum" and not definition.keeps_results
+
+        row = pick.earlier(ImportRow, can_undo)
+        imports = [each for each in pick.history if type(each) is ImportRow and each.at == row.at]
+        replaces = len({each.value for each in imports}) > 1
+        return cls(row.board, row.member, row.value, row.at, row.clan, replaces)
+
+    def apply(self, model):
+        require(model.is_whole)
+        if model.old_regions:
+            raise RejectedError("feature_unsupported", "unknown_route")
+        board, key = model.board(self.board), f"row{self.at}"
+        model.check_not_erased(self.member, board)
+        for window in board.windows_at(self.at):
+            table = board.table(window)
+            score = table.scores.get(self.member)
+            if score is None or not self._can_change(board, window, score.has_moved(key)):
+                continue
+            if score.undo_history(key):
+                model.note("undone imports", self.board, self.member)
+                if not score and score.corrected_at is None:
+                    table.leave_imported_groups(self.member)
+        bucket = board.bucket(self.at)
+        if bucket and self.member in bucket.scores:
+            bucket.scores[self.member].undo_history(key)
+
+    def _can_change(self, board, window, has_moved):
+        if window.is_open(board.model.now):
+            return True
+        is_certified = board.definition.certifies(window) and not board.table(window).is_imported
+        return not (is_certified or has_moved or board.has_league_in(window))
+
+    async def send(self, ring, model):
+        score = model.board(self.board).definition.sent(self.value)
+        row = {"member": self.member, "score": score, "at": timestamp(self.at)}
+        body = {"entries": [row | groups_field(self.clan)]}
+        query = {"board": self.board, "replace": self.replaces}
+        await ring.write("undo_past_import", model.home, body, **query)
+
+
+@step
 class Rewind(Step):
     """Removes what changed on a board between the backups that were taken at two times."""
 
@@ -411,3 +469,63 @@ class Export(Step):
             [(row["rank"], row["member"], row["score"]) for row in exported],
             [(row.rank, row.member, board.definition.shown(row.score)) for row in rows],
         )
+
+
+@step
+class Copy(Step):
+    """The export guide's recipe: a new board gets the days and the totals, and is then deleted."""
+
+    board: str
+
+    weight = 2
+
+    @classmethod
+    def draw(cls, pick):
+        return cls(pick.board(lambda each: each.is_adjustable and "day" in each.windows).name)
+
+    def apply(self, model):
+        board = model.board(self.board)
+        require(model.is_whole and not model.old_regions and self._days(board))
+        for _, member in self._days(board):
+            model.note("exports", self.board, member)
+
+    def _days(self, board):
+        """The score by date and member, in the days that are retained."""
+        days = [each for each in board.windows.values() if each.name == "day"]
+        return {
+            (day.id.removeprefix("day:"), row.member): board.definition.shown(row.score)
+            for day in days
+            if not board.has_expired(day)
+            for row in board.rows(day)
+        }
+
+    async def send(self, ring, model):
+        board, name = model.board(self.board), f"copy-{model.now}"
+        windows = [{"name": "all"}, {"name": "day", "keep": "30d", "certify": False}]
+        document = board.definition.document() | {"windows": windows}
+        document["groups"] = [each for each in document.get("groups", ()) if "tiers" not in each]
+        document.pop("review", None)
+        await ring.compare([self.board])
+        await ring.write("create_board", model.home, document, board=name)
+        await ring.converge()
+
+        async def export(source, *options):
+            file = ring.folder / f"{source}-{model.now}-{len(options)}.jsonl"
+            await ring.command(model.home, "board", "export", source, "--output", file, *options)
+            return file, [json.loads(line) for line in file.read_text().splitlines()]
+
+        file, _ = await export(self.board, "--past")
+        await ring.command(model.home, "board", "import", name, file, "--past")
+        _, rows = await export(name, "--past")
+        copied = {(row["date"], row["member"]): row["score"] for row in rows}
+        ring.expect(f"the copied days of {self.board}", copied, self._days(board))
+
+        if board.definition.rule == "sum" and "all" in board.definition.windows and board.rows(ALL):
+            file, _ = await export(self.board, "--window", "all")
+            await ring.command(model.home, "board", "import", name, file)
+            _, rows = await export(name, "--window", "all")
+            totals = {row.member: board.definition.shown(row.score) for row in board.rows(ALL)}
+            copied = {row["member"]: row["score"] for row in rows if row["member"] in totals}
+            ring.expect(f"the copied totals of {self.board}", copied, totals)
+        await ring.write("retire_board", model.home, board=name)
+        await ring.write("delete_board", model.home, board=name)

@@ -6,7 +6,7 @@ from tests.property.product.model import require
 from tests.property.product.scores import Result
 from tests.property.product.step import USERS, Step, step
 from tests.property.product.steps_scoring import Enter
-from tests.property.product.windows import sliding_days
+from tests.property.product.windows import day_at, sliding_days
 
 
 def _window(board, window_id):
@@ -183,8 +183,11 @@ class RemoveLikes(Step):
         board = model.board(self.board)
         require(self.actor not in model.erased)
         tables = [board.table(window) for window in board.open_windows(model.now)]
-        tables += filter(None, (board.bucket(day.start) for day in sliding_days(model.now)))
-        for table in tables:
+        buckets = [*filter(None, (board.bucket(day.start) for day in sliding_days(model.now)))]
+        if "day" in board.definition.windows:  # today stores the unlikes of earlier days' likes
+            for member in {member for bucket in buckets for member in bucket.scores}:
+                board.table(day_at(model.now)).score(member)
+        for table in tables + buckets:
             for member, score in table.scores.items():
                 version = score.next_version(self.actor, is_present=False)
                 score.add(
