@@ -43,6 +43,8 @@ READS_MAX = 3  # at file and Redis, until they are of one moment
 _WHY_BY_PART = {
     "removed": "the member's score was removed",
     "merged out": "the member was merged into another",
+    "imported history": "the member's imported history was undone",
+    "merged in": "what was merged into the member no longer counts",
 }
 
 

@@ -132,8 +132,9 @@ class PastImport(Import):
         if not self._stores_sums:
             summary.warnings.append(NO_UNDO if self.definition.results is None else ONLY_RETRACTION)
         if self._running:
+            limit = ", and can be undone only until those close" * self._stores_sums
             summary.warnings.append(
-                "rows of running windows will be part of their final standings and prizes:"
+                f"rows of running windows will be part of their final standings and prizes{limit}:"
                 f" {', '.join(sorted(self._running))}"
             )
         self.warn(summary.warnings)

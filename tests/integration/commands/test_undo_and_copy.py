@@ -100,6 +100,7 @@ async def test_names_instead_of_ids_leave_no_rank_seat_or_promotion(ring, board,
     assert (await ring.game.top(board.name)).total == 12
     summary = await board.load(rows, *undo, header=header)
     assert (summary["undone"], summary["imported"], summary["warnings"]) == (18, 0, [])
+    assert "history was undone" in await board.cli.says("explain", board.name, "Name 1")
     repeat = await board.load(rows, *undo, header=header)
     assert (repeat["undone"], repeat["unchanged"], repeat["reseated"]) == (0, 18, 0)
     for each in (board, twin):
@@ -167,6 +168,7 @@ async def test_an_undo_names_the_guests_whose_merge_must_be_repeated(ring, board
     await ring.game.merge_member(guest, into="user", boards=[board.name])
     for window in ("all", "last:7d", f"day:{ring.day(2)}"):
         await board.shows(window)
+    assert "no longer counts" in await board.cli.says("explain", board.name, "user")
 
 
 @pytest.mark.parametrize("rule", ["best", "sum --keep-results"])
