@@ -8,6 +8,30 @@ from typing import Any
 
 import click
 
+# Commands that delete, hide or irreversibly move data, in whichever group. A user who has mistyped
+# another command may follow a suggestion without reading it, so these are never suggested.
+DESTRUCTIVE = frozenset(
+    {
+        "ban",
+        "delete",
+        "discount",
+        "dismiss",
+        "disqualify",
+        "erase",
+        "leave",
+        "merge",
+        "purge",
+        "remove",
+        "remove-likes",
+        "remove-score",
+        "reset",
+        "restore",
+        "retire",
+        "retract",
+        "rewind",
+    }
+)
+
 
 class LazyGroup(click.Group):
     """A command group that knows its commands by name, without importing them.
@@ -44,19 +68,21 @@ class LazyGroup(click.Group):
         command: click.Command = getattr(import_module(f"{__package__}.{module}"), name)
         return command
 
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find a command, or suggest one. Click alone would suggest only imported commands."""
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run a command. If this group or any below it lacks the command, suggest another.
+
+        Click alone would suggest only imported commands, and also destructive ones.
+        """
         try:
-            return super().resolve_command(ctx, args)
+            return super().invoke(ctx)
         except click.NoSuchCommand as error:
-            name = error.command_name
-            if line := self._suggestions.get(name):
+            name, failed = error.command_name, error.ctx
+            assert failed is not None
+            assert isinstance(failed.command, click.Group)
+            if failed is ctx and (line := self._suggestions.get(name)):
                 ctx.fail(f"{error.message} Did you mean '{ctx.command_path} {line}'?")
-            raise click.NoSuchCommand(
-                name, possibilities=self.list_commands(ctx), ctx=ctx
-            ) from None
+            harmless = set(failed.command.list_commands(failed)) - DESTRUCTIVE
+            raise click.NoSuchCommand(name, possibilities=harmless, ctx=failed) from None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands into the help text, without importing any."""
