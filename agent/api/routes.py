@@ -415,6 +415,7 @@ _BOARDS = (
         "/v1/boards/{board}",
         definitions.retire_board,
         adapter=conditional,
+        query=(PREVIEW,),
         headers=IF_MATCH,
         codes=("unknown_board", "board_conflict", *CLOSED_CODES),
     ),

@@ -10,13 +10,14 @@ import { GroupPicker } from "./groups.js";
 import { html, useRef, useState } from "./html.js";
 import { Jumps } from "./jumps.js";
 import { Tiers, leaguesOf } from "./league.js";
+import { Losses } from "./losses.js";
 import { Outliers } from "./outliers.js";
 import { Card, ForGood, MemberLinks, PlayerSearch, ProblemBox, Time, openCard } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
 import { Around, Current } from "./ranking.js";
 import { Review } from "./review.js";
 import {
-  COUNTERS, boardLink, capitalized, definitionWords, groupingsIn, isWindowOf, linksOf, nounOf, plural, windowWords,
+  COUNTERS, boardLink, capitalized, definitionWords, groupingsIn, isWindowOf, linksOf, nounOf, windowWords,
 } from "./words.js";
 
 const everyMs = (data) => (data?.windows.some((its) => its.waits_for) ? 2_000 : 10_000);
@@ -137,25 +138,26 @@ export function Board({ name, options, caller }) {
       <${Card} title="Change or reset this board">
         <${DefinitionForm} key=${tag} board=${board} tag=${tag} changed=${reload} /><//>
       <${Card} title="Retire this board">
-        <${Retirement} key=${tag} board=${board} tag=${tag} noun=${noun} /><//>`}<//>`;
+        <${Retirement} key=${tag} board=${board} tag=${tag} /><//>`}<//>`;
 }
 
-function Retirement({ board: { board, windows }, tag, noun }) {
+function Retirement({ board: { board }, tag }) {
+  const send = (query) => call("DELETE", pathOf("boards", board) + query, undefined, { "If-Match": tag });
   const look = async () => {
-    const open = windows.filter((its) => its.window); // not a season to come
-    const pages = await Promise.all(open.map(({ window }) =>
-      get(`${pathOf("boards", board, "entries")}?limit=1&window=${encodeURIComponent(window)}`)));
-    return [
-      ...pages.map(({ total, window }) =>
-        `the ranks of ${plural(total, noun)}, ${windowWords(window)}`),
-      "future writes, which are rejected; redefining the board starts it empty",
-    ];
+    try {
+      return await (await send("?preview=true")).json();
+    } catch (problem) {
+      if (problem.code !== "malformed") throw problem;
+      return {}; // an agent of version 0.9 or older rejects the parameter
+    }
   };
+  const show = ({ losses }) => (losses?.items.length === 0
+    ? html`<p>It has no scores, final standings or tiers to lose.</p>`
+    : html`<${Losses} losses=${losses} />`);
   const retire = async () => {
-    await call("DELETE", pathOf("boards", board), undefined, { "If-Match": tag });
+    await send("");
     location.hash = "#/boards";
   };
-  return html`<p>A retired board serves no ranks and rejects entries. Final standings are kept. The scores do not return
-    ${" "}if it is defined again; until then, <code>tallyring board export ${board}</code> reads them.</p>
-    <${ForGood} button=${`Retire ${board}`} look=${look} change=${retire} />`;
+  return html`<p>A retired board serves no ranks and rejects entries. This cannot be undone: if it is defined again, it starts empty.</p>
+    <${ForGood} button=${`Retire ${board}`} look=${look} show=${show} change=${retire} />`;
 }

@@ -3,10 +3,11 @@
 import { call, pathOf, useChange } from "./api.js";
 import { Choice, Field, Kept, NumberField } from "./fields.js";
 import { html, useState } from "./html.js";
+import { Losses } from "./losses.js";
 import { ProblemBox, Table } from "./parts.js";
 import { BandFields, GroupingFields } from "./reward-fields.js";
 import { WindowFields } from "./window-fields.js";
-import { RULES, TIES, boardLink, definitionWords, number, optionWords, plural, valueWords } from "./words.js";
+import { RULES, TIES, boardLink, definitionWords, number, optionWords, valueWords } from "./words.js";
 
 const NEW = { rule: "sum", order: "high", windows: [{ name: "all" }] };
 const UNTIMED = ["distinct", "unique", "trend"]; // rules without timestamps or a score range
@@ -155,15 +156,16 @@ function AddLimits({ limits, columns, set }) {
 }
 
 function Preview({ result, isNew, reset, save }) {
-  const { board, changes = [], changed, created, definition, warnings = [], dropped_tiers: dropped = [] } = result;
+  const { board, changes = [], changed, created, definition, warnings = [], losses } = result;
   if (isNew && !created) {
     return html`<article class="problem" role="alert">
       The board <a href=${boardLink(board)}>${board}</a> already exists. Change it there, or choose another name.
     </article>`;
   }
-  const losses = dropped.map(({ grouping, tier, members }) =>
-    `${members === null ? "An unknown number of members" : plural(members, "member")} will lose the tier ${tier} in ${grouping}.`);
-  const alerts = [...warnings, ...losses].map((text) => html`<p role="alert"><span class="tag warning">warning</span> ${text}</p>`);
+  const lost = losses?.items.map(({ message }) => message) ?? [];
+  const isDangerous = reset || lost.length > 0;
+  const alerts = warnings.filter((text) => !lost.includes(text))
+    .map((text) => html`<p role="alert"><span class="tag warning">warning</span> ${text}</p>`);
   if (!changed) return html`<article role="status"><p>Nothing would change.</p>${alerts}</article>`;
   let [what, button] = [`These fields of ${board} will change in every region:`, "Change"];
   if (created) [what, button] = [`${board} will be created in every region.`, "Define"];
@@ -176,14 +178,15 @@ function Preview({ result, isNew, reset, save }) {
     ["before", ({ before, after }) => lines(before, after), "detail"],
     ["after", ({ before, after }) => lines(after, before), "detail"],
   ];
-  return html`<article class=${reset ? "problem" : ""} role="status">
+  return html`<article class=${isDangerous ? "problem" : ""} role="status">
     <p><strong>${what}</strong></p>
     ${created && html`<p>${definitionWords(definition)}</p>`}
     ${changes.length > 0
       && html`<${Table} columns=${columns} rows=${changes} keyOf=${({ field }) => field} stacks />`}
+    <${Losses} losses=${losses} />
     ${alerts}
     <div class="actions">
-      <button class=${reset ? "danger" : ""} aria-busy=${save.busy} onClick=${() => save.run()}>
+      <button class=${isDangerous ? "danger" : ""} aria-busy=${save.busy} onClick=${() => save.run()}>
         ${button} ${board}</button>
     </div>
   </article>`;

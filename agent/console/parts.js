@@ -52,8 +52,11 @@ export function openCard({ current: details }) {
   for (const type of ["pointerdown", "keydown", "wheel"]) addEventListener(type, stop, { signal: userActs.signal });
 }
 
-// A change that nobody can undo. Its button comes with what is lost, which `look` finds out.
-export function ForGood({ preview = "Preview data loss", button, look, change }) {
+const deletedList = (losses) => html`<strong>Permanently lost in every region:</strong>
+  <ul>${losses.map((loss) => html`<li key=${loss}>${loss}</li>`)}</ul>`;
+
+// A change that nobody can undo. Its button comes with what is lost, which `look` finds out and `show` displays.
+export function ForGood({ preview = "Preview data loss", button, look, show = deletedList, change }) {
   const [losses, setLosses] = useState(null);
   const looking = useChange(async () => setLosses(await look()));
   const changing = useChange(change);
@@ -61,8 +64,7 @@ export function ForGood({ preview = "Preview data loss", button, look, change })
     <button class="quiet" aria-busy=${looking.busy} onClick=${() => looking.run()}>
       ${preview}</button>
     ${losses && html`<article class="problem" role="status">
-      <strong>Permanently lost in every region:</strong>
-      <ul>${losses.map((loss) => html`<li key=${loss}>${loss}</li>`)}</ul>
+      ${show(losses)}
       <button class="danger" aria-busy=${changing.busy} onClick=${() => changing.run()}>
         ${button}</button>
     </article>`}

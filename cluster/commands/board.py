@@ -1,14 +1,11 @@
-"""`tallyring board` lists, shows, defines, updates, resets and retires boards."""
+"""`tallyring board` lists, shows, creates, defines, updates, resets and retires boards."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from itertools import groupby
-from operator import itemgetter
 from typing import Any
 
 import click
@@ -16,9 +13,10 @@ import click
 from agent.limits import SCORE_MAX
 from cluster.commands.api import Api, Command, api_options, segment
 from cluster.commands.band_option import BAND_OPTION, add_bands
-from cluster.commands.board_delete import delete, list_lines
+from cluster.commands.board_delete import delete
 from cluster.commands.board_export import export_board
 from cluster.commands.board_import import import_board
+from cluster.commands.board_losses import NO_STATEMENT, loss_lines, may_lose, warn
 from cluster.commands.board_rewind import rewind
 from cluster.commands.corrections import remove_score, set_score
 from cluster.commands.groups import parse_grouping
@@ -41,6 +39,7 @@ from cluster.commands.tier_option import TIER_OPTION, add_tiers
 RULES = ("sum", "mean", "best", "latest", "distinct", "unique", "trend")
 ORDERS = ("high", "low")
 TIES = ("first", "last", "shared", "member")
+PREVIEW = {"preview": "true"}
 ITEM_RULES = ("distinct", "unique", "trend")
 ITEMS_HINT = (
     "hint: for posts or other items, create a board with --members items; otherwise erasing or"
@@ -246,8 +245,50 @@ def list_boards(api: Api, prefix: str | None) -> None:
 def show(api: Api, name: str) -> None:
     """Show board NAME and any overruled definitions."""
     answer = api.get(f"/v1/boards/{segment(name)}")
-    _warn(answer)
+    warn(answer, api.as_json)
     api.show(answer, lambda: _one(answer))
+
+
+@board.command(epilog="Example: tallyring board create trophies --rule sum --window day")
+@click.argument("name")
+@definition_options(required=True)
+@dry_run_option
+@yes_option
+@api_options
+def create(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None:
+    """Create board NAME if it is missing or retired.
+
+    An existing board is left unchanged, whatever its definition, so a deployment can repeat this
+    command. In a terminal, it asks before it starts a retired board empty.
+    """
+    path, definition = f"/v1/boards/{segment(name)}", _definition(**options)
+
+    def send(query: dict[str, str]) -> dict[str, Any]:
+        if query:
+            return _preview_creation(api, name, definition)
+        return api.send("POST", path, definition)
+
+    answer = _change(api, send, dry_run, yes)
+    if not answer["changed"]:
+        text = f"{name}: already exists, and is unchanged; 'tallyring board update' changes a board"
+        api.show(answer, lambda: text)
+        return
+    if not options["members"] and options["rule"] in ITEM_RULES:
+        say(ITEMS_HINT, err=True)
+    api.show(answer, lambda: _changed(answer, dry_run) + _coarse_ties(answer))
+
+
+def _preview_creation(api: Api, name: str, definition: dict[str, Any] | None) -> dict[str, Any]:
+    """Preview a definition instead, which has the same effect unless the board exists."""
+    try:
+        planned = api.send("PUT", f"/v1/boards/{segment(name)}", definition, PREVIEW)
+    except CommandError as error:
+        if error.document.get("code") != "board_conflict":
+            raise
+    else:
+        if planned.get("created"):
+            return planned
+    return {"board": name, "changed": False, "created": False, "preview": True}
 
 
 @board.command(epilog="Example: tallyring board define trophies --rule sum --window day")
@@ -261,27 +302,25 @@ def define(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> Non
 
     Omitted options revert to their defaults: order 'high', window 'all', and the rule's tie policy
     and score range. Omitted windows are removed; use --dry-run to preview, or 'board update' to
-    change single options. The command lists what changes. In a terminal, it asks before it moves a
-    season's end earlier, deletes final standings, or starts a retired board empty.
+    change single options. The command lists what changes and what is lost. In a terminal, it asks
+    before anything is lost. 'board create' never changes an existing board.
     """
     definition = _definition(**options)
     current = _current_definition(api, name)
     definition = _keeping_members(definition, current)
-    before = [window["name"] for window in current["windows"]]
     send = partial(api.send, "PUT", f"/v1/boards/{segment(name)}", definition)
     answer = _change(api, send, dry_run, yes)
-    warning = _left_out(before, answer, dry_run)
-    if warning or any(
+    hint = ""
+    if answer.get("removed") or any(
         change["field"] not in (definition or ()) for change in answer.get("changes", ())
     ):
-        warning += (
+        hint = (
             f"\n'define' resets omitted options; 'tallyring board update {name}' changes only"
             " those that you name"
         )
-    if not before and not options["members"] and options["rule"] in ITEM_RULES:
+    if not current and not options["members"] and options["rule"] in ITEM_RULES:
         say(ITEMS_HINT, err=True)
-    _warn(answer)
-    api.show(answer, lambda: _changed(answer, dry_run) + warning + _coarse_ties(answer))
+    api.show(answer, lambda: _changed(answer, dry_run) + hint + _coarse_ties(answer))
 
 
 @board.command(epilog="Example: tallyring board update trophies --ties shared")
@@ -315,16 +354,15 @@ def update(
     --window and --group add one, or change the named settings of an existing one. Options that
     stored scores depend on, such as the rule, require 'board reset'. To move a season's end, use
     --window season:NAME,end=END with a time, or a duration since the season's start. In a terminal,
-    the command asks before it moves an end earlier or deletes final standings.
+    the command asks before anything is lost.
     """
     patch = dict.fromkeys(field.replace("-", "_") for field in unset) | _fields(**options)
     if not patch and not remove_window and not remove_group:
         raise CommandError("nothing to update", "name an option, for example --ties shared")
-    path, headers, before = f"/v1/boards/{segment(name)}", {}, []
+    path, headers = f"/v1/boards/{segment(name)}", {}
     removed = {"window": remove_window, "group": remove_group}
     if lists := [kind for kind, names in removed.items() if names or f"{kind}s" in patch]:
         known = api.get(path)
-        before = [window["name"] for window in known["definition"]["windows"]]
         for kind in lists:
             items = {item["name"]: item for item in known["definition"].get(f"{kind}s", ())}
             for missing in set(removed[kind]) - items.keys():
@@ -335,25 +373,23 @@ def update(
             patch[f"{kind}s"] = [each for key, each in items.items() if key not in removed[kind]]
         headers["If-Match"] = '"{generation}.{version}.{written_by}"'.format_map(known)
     answer = _change(api, partial(api.send, "PATCH", path, patch, headers=headers), dry_run, yes)
-    warnings = _left_out(before, answer, dry_run) + _coarse_ties(answer)
-    _warn(answer)
-    api.show(answer, lambda: _changed(answer, dry_run) + warnings)
+    api.show(answer, lambda: _changed(answer, dry_run) + _coarse_ties(answer))
 
 
 def _change(
     api: Api, send: Callable[[dict[str, str]], dict[str, Any]], dry_run: bool, yes: bool
 ) -> dict[str, Any]:
-    """Send a definition. In a terminal, ask first if it has an effect that cannot be undone."""
-    if dry_run or (not yes and is_interactive(api.as_json)):
-        planned = send({"preview": "true"})
-        if dry_run:
-            return planned
-        # A retired board continues its generations, and has a warning unless it was deleted.
-        hides_scores = planned.get("created") and planned["generation"] and planned.get("warnings")
-        if hides_scores or planned.get("deleted_finals") or planned.get("shortened"):
-            _warn(planned)
+    """Send or preview a definition. In a terminal, ask first if it has losses."""
+    confirmed = None
+    if not dry_run and not yes and is_interactive(api.as_json):
+        planned = send(PREVIEW)
+        if may_lose(planned):
+            warn(planned, api.as_json)
             confirm(_changed(planned, True))
-    return send({})
+            confirmed = planned
+    answer = send(PREVIEW if dry_run else {})
+    warn(answer, api.as_json, confirmed)
+    return answer
 
 
 @board.command(
@@ -370,25 +406,22 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
 
     Existing scores are no longer shown. Closed windows that are not yet certified get no final
     standings. 'board export --generation' reads the old scores, unless a new definition makes them
-    unreadable. In a terminal, the command asks first.
+    unreadable. The command lists what is lost. In a terminal, it asks first.
     """
     if definition := _definition(**options):
         definition = _keeping_members(definition, _current_definition(api, name))
     path = f"/v1/boards/{segment(name)}/reset"
+    planned: dict[str, Any] = {}
     if dry_run or (not yes and is_interactive(api.as_json)):
-        planned = api.send("POST", path, definition, {"preview": "true"})
-        what = (
-            "be reset, and its scores would no longer be shown; closed windows that are not"
-            " certified yet would get no final standings"
-        )
-        _warn(planned)
+        planned = api.send("POST", path, definition, PREVIEW)
+        warn(planned, api.as_json)
+        text = _planned(f"{name} would be reset, and start empty in every region.", planned)
         if dry_run:
-            _would(api, name, what, planned)
+            _show_dry_run(api, name, text, planned)
             return
-        sentence = f"{name}{_sizes(api, name)} would {what}."
-        confirm("\n".join((sentence, *_changes(planned), *_dropped_tiers(planned))))
+        confirm(text)
     answer = api.send("POST", path, definition)
-    _warn(answer)
+    warn(answer, api.as_json, planned)
     api.show(answer, lambda: _changed(answer, False))
 
 
@@ -406,20 +439,34 @@ def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
     This cannot be undone: 'board define' starts the board empty, and the scores do not return.
     Until 'board delete', 'board export' reads its final standings, and its scores without their
     groups. Export before you define it again: afterwards that needs --generation, and another
-    definition can make the scores unreadable. In a terminal, the command asks first.
+    definition can make the scores unreadable. The command lists what is lost. In a terminal, it
+    asks first.
     """
-    what = (
-        "be retired, and lose its ranks in every region. The scores do not return: 'board define'"
-        f" would start it empty. 'tallyring board export {safe(name)}' reads them, without their"
-        " groups, until the board is deleted or defined again"
-    )
-    if dry_run:
-        _would(api, name, what, {})
-        return
-    if not yes and is_interactive(api.as_json):
-        confirm(f"{safe(name)}{_sizes(api, name)} would {what}.")
-    answer = api.send("DELETE", f"/v1/boards/{segment(name)}")
-    _warn(answer)
+    path = f"/v1/boards/{segment(name)}"
+    planned: dict[str, Any] = {}
+    if dry_run or (not yes and is_interactive(api.as_json)):
+        text = (
+            f"{safe(name)} would be retired, and accept no more entries in any region. The scores"
+            " do not return: 'board define' would start it empty."
+        )
+        try:
+            planned = api.send("DELETE", path, None, PREVIEW)
+        except CommandError as error:
+            # An older agent rejects the parameter. A dry run also works with only the read scope,
+            # and while shard 0 is down.
+            if error.document.get("status") not in (400, 403, 503):
+                raise
+            reason = f"The losses are unknown: {error.message}"
+            text += f"\n{NO_STATEMENT if error.document['status'] == 400 else reason}"
+        else:
+            warn(planned, api.as_json)
+            text = _planned(text, planned)
+        if dry_run:
+            _show_dry_run(api, name, text, planned)
+            return
+        confirm(text)
+    answer = api.send("DELETE", path)
+    warn(answer, api.as_json, planned)
     api.show(answer, lambda: f"{name}: retired")
 
 
@@ -462,30 +509,22 @@ def _lost(answer: dict[str, Any]) -> Table:
     return made
 
 
-def _would(api: Api, name: str, what: str, planned: dict[str, Any]) -> None:
-    """Say what a command would do to an existing board, given the agent's preview."""
-    known = api.get(f"/v1/boards/{segment(name)}")
-    page = api.get(f"/v1/boards/{segment(name)}/entries", limit=1)
-    answer = {
-        "dry_run": True,
-        "board": name,
-        "generation": known["generation"],
-        "members": page["total"],
-    }
-    if "dropped_tiers" in planned:
-        answer["dropped_tiers"] = planned["dropped_tiers"]
-    sentence = f"{name} ({plural(page['total'], 'member')}) would {what}. Nothing was changed."
-    api.show(answer, lambda: "\n".join((sentence, *_changes(planned), *_dropped_tiers(planned))))
+def _planned(summary: str, planned: dict[str, Any]) -> str:
+    """Describe a previewed reset or retirement."""
+    losses = loss_lines(planned) or ["It has no scores, final standings or tiers to lose."]
+    return "\n".join([summary, *_changes(planned), *losses])
 
 
-def _sizes(api: Api, name: str) -> str:
-    """The member count of each window, in parentheses; empty if none can be read."""
-    sizes = []
-    for window in map(itemgetter("name"), _current_definition(api, name)["windows"]):
-        with suppress(CommandError):  # an unavailable Redis must not prevent the change
-            page = api.get(f"/v1/boards/{segment(name)}/entries", window=window, limit=1)
-            sizes.append(f"{plural(page['total'], 'member')} in {page['window']}")
-    return f" ({', '.join(sizes)})" if sizes else ""
+def _show_dry_run(api: Api, name: str, text: str, planned: dict[str, Any]) -> None:
+    """Print the result of a dry run of a reset or a retirement."""
+    path = f"/v1/boards/{segment(name)}"
+    answer: dict[str, Any] = {"dry_run": True, "board": name}
+    if api.as_json or not planned:  # without a preview, this also checks that the board exists
+        answer["generation"] = api.get(path)["generation"]
+    if api.as_json:
+        answer["members"] = api.get(f"{path}/entries", limit=1)["total"]
+    answer |= {field: planned[field] for field in ("dropped_tiers", "losses") if field in planned}
+    api.show(answer, lambda: f"{text}\nNothing was changed.")
 
 
 def _boards(boards: list[dict[str, Any]]) -> Table:
@@ -560,29 +599,11 @@ def _window_text(defined: dict[str, Any], now: dict[str, Any]) -> str:
 
 
 def _current_definition(api: Api, name: str) -> dict[str, Any]:
-    """A board's definition before a change. A new board has no windows."""
+    """A board's definition before a change; empty if it cannot be read."""
     try:
         return dict(api.get(f"/v1/boards/{segment(name)}")["definition"])
     except CommandError:
-        return {"windows": []}
-
-
-def _left_out(before: list[str], answer: dict[str, Any], dry_run: bool) -> str:
-    """Warn about windows that the new definition does not have any more."""
-    now = {window["name"] for window in answer["definition"]["windows"]}
-    gone = [name for name in before if name not in now]
-    if not gone:
-        return ""
-    are = "would be" if dry_run else "are" if len(gone) > 1 else "is"
-    return (
-        f"\n{', '.join(gone)}: {are} removed, with their ranks. A window that is added again"
-        " starts empty at its next boundary; 'all' and a running season cannot be added again"
-    )
-
-
-def _warn(answer: dict[str, Any]) -> None:
-    for warning in answer.get("warnings", ()):
-        say(f"warning: {safe(warning)}", err=True)
+        return {}
 
 
 def _coarse_ties(answer: dict[str, Any]) -> str:
@@ -602,28 +623,8 @@ def _changed(answer: dict[str, Any], dry_run: bool) -> str:
     done = "created" if created else "changed"
     what = f"{would}{done}" if answer["changed"] else "unchanged"
     version = f"generation {answer['generation']}, version {answer['version']}"
-    lines = [f"{answer['board']}: {what} ({version})", *_changes(answer)]
-    if deleted := answer.get("deleted_finals"):
-        verb = "would" if dry_run else "will"
-        lines += [f"keep_finals {verb} delete these final standings:", *list_lines(deleted)]
-    elif deleted is not None:
-        lines.append("no final standings are due for deletion yet")
-    return "\n".join([*lines, *_dropped_tiers(answer)])
-
-
-def _dropped_tiers(answer: dict[str, Any]) -> list[str]:
-    """One line for each league that loses tiers, with the number of members in each."""
-    lines, verb = [], "would lose" if answer.get("preview") else "lost"
-    for league, group in groupby(answer.get("dropped_tiers", ()), itemgetter("grouping")):
-        counts = {safe(each["tier"]): each["members"] for each in group}
-        if None in counts.values():
-            members = "an unknown number of members"
-            details = f"{', '.join(counts)}; a shard did not respond"
-        else:
-            members = plural(sum(counts.values()), "member")
-            details = ", ".join(f"{name} {count:,}" for name, count in counts.items())
-        lines.append(f"  {league}: {members} {verb} their tier ({details})")
-    return lines
+    summary = f"{answer['board']}: {what} ({version})"
+    return "\n".join([summary, *_changes(answer), *loss_lines(answer)])
 
 
 def _changes(answer: dict[str, Any]) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
+from cluster.commands.board_losses import loss_lines, warn
 from cluster.commands.terminal import confirm, dry_run_option, is_interactive, plural, yes_option
 
 
@@ -32,6 +33,7 @@ def delete(api: Api, name: str, force: bool, dry_run: bool, yes: bool, **which: 
     path = f"/v1/boards/{segment(name)}/generations"
     query = {key: str(value) for key, value in which.items() if value is not None}
     query |= {"force": "true"} if force else {}
+    planned: dict[str, Any] = {}
     if dry_run or (not yes and is_interactive(api.as_json)):
         planned = api.send("DELETE", path, None, query | {"preview": "true"})
         if dry_run or not planned["changed"]:
@@ -41,6 +43,7 @@ def delete(api: Api, name: str, force: bool, dry_run: bool, yes: bool, **which: 
         if "generation" not in query:  # exclude any that has begun since the preview
             query["before"] = str(planned["last_generation"] + 1)
     answer = api.send("DELETE", path, None, query)
+    warn(answer, api.as_json, planned)
     api.show(answer, lambda: _text(answer))
 
 
@@ -52,19 +55,8 @@ def _text(answer: dict[str, Any]) -> str:
         waiting = f"; {scores} stay on disk until every agent has confirmed that"
         return f"{answer['board']}: already deleted {which}{waiting if answer['windows'] else ''}"
     verb = "would delete" if answer["preview"] else "deleted"
-    finals = "these final standings:" if answer["finals"] else "no final standings"
-    lines = [f"{answer['board']}: {verb} {which}, with {scores} and {finals}"]
-    lines += list_lines(answer["finals"])
-    lines += [f"  held for review, and never released: {each}" for each in answer["held"]]
+    lists = plural(sum(each["lists"] for each in answer["finals"]), "list")
+    lines = [f"{answer['board']}: {verb} {which}, with {scores} and {lists} of final standings"]
+    lines += loss_lines(answer)
     lines.append("Its bans and unexpired idempotency keys still apply to any board of this name.")
     return "\n".join(lines)
-
-
-def list_lines(finals: list[dict[str, Any]]) -> list[str]:
-    """One line for each range of deleted final standings."""
-    return [
-        f"  {' to '.join(dict.fromkeys((each['first'], each['last'])))}"
-        f" (generation {each['generation']}): {plural(each['lists'], 'list')},"
-        f" {each['bytes']:,} bytes"
-        for each in finals
-    ]

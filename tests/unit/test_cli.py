@@ -18,6 +18,7 @@ from agent.service.tokens import Scope, read_tokens
 from cluster.chaos import run
 from cluster.cli import SUGGESTIONS, main
 from cluster.commands import board, chaos, simulate
+from cluster.commands.lazy import DESTRUCTIVE
 from cluster.local_ring.agent import free_port
 from cluster.simulator import report, themes
 from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
@@ -65,12 +66,36 @@ def test_without_an_agent_the_error_says_what_to_do(arguments: list[str]) -> Non
         ("revise xp previous:week", "certify BOARD WINDOW --revise"),
         ("stauts", "'status'"),
         ("ring spilt", "'split'"),
+        ("board craete", "'create'"),
     ],
 )
 def test_a_plausible_mistake_gets_a_suggestion(typed, suggested):
     result = invoke(*typed.split())
     assert result.exit_code == 2
     assert suggested in result.stderr
+
+
+def groups_of(group, path=()):
+    """Each command group that rejects unknown commands, with its command line."""
+    context = click.Context(group)
+    commands = {name: group.get_command(context, name) for name in group.list_commands(context)}
+    yield path, commands
+    for name, command in commands.items():
+        if isinstance(command, click.Group) and name != "final":  # it takes a board's name
+            yield from groups_of(command, (*path, name))
+
+
+def test_a_destructive_command_is_never_suggested():
+    seen = set()
+    for path, commands in groups_of(main):
+        for name, command in commands.items():
+            if (command.help or "").startswith(("Permanently", "Delete", "Reset", "Retire")):
+                assert name in DESTRUCTIVE
+            if name in DESTRUCTIVE:
+                seen.add(name)
+                result = invoke(*path, f"{name}x")
+                assert (result.exit_code, f"'{name}'" in result.stderr) == (2, False), result.stderr
+    assert seen == DESTRUCTIVE
 
 
 def test_suggested_commands_and_options_exist():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 from agent.boards import definition as definitions
@@ -13,26 +15,30 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import Conflict, Malformed
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_closed
-from agent.service.boards.deletion import expiring_lists, other_dates_warnings, unlimited_warnings
-from agent.service.boards.descriptions import BoardAnswer, DeletedLists, describe, full
-from agent.service.boards.generations import restart_warnings
-from agent.service.boards.held_windows import held_warnings
+from agent.service.boards.descriptions import BoardAnswer, describe, full
+from agent.service.boards.field_changes import field_changes, removed_fields
+from agent.service.boards.losses.assessment import Assessment, assess
+from agent.service.boards.losses.statement import Losses
 from agent.service.boards.patch import DefinitionPatch, patched
-from agent.service.boards.previews import field_changes, preview, removed_fields
-from agent.service.boards.score_limits import check_scores_fit, coarser_tie_warnings
-from agent.service.boards.shortened_seasons import shortened_seasons
+from agent.service.boards.previews import preview
+from agent.service.boards.score_limits import check_scores_fit
+from agent.service.boards.warnings import change_warnings
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.seasons import check_seasons_are_new
 from agent.service.services import Services
-from agent.service.stored_tiers import dropped_tiers
 
 
 class RetiredAnswer(msgspec.Struct):
-    """Confirmation that a board was retired. `warnings` names its held windows."""
+    """Confirmation that a board was retired. `warnings` names its held windows.
+
+    `losses` states what the retirement hides. A preview has `preview`, and `retired` is false.
+    """
 
     board: str
     retired: bool
     warnings: list[str] | msgspec.UnsetType = msgspec.UNSET
+    losses: Losses | msgspec.UnsetType = msgspec.UNSET
+    preview: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 SHARD_KEYS_SHUT: ShardCall[str, bool]
@@ -61,7 +67,8 @@ async def define_board(context: Context, request: DefineBoard) -> BoardAnswer:
     """Create a board or replace its definition. Omitted windows are removed."""
     change = Define(_checked_name(request.board), _checked(request.definition), request.expected)
     before = context.services.queue.state.catalog.find(request.board)
-    answer = await _apply(context.services, change, is_preview=request.preview)
+    outcome = await _apply(context.services, change, is_preview=request.preview)
+    answer = _board_answer(context.services, outcome)
     if before is not None and before.definition is not None and answer.changes:
         removed = removed_fields(before.definition, change.definition, answer.changes)
         answer.removed = removed or msgspec.UNSET
@@ -80,13 +87,8 @@ async def create_board(context: Context, request: CreateBoard) -> BoardAnswer:
     """Create a board if it is missing or retired. An existing board is returned unchanged."""
     services = context.services
     change = Create(_checked_name(request.board), _checked(request.definition))
-    before = services.queue.state.catalog.find(change.board)
-    receipt = await services.queue.submit(change)
-    board = receipt.state.catalog.board(change.board)
-    answer = describe(board, services.board_now_ms())
-    answer.changed = answer.created = bool(receipt.changed)
-    if warnings := restart_warnings(before, board):
-        answer.warnings = [*warnings, *(answer.warnings or ())]
+    answer = _board_answer(services, await _apply(services, change, is_preview=False))
+    answer.created = answer.changed  # even if a concurrent change has retired the board first
     return answer
 
 
@@ -109,7 +111,8 @@ async def update_board(context: Context, request: UpdateBoard) -> BoardAnswer:
         definition = _checked(patched(board.definition, request.patch, score_range))
         change = Define(name, definition, frozenset({tag_of(board)}))
         try:
-            return await _apply(services, change, is_preview=request.preview)
+            outcome = await _apply(services, change, is_preview=request.preview)
+            return _board_answer(services, outcome)
         except Conflict:  # if another change came first, patch its result
             if tag_of(queue.state.catalog.board(name)) == tag_of(board):
                 raise
@@ -129,7 +132,8 @@ async def reset_board(context: Context, request: ResetBoard) -> BoardAnswer:
     name = request.board
     opens_keys = any(await SHARD_KEYS_SHUT.ask_others(context.services.shards, name))
     change = Reset(name, definition, request.expected, opens_keys)
-    return await _apply(context.services, change, is_preview=request.preview)
+    outcome = await _apply(context.services, change, is_preview=request.preview)
+    return _board_answer(context.services, outcome)
 
 
 @SHARD_KEYS_SHUT
@@ -138,59 +142,89 @@ async def _keys_shut_here(services: Services, name: str) -> bool:
     return keys_are_closed(services.queue.state, name, services.board_now_ms())
 
 
-async def _apply(services: Services, change: Define | Reset, *, is_preview: bool) -> BoardAnswer:
-    """Store or preview a change, and describe the resulting board."""
-    current = services.queue.state.catalog.find(change.board)
-    before = None if current is None or current.definition is None else full(current.definition)
-    expiring: list[DeletedLists] | msgspec.UnsetType = msgspec.UNSET
-    if isinstance(change, Define) and current is not None and current.definition is not None:
-        proposed, _ = preview(services, change)
-        await check_scores_fit(services, current, proposed.board(change.board))
-        await check_seasons_are_new(services, current, proposed.board(change.board))
-        expiring = await expiring_lists(services, current, proposed.board(change.board))
-    replaced = services.queue.state.catalog
-    if is_preview:
-        catalog, changed = preview(services, change)
-    else:
-        receipt = await services.queue.submit(change)
-        catalog, changed = receipt.state.catalog, bool(receipt.changed)
-    answer = describe(catalog.board(change.board), services.board_now_ms())
-    answer.changed, answer.created = changed, changed and before is None
-    if before is not None and before != answer.definition:
-        answer.changes = field_changes(before, answer.definition)
-    if current is not None and (is_preview or isinstance(change, Define)):  # a reset deletes them
-        dropped = await dropped_tiers(services, current, catalog.board(change.board))
-        answer.dropped_tiers = dropped or msgspec.UNSET
-    shortened = shortened_seasons(replaced.find(change.board), catalog.board(change.board))
-    answer.shortened = [season.after.name for season in shortened] or msgspec.UNSET
-    if warnings := _change_warnings(services, change.board, replaced, catalog):
-        answer.warnings = [*warnings, *(answer.warnings or ())]
-    answer.preview, answer.deleted_finals = is_preview, expiring
-    return answer
+class RetireBoard(BoardChange, omit_defaults=True):
+    """A retirement. `preview` stores nothing.
+
+    Defaults are omitted between shards, because an older shard rejects `preview`.
+    """
+
+    preview: bool = False
 
 
 @action("admin", writes=True, placement="policy")
-async def retire_board(context: Context, request: BoardChange) -> RetiredAnswer:
+async def retire_board(context: Context, request: RetireBoard) -> RetiredAnswer:
     """Retire a board. It accepts no entries and has no ranks; defining it again starts it empty.
 
     Until it is deleted, its scores can be listed by `generation`.
     """
-    services, before = context.services, context.services.queue.state.catalog
-    receipt = await services.queue.submit(Retire(request.board, request.expected))
-    warnings = _change_warnings(services, request.board, before, receipt.state.catalog)
-    return RetiredAnswer(request.board, retired=True, warnings=warnings or msgspec.UNSET)
+    change = Retire(request.board, request.expected)
+    outcome = await _apply(context.services, change, is_preview=request.preview)
+    return RetiredAnswer(
+        request.board,
+        retired=not request.preview,
+        warnings=outcome.warnings or msgspec.UNSET,
+        losses=outcome.assessment.losses,
+        preview=request.preview or msgspec.UNSET,
+    )
 
 
-def _change_warnings(services: Services, name: str, before: Catalog, after: Catalog) -> list[str]:
-    old, new = before.find(name), after.find(name)
-    warnings = held_warnings(services, before, after)
-    if old is not None and new is not None:
-        warnings += restart_warnings(old, new)
-        warnings += [season.warning for season in shortened_seasons(old, new)]
-        warnings += unlimited_warnings(services, old, new)
-        warnings += other_dates_warnings(services, old, new)
-        warnings += coarser_tie_warnings(old, new)
-    return warnings
+class _Outcome(NamedTuple):
+    """A change that was stored or previewed, with the catalogs before and after it."""
+
+    board: str
+    before: Catalog
+    after: Catalog
+    changed: bool
+    is_preview: bool
+    assessment: Assessment
+    warnings: list[str]
+
+
+async def _apply(
+    services: Services, change: Define | Reset | Retire, *, is_preview: bool
+) -> _Outcome:
+    """Check a change, state its losses, and store it unless it is a preview."""
+    current = services.queue.state.catalog.find(change.board)
+    proposed, changed = preview(services, change)
+    if changed and isinstance(change, Define) and current and current.definition:
+        await check_scores_fit(services, current, proposed.board(change.board))
+        await check_seasons_are_new(services, current, proposed.board(change.board))
+    assessment = await assess(services, change, is_preview=is_preview)
+    before = services.queue.state.catalog
+    if is_preview:
+        after, changed = preview(services, change)
+    else:
+        receipt = await services.queue.submit(change)
+        after, changed = receipt.state.catalog, bool(receipt.changed)
+    if not changed:  # a concurrent request may have made the same change during the assessment
+        assessment = Assessment()
+    # Hiding scores is the purpose of a reset or a retirement, but a side effect of a definition.
+    warnings = [
+        loss.message
+        for loss in assessment.losses.items
+        if isinstance(change, Define) or loss.kind in ("review", "season")
+    ]
+    warnings += change_warnings(services, change.board, before, after)
+    return _Outcome(change.board, before, after, changed, is_preview, assessment, warnings)
+
+
+def _board_answer(services: Services, outcome: _Outcome) -> BoardAnswer:
+    """Describe the board that results from a change."""
+    answer = describe(outcome.after.board(outcome.board), services.board_now_ms())
+    replaced = outcome.before.find(outcome.board)
+    old = None if replaced is None or replaced.definition is None else full(replaced.definition)
+    answer.changed = outcome.changed
+    answer.created = outcome.changed and old is None
+    answer.preview = outcome.is_preview
+    if old is not None and old != answer.definition:
+        answer.changes = field_changes(old, answer.definition)
+    answer.warnings = [*outcome.warnings, *(answer.warnings or ())] or msgspec.UNSET
+    assessment = outcome.assessment
+    answer.losses = assessment.losses
+    answer.dropped_tiers = assessment.dropped_tiers
+    answer.deleted_finals = assessment.deleted_finals
+    answer.shortened = assessment.shortened
+    return answer
 
 
 def _checked_name(name: str) -> str:

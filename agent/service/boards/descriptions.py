@@ -28,7 +28,7 @@ from agent.durations import duration_text
 from agent.entry import Score, rfc3339
 from agent.retention.list_expiry import retentions_of
 from agent.service.answers import answer_from, time_text
-from agent.service.stored_tiers import DroppedTier
+from agent.service.boards.losses.statement import DeletedLists, DroppedTier, Losses
 
 
 class FullWindow(msgspec.Struct):
@@ -131,20 +131,6 @@ class FieldChange(msgspec.Struct):
     after: Any
 
 
-class DeletedLists(msgspec.Struct):
-    """The final standings of one window name that a change deletes.
-
-    first, last: the oldest and the newest window's ID.
-    lists, bytes: the number and size of their files on this agent, including earlier versions.
-    """
-
-    generation: int
-    first: str
-    last: str
-    lists: int
-    bytes: int
-
-
 class BoardAnswer(msgspec.Struct):
     """A board.
 
@@ -154,8 +140,9 @@ class BoardAnswer(msgspec.Struct):
 
     Reading a single board also returns `overruled`. Defining or resetting one also returns
     `changed`, `created` and `preview` (true if nothing was stored), and `changes` if an existing
-    definition was modified. `warnings` names bands that never match, or are in a divided tier,
-    and held windows that the change removes.
+    definition was modified. `losses` states what the change destroys or hides. `warnings` names
+    bands that never match, or are in a divided tier, and held windows that the change removes.
+    Except for a reset, it also has the message of every other loss.
 
     `dropped_tiers` is present if a definition removes tiers, and when a league's reset is
     previewed. `removed` names what a replaced definition had and the new one omits, such as
@@ -184,6 +171,7 @@ class BoardAnswer(msgspec.Struct):
     deleted_finals: list[DeletedLists] | UnsetType = UNSET
     shortened: list[str] | UnsetType = UNSET
     retired: bool | UnsetType = UNSET
+    losses: Losses | UnsetType = UNSET
 
 
 def describe(board: Board, now_ms: int) -> BoardAnswer:

@@ -50,13 +50,27 @@ def _retirement(board: Board) -> _Retirement:
     return _Retirement(definitions.from_retired_body(body), hybrid_clock.ms_of(hlc))
 
 
+def as_exported(board: Board, generation: int) -> Board | None:
+    """A board with the definition that reads a generation; None if no definition is known."""
+    if board.retired:
+        content = _retirement(board).content
+    else:
+        content = definitions.DefinitionBody(board.definition, {}, first_ends=board.first_ends)
+    return None if content.definition is None else with_definition(board, generation, content)
+
+
+def exported_at_ms(board: Board, now_ms: int) -> int:
+    """The time as of which a board is read: that of its retirement, or else the present."""
+    return _retirement(board).at_ms if board.retired else now_ms
+
+
 def last_state(services: Services, name: str) -> LastState:
     """Return a board that is in use, or as it was when it was retired; or raise `unknown_board`."""
     board = board_of(services, name)
     if not board.retired or board.has_deleted(board.generation):
         return LastState(services.queue.state.catalog.board(name), services.board_now_ms())
-    content, retired_ms = _retirement(board)
-    if content.definition is None:
+    exported = as_exported(board, board.generation)
+    if exported is None:
         raise NotFound(
             "unknown_board",
             f"board: {name!r} was retired by another version of the agent, so its definition is"
@@ -65,7 +79,7 @@ def last_state(services: Services, name: str) -> LastState:
             f" export the old scores with GET .../scores?generation={board.generation}. Final"
             " standings can still be read by their window's ID",
         )
-    return LastState(with_definition(board, board.generation, content), retired_ms)
+    return LastState(exported, exported_at_ms(board, services.board_now_ms()))
 
 
 def stored_window(
@@ -84,8 +98,9 @@ def stored_window(
         )
     is_earlier = generation < board.generation
     if is_earlier:
-        content = definitions.DefinitionBody(board.definition, {}, first_ends=board.first_ends)
-        board = with_definition(board, generation, content)
+        earlier = as_exported(board, generation)
+        assert earlier is not None, "`last_state` has found the definition"
+        board = earlier
     board_window = board.place(board.resolve(text, at_ms))
     window = board_window.window
     if is_earlier and board_window.counted.series.repeats:
@@ -123,22 +138,3 @@ def check_same_shape(snapshot: SqliteSnapshot, board_window: BoardWindow) -> Non
             hint="its scores can be read only while the board has the same rule, order, score"
             " format and window bounds as it had then. For a season, the first `end` counts",
         )
-
-
-def restart_warnings(before: Board | None, after: Board) -> list[str]:
-    """Warn that defining a retired board does not bring its scores back."""
-    if before is None or not before.retired or after.retired:
-        return []
-    if before.has_deleted(before.generation):
-        return []
-    command = f"'tallyring board export {after.name} --generation {before.generation}'"
-    restart = f"{after.name} was retired, and starts empty"
-    content = _retirement(before).content
-    if content.definition is None:
-        return [f"{restart}. If it is defined as before, {command} reads the old scores"]
-    old = with_definition(before, after.generation, content)
-    readable = {counted.marks for counted in after.counted}
-    hidden = ", ".join(each.series.name for each in old.counted if each.marks not in readable)
-    if hidden:
-        return [f"{restart}. Under this definition, the old scores of {hidden} cannot be exported"]
-    return [f"{restart}. {command} reads the old scores"]

@@ -37,7 +37,7 @@ export declare class MemoryOutbox implements Outbox {
     protected waiting: Map<number, {
         member: string;
         add?: import("../api.js").components["schemas"]["EntryScore"] | null;
-        score?: import("../api.js").components["schemas"]["EntryScore"] | null;
+        score?: import("../api.js").components["schemas"] /** Remove and return all pending entries. */["EntryScore"] | null;
         actor?: string | null;
         present?: boolean | null;
         at?: import("../api.js").components["schemas"]["Timestamp"] | null;

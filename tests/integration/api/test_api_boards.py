@@ -108,8 +108,11 @@ async def test_reset_and_retire(api: Api) -> None:
     assert (await page(api, "season"))["total"] == 0
     other = await api.post("/v1/boards/season/reset", {"rule": "best", "order": "low"})
     assert (other.body["generation"], other.body["definition"]["rule"]) == (2, "best")
+    planned = await api.call("DELETE", "/v1/boards/season?preview=true")
+    same = {"board": "season", "losses": {"items": [], "unknown_shards": [], "advice": []}}
+    assert planned.body == same | {"retired": False, "preview": True}
     retired = await api.call("DELETE", "/v1/boards/season")
-    assert retired.body == {"board": "season", "retired": True}
+    assert retired.body == same | {"retired": True}
     gone = await api.post("/v1/boards/season/entries", {"member": "m", "score": 5})
     assert (gone.status, gone.code) == (404, "unknown_board")
     assert "retired" in gone.body["hint"]

@@ -214,9 +214,8 @@ async def test_a_board_is_retired_and_a_player_erased_once_it_was_said_what_is_l
     await page.get_by_text("Retire this board").click()
     await expect(page.get_by_role("button", name="Retire old-cup")).to_have_count(0)
     await page.get_by_role("button", name="Preview data loss").click()
-    await expect(page.get_by_role("listitem").first).to_have_text(
-        "the ranks of 2 players, all time"
-    )
+    await expect(page.get_by_role("listitem").first).to_contain_text("all (2 members)")
+    assert (await answer(session, ring["eu"], "GET", "/v1/boards/old-cup"))[0] == 200
     changed = {"rule": "sum", "windows": windows, "rate": {"per_member": 100, "per_s": 1}}
     await send(session, ring["eu"], "PUT", "/v1/boards/old-cup", changed)
     await expect(page.get_by_role("button", name="Retire old-cup")).to_have_count(0)

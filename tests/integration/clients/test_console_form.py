@@ -242,4 +242,41 @@ async def test_preview_of_a_reset_counts_the_tiers_that_it_drops(api, page):  # 
     await open_form(page, api, "tiered")
     await page.get_by_role("switch", name="Reset").check()
     await page.get_by_role("button", name="Preview", exact=True).click()
-    await expect(page.get_by_text("1 member will lose the tier gold")).to_be_visible()
+    await expect(page.get_by_text("the tiers of 1 member are lost (gold 1)")).to_be_visible()
+
+
+async def test_previews_show_the_agents_statement_of_losses(api, page):  # noqa: F811
+    await api.define("steps", rule="sum", windows=[{"name": "all"}, {"name": "year"}])
+    await api.post("/v1/boards/steps/entries", {"member": "ann", "add": 1})
+    listed = page.get_by_role("region", name="Losses").get_by_role("listitem")
+
+    async def expect_statement(method, body=None):
+        planned = (await api.call(method, "/v1/boards/steps?preview=true", body)).body
+        assert planned["losses"]["items"]
+        await expect(listed).to_have_text([loss["message"] for loss in planned["losses"]["items"]])
+
+    await open_form(page, api, "steps")
+    await page.get_by_text("Edit as JSON").click()
+    await page.get_by_label("Definition", exact=True).fill('{"rule": "sum"}')
+    await page.get_by_role("button", name="Preview", exact=True).click()
+    await expect_statement("PUT", {"rule": "sum"})
+    await expect(page.get_by_role("alert")).to_have_count(0)  # the warnings would repeat them
+    await expect(page.get_by_role("button", name="Change steps")).to_have_class("danger")
+
+    await page.get_by_text("Change or reset").click()
+    await page.get_by_text("Retire this board").click()
+    await page.get_by_role("button", name="Preview data loss").click()
+    await expect_statement("DELETE")
+    assert len((await definition_of(api, "steps"))["windows"]) == 2
+
+    # During an upgrade, a load balancer can send the preview to an agent that rejects it.
+    rejection = {"code": "malformed", "detail": "query: unknown parameter 'preview'"}
+    await page.route(
+        lambda url: url.endswith("?preview=true"),
+        lambda route: route.fulfill(
+            status=400, content_type="application/problem+json", json=rejection
+        ),
+    )
+    await page.get_by_role("button", name="Preview data loss").click()
+    await expect(page.get_by_role("alert")).to_contain_text("The losses are unknown")
+    await expect(page.get_by_role("button", name="Retire steps")).to_be_visible()

@@ -19,9 +19,10 @@ async def test_windows_and_keys_on_the_command_line() -> None:
         week = "week,zone=Europe/Berlin,keep=8d"
         await says("board", "define", "fans", "--rule", "distinct", "--window", week)
         both = ("--rule", "sum", "--window", "day", "--window", "all")
-        assert "removed, with" not in await says("board", "define", "w", *both)
+        assert "Losses" not in await says("board", "define", "w", *both)
+        await says("add", "w", "ann", "1")
         shown = await says("board", "define", "w", "--rule", "sum", "--dry-run")
-        assert "\nday: would be removed, with their ranks" in shown
+        assert " (1 member): the scores are deleted permanently" in shown
         assert "\n  window day: removed" in shown
         wider = ("--window", "day,keep=9d", "--window", "all", "--window", "month")
         shown = await says("board", "define", "w", "--rule", "sum", *wider, "--dry-run")
@@ -105,7 +106,7 @@ async def test_commands_do_what_they_say() -> None:
         assert (await answers("top", "b"))["total"] == 3
         assert (await answers("board", "reset", "b"))["generation"] == 1
         assert "Nothing was changed" in await says("board", "retire", "laps", "--dry-run")
-        assert await says("board", "retire", "laps") == "laps: retired\n"
+        assert (await call("board", "retire", "laps")).stdout == "laps: retired\n"
         assert (await call("top", "laps")).exit_code == 1
 
         assert (await answers("ring", "status"))["agent"] == "eu"

@@ -24,7 +24,7 @@ QUESTION = "[y/N]"
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def ring(tmp_path_factory):
     tokens = tmp_path_factory.mktemp("tokens") / "tokens.toml"
-    tokens.write_text(TOKENS + token("only-admin", "admin"))
+    tokens.write_text(TOKENS + token("only-admin", "admin") + token("only-read", "read"))
     tokens.chmod(0o600)
     settings = {"agent": {"clock": "manual"}, "ring": {"shards": 2}}
     async with LocalRing(["eu"], settings=settings) as running:
@@ -127,15 +127,59 @@ async def test_define_asks_before_it_shortens_a_season_or_restarts_a_retired_boa
     assert (code, QUESTION in shown, "season:s1 cannot be exported" in shown) == (1, True, True)
 
 
+async def test_define_asks_before_it_lowers_keep_and_a_script_gets_a_warning(ring):
+    def define(keep):
+        return "board", "define", "steps", "--rule=sum", f"--window=week,keep={keep}"
+
+    await run(ring, *define("8d"))
+    await run(ring, "add", "steps", "ann", 10)
+    code, shown = await in_terminal(ring, "n", *define("131d"))
+    assert (code, QUESTION in shown) == (0, False)
+    code, shown = await in_terminal(ring, "n", *define("8d"))
+    assert (code, QUESTION in shown, shown.count("expire 123d earlier")) == (1, True, 1)
+
+    script = await Cli(ring["eu"]).call(*define("8d"), "--token=boss")
+    assert (script.exit_code, "steps: changed" in script.stdout) == (0, True)
+    assert script.stderr.startswith("warning: week:")
+
+
+async def test_create_leaves_an_existing_board_and_asks_before_restarting_a_retired_one(ring):
+    async def outcome(*options):
+        answer = await run(ring, "board", "create", "fresh", *options)
+        return answer["created"], answer["changed"]
+
+    assert await outcome("--rule=sum", "--dry-run") == (True, True)
+    assert await outcome("--rule=sum") == (True, True)
+    await run(ring, "add", "fresh", "ann", 10)
+    for other in (("--rule=best",), ("--rule=sum", "--window=day")):
+        assert await outcome(*other, "--dry-run") == await outcome(*other) == (False, False)
+    line = ("board", "create", "fresh", "--rule=sum", "--window=day")
+    code, shown = await in_terminal(ring, "n", *line, who="only-admin")
+    assert (code, QUESTION in shown) == (0, False)
+    assert (await run(ring, "board", "show", "fresh"))["version"] == 1
+
+    await run(ring, "board", "retire", "fresh")
+    code, shown = await in_terminal(ring, "n", *line, who="only-admin")
+    assert (code, QUESTION in shown, "all (1 member)" in shown) == (1, True, True)
+    assert await outcome("--rule=sum") == (True, True)
+
+
+async def test_dry_run_of_retire_needs_only_the_read_scope(ring):
+    await run(ring, "board", "define", "watched", "--rule=sum")
+    line = ("board", "retire", "watched", "--dry-run", "--token=only-read")
+    assert "The losses are unknown" in await Cli(ring["eu"]).says(*line)
+
+
 @pytest.mark.parametrize("command", ["reset", "retire"])
 async def test_reset_and_retire_ask_only_in_a_terminal(ring, command):
     await board_with_history(ring, command)
     await run(ring, "board", "set-score", command, "bob", 1, "--window=all", "--reason=migration")
     await run(ring, "top", command, "--window=all")
-    for who in ("only-admin", "boss"):  # the first cannot read the member counts
-        code, shown = await in_terminal(ring, "", "board", command, command, who=who)
-        assert (code, QUESTION in shown) == (1, True)
-    assert "in all" in shown
+    code, shown = await in_terminal(ring, "", "board", command, command, who="only-admin")
+    assert (code, QUESTION in shown, "all (2 members)" in shown) == (1, True, True)
+    planned = await run(ring, "board", command, command, "--dry-run")
+    assert (planned["dry_run"], planned["generation"], planned["members"]) == (True, 0, 1)
+    assert all(loss["message"] in shown for loss in planned["losses"]["items"])
     assert await scores(ring, command) == (5010, 10)
 
     for reply, flags in (("y", ()), ("n", ("--yes",)), ("n", ("--json",))):

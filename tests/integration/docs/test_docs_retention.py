@@ -74,7 +74,7 @@ def test_old_standings_and_an_earlier_generation_are_deleted(ring):
     ring.advance(days=100)
     wait_for(lambda: len(game.finals().finals), 4)
 
-    assert f"{DAYS[0]} to {DAYS[2]} (generation 0): 3 lists" in run(ring, preview)
+    assert f"{DAYS[0]} to {DAYS[2]} (3 windows, 3 lists, " in run(ring, preview)
     run(ring, update)
     wait_for(lambda: [each.window for each in game.finals() if each.deleted], DAYS)
     assert run(ring, "tallyring finals").count("deleted") == 3

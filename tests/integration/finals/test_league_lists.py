@@ -64,10 +64,10 @@ async def test_changes_count_the_tiers_that_they_drop(cli, game):
     assert dropped(await cli.answers(*define, BRONZE, SILVER, GOLD, "--ties=shared")) == {}
     assert dropped(await cli.answers(*define, "--dry-run")) == everyone
     assert dropped(await cli.answers(*reset, "--dry-run")) == everyone
-    assert "4 members would lose" in await cli.says(*reset, "--dry-run")
-    assert "2 members would lose" in await cli.says(*define, BRONZE, SILVER, "--dry-run")
+    assert "the tiers of 4 members" in await cli.says(*reset, "--dry-run")
+    assert "the tiers of 2 members" in await cli.says(*define, BRONZE, SILVER, "--dry-run")
     assert (await game.tier("drop", "league", ANN)).tier == "gold"
-    assert "2 members lost their tier (gold 2)" in await cli.says(*define, BRONZE, SILVER)
+    assert "2 members are lost (gold 2)" in await cli.says(*define, BRONZE, SILVER)
     assert dropped(await cli.answers(*reset, "--dry-run")) == {"bronze": 1, "silver": 1}
 
 
