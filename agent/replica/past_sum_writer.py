@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import ReadSet
-from agent.boards.rules.history import Source, rewind_after_import, source_of
+from agent.boards.rules.history import Source, rewind_for_history, source_of
 from agent.boards.rules.sum import Sum
 from agent.boards.windows.routing import Route
 from agent.crdt import group, past_sums
-from agent.crdt.adjustment import REMOVALS_MARKER
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, REMOVALS_MARKER
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.past_sums import Overlap, Plan, Result, Span, is_undone
 from agent.crdt.slot import Kind
@@ -146,7 +146,8 @@ class PastSumWriter:
             if not self._is_undo:
                 self._check_range(score_of(cells.items()), plan, window)
             drops_sums = any(map(is_undone, plan.cells.values()))
-            plan.cells.update(rewind_after_import(cells | plan.cells))
+            if correction := rewind_for_history(cells | plan.cells):
+                plan.cells[ADJUSTMENT_SLOT] = correction.pack()
             unranks = drops_sums and not self._rule.standing_of((cells | plan.cells).items())
         return WindowPlan(window, stored, plan, is_frozen, keeps_score, unranks, was_moved)
 

@@ -10,11 +10,12 @@ from typing import NamedTuple
 from agent.boards.catalog import Board
 from agent.boards.rules.base import ReadSet, Standing
 from agent.boards.rules.best_latest import Register
-from agent.boards.rules.history import after_rewind
+from agent.boards.rules.history import after_rewind, rewind_for_history
 from agent.boards.rules.rewind import Cells, Interval, Plan, finished_rewinds, plan
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, OFFSET_MAX, Adjustment
 from agent.crdt.cell import MemberKey, Value
 from agent.crdt.discount import is_discount
+from agent.crdt.past_sums import is_undone
 from agent.crdt.total import Total, total_of
 from agent.entry import rfc3339
 from agent.errors import Conflict, OutOfRange
@@ -147,6 +148,9 @@ def _update(
     else:
         bare = correction
         correction = with_baseline(batch.state, board, bare, planned.baseline)
+        if any(map(is_undone, live.values())):  # the restored score may be of undone rows only
+            cells = {**live, **history, ADJUSTMENT_SLOT: correction.pack()}
+            bare = correction = rewind_for_history(cells) or correction
         # A baseline is slow to decode, and matters only to discounts.
         counted = correction if any(map(is_discount, live)) else bare
         total = total_of({**live, **history, ADJUSTMENT_SLOT: counted.pack()}.items())

@@ -186,6 +186,7 @@ class Undoing(Merging):
 
 
 REWOUND = "eu save, eu add user 9, eu save, eu rewind"
+UNDONE_UNDER_CORRECTION = "eu save, eu past user 7, eu correct user 500, eu undo user 7, eu save"
 MERGE_REWOUND = "eu add guest 3, eu save, eu merge, eu save, eu rewind"
 
 
@@ -201,6 +202,7 @@ MERGE_REWOUND = "eu add guest 3, eu save, eu merge, eu save, eu rewind"
         (f"eu past user 7, {REWOUND}, eu undo user 7", (None, None)),
         (f"{REWOUND}, eu past user 7, eu undo user 7", (None, None)),
         (f"{REWOUND}, eu past user 7, eu undo user 7, eu past user 0", (None, 0)),
+        (f"{UNDONE_UNDER_CORRECTION}, eu rewind", (None, None)),
         (f"{MERGE_REWOUND}, eu past user 7, eu undo user 7", (3, None)),
         (f"eu add user 2, eu past user 7, {REWOUND}, eu undo user 7", (None, 2)),
         (

@@ -24,7 +24,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
-from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, adjustment_in, baseline_of
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, Adjustment, adjustment_in, baseline_of
 from agent.crdt.cell import Value, join
 from agent.crdt.past_sums import is_past_sum, is_undone
 from agent.crdt.slot import COUNTER_KINDS, Kind
@@ -175,24 +175,23 @@ def after_rewind(start: Cells, end: Cells, cells: Cells) -> dict[bytes, Value]:
     return changes | settled({**cells, **changes})
 
 
-def rewind_after_import(cells: Cells) -> dict[bytes, Value]:
-    """The rewind's correction to write if a member's past sums have changed to those in `cells`.
+def rewind_for_history(cells: Cells) -> Adjustment | None:
+    """What replaces a rewind's correction, now that the member has the past sums in `cells`.
 
     A rewind that left a member only its history must rank that member exactly while it has some.
+    Returns None if the correction is right as it is.
     """
     known = adjustment_in(cells.get(ADJUSTMENT_SLOT))
-    if known is None or known.is_merge:
-        return {}
+    if known is None or known.is_merge or source_of(cells) is not Source.ENTRIES:
+        return None
     past_sums = [value for slot, value in cells.items() if is_past_sum(slot)]
     if not all(map(is_undone, past_sums)):
-        returned = known._replace(action=Action.RETURNED)
-        return {ADJUSTMENT_SLOT: returned.pack()} if known.action is Action.REMOVED else {}
+        return known._replace(action=Action.RETURNED) if known.action is Action.REMOVED else None
     has_entries_since = known.baseline != baseline_of(cells.items())
     if known.action is Action.REMOVED or has_entries_since or score_of(cells.items()):
-        return {}
+        return None
     history_times = {at_ms for _, at_ms, _ in past_sums}
     if known.action is Action.SET and known.reached_ms not in history_times:
-        return {}  # the score that it restored had entries too
+        return None  # the score that it restored had entries too
     # The earlier acceptance makes this the greater value.
-    removal = known._replace(action=Action.REMOVED, accepted_ms=known.accepted_ms - 1)
-    return {ADJUSTMENT_SLOT: removal.pack()}
+    return known._replace(action=Action.REMOVED, accepted_ms=known.accepted_ms - 1)

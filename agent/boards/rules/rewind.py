@@ -34,7 +34,6 @@ from agent.crdt.adjustment import (
     baseline_of,
 )
 from agent.crdt.cell import Value
-from agent.crdt.past_sums import is_past_sum, is_undone
 from agent.crdt.slot import COUNTER_KINDS, key_in
 from agent.crdt.total import NEVER_MS, total_of
 from agent.crdt.transfer import DEBIT, PAST_ROW_SLOT, flags_of
@@ -148,9 +147,6 @@ def plan(
         correction = _correction(interval, target, at_ms, suffix)
         planned = _restore(rule, interval, correction, target, end, live)
         return planned._replace(keeps_score=keeps_score)
-    past_sums = {slot: value for slot, value in live.items() if is_past_sum(slot)}
-    if any(map(is_undone, past_sums.values())):  # the correction must not rank for undone rows
-        end = {**end, **past_sums}
     start = with_history_of(start, end)
     basis = rewound_basis(start, end)
     target = rule.standing(total_of(_with_live_discounts(start, live).items()))
