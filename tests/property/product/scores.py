@@ -218,8 +218,8 @@ class Sum(Score):
                 continue
             if result in self.results:
                 result.is_discounted = True
-            else:
-                self._take_back(result)
+            elif self.corrected_at is None or result.at > self.corrected_at:
+                self._take_back(result)  # a later correction would have cancelled it already
 
     def _take_back(self, result):
         """The user keeps what has moved until the merge is repeated, and the guest owes it."""
