@@ -228,6 +228,10 @@ class Sum(Score):
         self.results.append(debt)
 
     def _rewind(self, before, end, end_at):
+        for debt in [each for each in self.results if each.undoes]:
+            if not any(each in self.moved for each in debt.undoes):  # the merge is undone
+                for each in (debt, *debt.undoes):
+                    each.is_undone = True
         if any(self._is_own_total(each) and each not in end.results for each in self.results):
             before.results = [each for each in before.results if not self._is_own_total(each)]
         for debt in [each for each in self.results if each.cancels in end.moved]:
