@@ -84,7 +84,7 @@ COMMANDS = {
 SUGGESTIONS = {
     "boards": "board list",
     "list": "board list",
-    "create": "board define BOARD --rule RULE",
+    "create": "board create BOARD --rule RULE",
     "define": "board define BOARD --rule RULE",
     "show": "board show BOARD",
     "update": "board update BOARD",
