@@ -55,6 +55,34 @@ from cluster.commands.terminal import dry_run_option, yes_option
 )
 @click.option("--sum-rows", is_flag=True, help="On a sum board, add up the rows of each member.")
 @click.option("--pages", is_flag=True, help="Files are pages of a list: a member's last row wins.")
+@click.option(
+    "--later-wins",
+    is_flag=True,
+    help="Files are exports that overlap: for each member and time, only the last file counts.",
+)
+@click.option(
+    "--running-totals/--no-running-totals",
+    default=None,
+    help="On a sum board: whether each row has its member's total so far, so that only the gains"
+    " count. Default: no, with a warning if the numbers almost never fall.",
+)
+@click.option(
+    "--baseline",
+    is_flag=True,
+    help="With --running-totals: each member's first total is a starting point, and not a gain.",
+)
+@click.option(
+    "--columns",
+    type=click.Choice(["members", "dates"]),
+    help="The file has one column of scores per member, or one per date.",
+)
+@click.option(
+    "--member",
+    multiple=True,
+    help="The member of all rows, if no column has it; one for all files, or one per file.",
+)
+@click.option("--skip-member", multiple=True, help="A member to leave out; can be repeated.")
+@click.option("--count-rows", is_flag=True, help="On a sum board, count each row as 1.")
 @click.option("--round", "rounding", is_flag=True, help="Round scores to the board's decimals.")
 @click.option("--durations", is_flag=True, help="Read clock times such as 1:23.456 as seconds.")
 @click.option("--member-column", help="Column of member IDs. Default: member.")
@@ -80,8 +108,8 @@ from cluster.commands.terminal import dry_run_option, yes_option
 @click.option(
     "--total-row",
     type=click.Choice(["skip", "keep"]),
-    help="How to treat a last row that holds the sum of the others. Default: reject it."
-    " Such a row elsewhere gets a warning, unless you pass keep.",
+    help="How to treat rows that hold the sum of others, such as a Total per date. Default: reject"
+    " them, or warn if they may be members.",
 )
 @decimal_mark_option
 @date_order_option
@@ -94,6 +122,18 @@ from cluster.commands.terminal import dry_run_option, yes_option
     type=click.DateTime(["%H:%M"]),
     metavar="HH:MM",
     help="With --results: the time of dates without one. Default: within that date's windows.",
+)
+@click.option(
+    "--midnights",
+    type=click.Choice(["dates", "times"]),
+    help="With --results: whether a time of 00:00 stands for its whole date. Default: reject a"
+    " column of midnights if that changes their windows.",
+)
+@click.option(
+    "--clock-change",
+    type=click.Choice(["earlier", "later"]),
+    help="Which reading to use for a local time that a clock change skips or repeats. Default:"
+    " reject it if that changes its windows.",
 )
 @click.option(
     "--spaces",
@@ -113,7 +153,9 @@ def import_board(api: Api, **options: Any) -> None:
 
     To fill the charts and past windows of a board from rows such as `date,page,views`, pass
     --results --past. To remove them again, repeat that command with --undo. In a terminal, the
-    command asks before an import of the past that cannot be undone.
+    command asks before an import of the past that cannot be undone, or that it may misread.
+
+    If a file needs more options, the error names all of them, and prints a complete command.
     """
     from cluster.commands.board_import_run import run_import
 

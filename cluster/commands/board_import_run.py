@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
-import shlex
 import sqlite3
 import sys
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import asdict, dataclass
-from datetime import UTC, datetime, tzinfo
-from functools import partial
+from dataclasses import asdict, dataclass, replace
 from itertools import cycle
 from os.path import realpath
 from pathlib import Path
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import click
 import msgspec
-from click.core import ParameterSource
 
 from agent.boards.definition import COUNTERS, Definition
-from agent.boards.groupings import find_grouping
-from agent.errors import Malformed
+from agent.entry import Score
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import (
     CommandError,
@@ -32,56 +26,29 @@ from cluster.commands.terminal import (
     progress_bar,
     safe,
     say,
-    typed,
 )
-from cluster.commands.transfer.dates import DatePlacer
+from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.past_import import PastImport
 from cluster.commands.transfer.past_undo import PastUndo
-from cluster.commands.transfer.places import PLACE, PLACE_FIELD, Places
 from cluster.commands.transfer.redis_access import database_id, is_redis_url, masked
 from cluster.commands.transfer.redis_source import RedisSource, Selection
-from cluster.commands.transfer.sources import RESULT_TIMES, FileSource, Source
+from cluster.commands.transfer.reshaping.stage import Stage
+from cluster.commands.transfer.reshaping.step import InputFile, Reshaper
+from cluster.commands.transfer.retries import Progress
 from cluster.commands.transfer.spool import Spool, temporary_database
+from cluster.commands.transfer.undecided import (
+    SourceError,
+    Values,
+    running_command,
+    with_all_questions,
+)
 from cluster.commands.transfer.validation import Validator
-from cluster.tables.fields import Field
-from cluster.tables.records import NULLS, InputError, rereadable
-from cluster.tables.table import Conventions, Table
+from cluster.tables.errors import InputError
+from cluster.tables.records import rereadable
 
 CLOSED_SHOWN_MAX = 10
 CORRECTED = "set or deleted in Tallyring; --replace overrides that, and every row's live entries"
-COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "count")}
-
-
-@dataclass(frozen=True, slots=True)
-class _FileOptions:
-    past: bool
-    undo: bool
-    partial: bool
-    results: bool
-    member_column: str | None
-    score_column: tuple[str, ...]
-    at_column: str | None
-    id_column: str | None
-    data_column: str | None
-    group_column: tuple[str, ...]
-    decimal_mark: str | None
-    date_order: str | None
-    timezone: str | None
-    spaces: str | None
-    durations: bool
-    no_data: bool
-    total_row: str | None
-    no_groups: bool
-    time_of_day: datetime | None
-    quotes: str | None
-    apostrophes: str | None
-    uneven_rows: bool
-    json_key: str | None
-    header: str | None
-    keys: str | None
-    sum_rows: bool
-    pages: bool
 
 
 def run_import(  # noqa: PLR0913 -- one per option
@@ -98,91 +65,164 @@ def run_import(  # noqa: PLR0913 -- one per option
     dry_run: bool,
     yes: bool,
     replace: bool,
-    rounding: bool,
     **file_options: Any,
 ) -> None:
     """Run `board import` or `counters import`."""
     file_options["results"] |= file_options["past"]
-    options = _FileOptions(**file_options)
+    options = FileOptions(**file_options)
     selection = Selection(bool(redis_pattern), skip_invalid, names_url=len(source) > 1)
     locations = _with_keys(source, redis_key, redis_pattern)
     in_redis = [key is not None for _, key in locations]
     _check_usage(in_redis, window, options, skip_invalid=skip_invalid, replace=replace)
     definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
-    validator = Validator(
-        definition,
-        results=options.results,
-        rounding=rounding,
-        past=options.past,
-        counters=board == COUNTERS,
-        prefixes=(strip_prefix, prefix),
-    )
-    if any(in_redis) and validator.format.columns:
+    if any(in_redis) and definition.entry_format.columns:
         raise CommandError(f"board {board!r} has columns, but Redis has one score per member")
-    adds_rows = validator.adds_results or (definition.rule == "sum" and not options.results)
-    if options.sum_rows and not adds_rows:
-        raise click.UsageError("--sum-rows requires a board with the rule sum, and no --results")
-    target = None if options.results else window or "all"
-    content_keys = options.results and not (options.id_column or validator.adds_results)
-    shown: set[str] = set()
-
-    def warn(warnings: Iterable[str]) -> None:
-        for warning in warnings:
-            if warning not in shown:
-                shown.add(warning)
-                _erase_progress_bar()
-                say(f"warning: {safe(warning)}", err=True)
-
-    def readers() -> Generator[Source, None, None]:
-        for location, key in locations:
-            with ExitStack() as stack:
-                if key is None:
-                    yield _file_source(stack, Path(location), options, validator, board)
-                else:
-                    yield RedisSource(location, key, validator, selection)
-
+    terminal = _Terminal(asks=not yes and is_interactive(api.as_json))
     try:
         if len(locations) > 1:
             _check_distinct(locations, selection)
-        with (
-            closing(readers()) as sources,
-            closing(Spool(content_keys=content_keys)) as spool,
-            progress_bar() as progress,
-        ):
-            arguments = api, board, target, definition, progress, warn, replace, options.sum_rows
-            if options.past:
-                job: Import = (PastUndo if options.undo else PastImport)(
-                    *arguments,
-                    is_partial=options.partial,
-                    has_ids=bool(options.id_column),
-                    confirm=partial(
-                        _confirm_permanent, board, asks=not yes and is_interactive(api.as_json)
-                    ),
-                )
-            else:
-                job = Import(*arguments, options.pages)
-            summary = job.run(sources, spool, dry_run=dry_run)
+        with ExitStack() as stack:
+            files = {
+                index: InputFile(*stack.enter_context(rereadable(Path(location))))
+                for index, (location, key) in enumerate(locations)
+                if key is None
+            }
+            sources = _Sources(locations, files, selection, (strip_prefix, prefix))
+            target = _Target(api, board, None if options.results else window or "all", definition)
+            command = _Command(sources, target, options, replace)
+            summary = command.run(terminal, stack.enter_context(progress_bar()), dry_run=dry_run)
     except InputError as error:
         raise CommandError(safe(str(error))) from None
     except sqlite3.Error as error:
         hint = "set TMPDIR to a directory with free space"
         raise CommandError(f"cannot spool the source: {error}", hint) from None
-    summary.rounded = validator.rounded
-    if summary.replaced:
-        verb = "would replace" if dry_run else "replaced"
-        summary.warnings.append(
-            f"{verb} {plural(summary.replaced, 'earlier value')},"
-            f" such as {job.replaced_example}. If a source of those values is missing here and"
-            f" should also count, import all in one command: {_combined_command(summary.window)}"
-        )
-    warn(summary.warnings)
+    terminal.warn(summary.warnings)
     api.show(asdict(summary), lambda: _report(summary, options))
 
 
-def _confirm_permanent(board: str, *, asks: bool) -> None:
-    if asks:
-        _erase_progress_bar()
-        confirm(f"The rows would be added to {safe(board)} permanently.")
+class _Terminal:
+    """Shows each warning once, and asks at most one question. Scripts are never asked."""
+
+    def __init__(self, *, asks: bool, is_silent: bool = False) -> None:
+        self._asks = asks
+        self._is_silent = is_silent
+        self._shown: set[str] = set()
+
+    def warn(self, warnings: Iterable[str]) -> None:
+        for warning in warnings:
+            if warning not in self._shown and not self._is_silent:
+                self._shown.add(warning)
+                _erase_progress_bar()
+                say(f"warning: {safe(warning)}", err=True)
+
+    def confirm(self, risk: str) -> None:
+        if self._asks:
+            _erase_progress_bar()
+            confirm(safe(risk))
+
+
+@dataclass(frozen=True, slots=True)
+class _Sources:
+    """`locations` has each source with its Redis key; `files` has the others by their index."""
+
+    locations: list[tuple[str, str | None]]
+    files: dict[int, InputFile]
+    selection: Selection
+    prefixes: tuple[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class _Target:
+    """`window` is None for dated results."""
+
+    api: Api
+    board: str
+    window: str | None
+    definition: Definition
+
+
+@dataclass(frozen=True, slots=True)
+class _Command:
+    """An import that can be tried again with more options."""
+
+    sources: _Sources
+    target: _Target
+    options: FileOptions
+    replaces: bool
+
+    def run(self, terminal: _Terminal, progress: Progress, *, dry_run: bool) -> Summary:
+        def try_with(assumed: Values, doubts: list[InputError]) -> None:
+            options = replace(self.options, **assumed)
+            options.check_usage([key is not None for _, key in self.sources.locations])
+            silent = _Terminal(asks=False, is_silent=True)
+            replace(self, options=options)._attempt(silent, progress, doubts, dry_run=True)
+
+        try:
+            return self._attempt(terminal, progress, [], dry_run=dry_run)
+        except SourceError as error:
+            raise with_all_questions(error, try_with) from None
+
+    def _attempt(
+        self, terminal: _Terminal, progress: Progress, doubts: list[InputError], *, dry_run: bool
+    ) -> Summary:
+        """Adds the doubts about the files to `doubts`, even if the import then fails."""
+        options, sources = self.options, self.sources
+        validator = Validator(
+            self.target.definition,
+            results=options.results,
+            rounding=options.rounding,
+            past=options.past,
+            counters=self.target.board == COUNTERS,
+            prefixes=sources.prefixes,
+        )
+        options.check_board(validator)
+        content_keys = options.results and not (options.id_column or validator.adds_results)
+        with (
+            closing(temporary_database()) as database,
+            closing(Spool(content_keys=content_keys)) as spool,
+        ):
+            stage = Stage(database)
+            files = Reshaper(stage, options, validator, progress).sources(sources.files)
+            if not options.undo:  # it must misread the files just as the import did
+                doubts += stage.doubts
+            readers = (
+                files[index] if key is None else RedisSource(url, key, validator, sources.selection)
+                for index, (url, key) in enumerate(sources.locations)
+            )
+            job = self._job(validator, terminal, progress)
+            job.doubts = [*map(str, doubts)]
+            job.notes = stage.warnings
+            summary = job.run(readers, spool, dry_run=dry_run)
+        summary.rounded = validator.rounded
+        if summary.replaced:
+            summary.warnings.append(_replaced_warning(summary, job.replaced_example))
+        return summary
+
+    def _job(self, validator: Validator, terminal: _Terminal, progress: Progress) -> Import:
+        options, target = self.options, self.target
+        stores_sums = validator.adds_results or not options.results
+        arguments = (
+            *(target.api, target.board, target.window, target.definition),
+            *(progress, terminal.warn, terminal.confirm),
+            *(self.replaces, options.adds_rows and stores_sums),
+        )
+        if not options.past:
+            return Import(*arguments, pages=options.pages)
+        return (PastUndo if options.undo else PastImport)(
+            *arguments,
+            is_partial=options.partial,
+            has_ids=bool(options.id_column),
+            has_moved_midnights=options.midnights == "dates" and not options.undo,
+        )
+
+
+def _replaced_warning(summary: Summary, example: str) -> str:
+    verb = "would replace" if summary.dry_run else "replaced"
+    command = running_command({"window": summary.window}, first_source="EARLIER_SOURCE")
+    return (
+        f"{verb} {plural(summary.replaced, 'earlier value')}, such as {example}. If a source of"
+        f" those values is missing here and should also count, import all in one command: {command}"
+    )
 
 
 def _erase_progress_bar() -> None:
@@ -225,149 +265,24 @@ def _check_distinct(locations: list[tuple[str, str | None]], selection: Selectio
         names[identity] = masked(location)
 
 
-def _combined_command(window: str | None) -> str:
-    """The running command with a placeholder for another source, and without credentials."""
-    context = click.get_current_context()
-    given = context.params | {"window": window}
-    words = ["board", "import", given["board"]]
-    if context.parent and context.parent.command.name == "import":
-        context, words = context.parent, ["counters", "import"]
-    words += ["EARLIER_SOURCE", *map(masked, given["source"])]
-    for option in context.command.params:
-        name = option.name or ""
-        is_typed = context.get_parameter_source(name) is ParameterSource.COMMANDLINE
-        if is_typed and name not in ("board", "source", "token", "as_json"):
-            value = "CA_FILE" if name == "tls" else given[name]
-            for each in value if isinstance(value, tuple) else [value]:
-                words += option.opts[:1] if each is True else [option.opts[0], masked(each)]
-    return shlex.join([typed("tallyring"), *words])
-
-
-def _file_source(
-    stack: ExitStack, path: Path, options: _FileOptions, validator: Validator, board: str
-) -> FileSource:
-    fields, zone = _fields(options, validator.format.names), _zone(options, validator.definition)
-    for name, chosen in (("member", options.member_column), ("score", options.score_column)):
-        if board == COUNTERS and not chosen:
-            fields[name] = fields[name]._replace(headers=(name, *COUNTER_HEADERS[name]))
-    if not options.no_groups:
-        fields |= _group_fields(options.group_column, validator.definition)
-    conventions = Conventions(
-        options.decimal_mark,
-        options.date_order,
-        zone,
-        options.spaces,
-        options.durations,
-        options.quotes,
-        options.apostrophes,
-        options.uneven_rows,
-        options.json_key,
-        options.header,
-        options.keys,
-    )
-    file, name = stack.enter_context(rereadable(path))
-    table = Table(file, fields, conventions, name)
-    dates = DatePlacer(
-        tuple(validator.definition.windows),
-        zone,
-        options.time_of_day.time() if options.time_of_day else None,
-    )
-    places = Places(stack.enter_context(closing(temporary_database())), validator.definition)
-    return FileSource(
-        table, validator, dates, places, options.total_row, no_groups=options.no_groups
-    )
-
-
 def _check_usage(
     in_redis: list[bool],
     window: str | None,
-    options: _FileOptions,
+    options: FileOptions,
     *,
     skip_invalid: bool,
     replace: bool,
 ) -> None:
-    for name, value in asdict(options).items():
-        if value and (any(in_redis) if name == "results" else all(in_redis)):
-            raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
+    options.check_usage(in_redis)
     if options.results and window:
         raise click.UsageError("--window cannot be combined with --results: dates select windows")
-    if options.pages and (options.results or options.sum_rows or any(in_redis)):
-        raise click.UsageError("--pages cannot be combined with --results, --sum-rows or Redis")
-    if options.partial and not options.past:
-        raise click.UsageError("--partial requires --past")
-    if options.undo and not options.past:
-        raise click.UsageError("--undo requires --past; only an import of the past can be undone")
-    if options.id_column and not options.results:
-        raise click.UsageError("--id-column requires --results")
-    if options.time_of_day and not options.results:
-        raise click.UsageError("--time-of-day requires --results")
-    if options.group_column and options.no_groups:
-        raise click.UsageError("--group-column cannot be combined with --no-groups")
-    if options.data_column and options.no_data:
-        raise click.UsageError("--data-column cannot be combined with --no-data")
     if skip_invalid and not any(in_redis):
         raise click.UsageError("--skip-invalid requires a Redis URL")
     if replace and options.results and not options.past:
         raise click.UsageError("--replace cannot be combined with --results")
 
 
-def _fields(options: _FileOptions, columns: Sequence[str]) -> dict[str, Field]:
-    fields = {"member": Field((options.member_column or "member",), option="--member-column")}
-    headers = {name: name for name in columns or ["score"]}
-    if not columns and len(options.score_column) > 1:
-        raise click.UsageError("--score-column can be repeated only on a board with columns")
-    for mapping in options.score_column:
-        name, _, header = mapping.partition("=") if columns else ("score", "", mapping)
-        if name not in headers or not header:
-            raise click.UsageError(
-                f"--score-column: expected NAME=HEADER, where NAME is one of {', '.join(headers)}"
-            )
-        headers[name] = header
-    for name, header in headers.items():
-        option = f"--score-column {name}=HEADER" if columns else "--score-column"
-        fields[name] = Field((header,), option=option, is_number=True)
-    times = ("at", "reached_at", *(RESULT_TIMES if options.results else ()))
-    times = (options.at_column,) if options.at_column else times
-    is_required = options.results or bool(options.at_column)
-    fields["at"] = Field(times, is_required, "--at-column", (*NULLS, "null"))
-    if not options.results:
-        fields[PLACE] = PLACE_FIELD
-    if options.id_column:
-        fields["key"] = Field((options.id_column,))
-    if not options.no_data:
-        header, is_named = options.data_column or "data", bool(options.data_column)
-        fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=not is_named)
-    return fields
-
-
-def _group_fields(mappings: Sequence[str], definition: Definition) -> dict[str, Field]:
-    """`groups.NAME` is the header of an export, in which NULL can only be a group's value."""
-    names = [f"groups.{grouping.name}" for grouping in definition.groups or ()]
-    fields = {name: Field((name,), required=False) for name in names}
-    for mapping in mappings:
-        grouping, _, header = mapping.partition("=")
-        try:
-            find_grouping(definition.groups, grouping, "--group-column")
-        except Malformed as error:
-            raise CommandError(error.detail, error.hint) from None
-        nulls = () if header in names else NULLS
-        option = f"--group-column {grouping}=HEADER"
-        fields[f"groups.{grouping}"] = Field((header or grouping,), option=option, nulls=nulls)
-    return fields
-
-
-def _zone(options: _FileOptions, definition: Definition) -> tzinfo | None:
-    if options.timezone is None:
-        return UTC if all(spec.zone == "UTC" for spec in definition.windows) else None
-    try:
-        return ZoneInfo(options.timezone)
-    except (KeyError, ValueError, OSError):
-        raise click.UsageError(
-            f"--timezone: {options.timezone!r} is not an IANA zone such as Europe/Berlin"
-        ) from None
-
-
-def _report(summary: Summary, options: _FileOptions) -> str:
+def _report(summary: Summary, options: FileOptions) -> str:
     is_past, count = options.past, summary.undone or summary.imported
     target = f"{summary.board} {summary.window or 'results'}"
     verb = "would import" if summary.dry_run else "imported"
@@ -376,7 +291,9 @@ def _report(summary: Summary, options: _FileOptions) -> str:
     lines = [f"{target}: {verb} {count:,} of {plural(summary.rows, 'row')}"]
     superseded = summary.superseded - summary.corrected
     combined = (
-        "added to a row of the same time" if is_past else "combined with another source's row"
+        "added to a row of the same time or windows"
+        if is_past
+        else "combined with another source's row"
     )
     groups_kept = "with a group or tier that was not " + ("removed" if options.undo else "applied")
     counts = {
@@ -388,6 +305,9 @@ def _report(summary: Summary, options: _FileOptions) -> str:
         groups_kept: summary.groups_kept,
         "moved to another division, to fill the released seats": summary.reseated,
         "rounded": summary.rounded,
+        "replaced by a later file's row": summary.overwritten,
+        "skipped: the running total shows no gain": summary.no_gain,
+        "skipped: named by --skip-member": summary.excluded,
         "skipped: no score": summary.skipped,
         "skipped: the member was erased": summary.erased,
         "skipped: no open window contains the date": summary.too_late,
@@ -399,4 +319,13 @@ def _report(summary: Summary, options: _FileOptions) -> str:
     lines += [f"  {rows:,} {label}" for label, rows in counts.items() if rows > 0]
     if closed:
         lines.append("With --past, rows also count in closed windows without final standings.")
+    if summary.largest:
+        sums = (f"{each['member']!r:.60} {_shown(each['score'])}" for each in summary.largest)
+        lines.append(f"Largest totals of these rows: {safe(', '.join(sums))}")
     return "\n".join([*lines, "Nothing was changed."] if summary.dry_run else lines)
+
+
+def _shown(score: Score) -> str:
+    if isinstance(score, dict):
+        return f"({', '.join(f'{name} {number:,}' for name, number in score.items())})"
+    return f"{score:,}"

@@ -16,6 +16,7 @@ _IMPORT_OPTIONS = {  # those of `board import` that apply to counters
     *("source", "replace", "sum_rows", "rounding", "member_column", "score_column", "total_row"),
     *("decimal_mark", "date_order", "spaces", "quotes", "apostrophes", "uneven_rows", "json_key"),
     *("header", "keys", "pages", "dry_run", "url", "token", "tls", "as_json"),
+    *("skip_member", "count_rows", "columns", "running_totals", "later_wins", "at_column", "yes"),
     *("redis_key", "redis_pattern", "skip_invalid", "strip_prefix", "prefix"),
 }
 

@@ -26,7 +26,7 @@ from cluster.demo.run import Options, Result
 from cluster.demo.workload import OwnInput, Workload
 from cluster.local_ring.latency import reported_lag_ms
 from cluster.local_ring.ring import LocalRing, RingError
-from cluster.tables.records import InputError
+from cluster.tables.errors import InputError
 
 LOOK_S = 0.5
 START_AND_CHECK_S, ROWS_PER_S = 30, 1_400  # on two cores

@@ -63,7 +63,7 @@ def mention_likes(api: Api, answer: dict[str, Any]) -> None:
 
 
 def _read_actors(file: str, actor_column: str, **conventions: Any) -> set[str]:
-    from cluster.tables import fields, records, table
+    from cluster.tables import errors, fields, records, table
 
     column = fields.Field(
         (actor_column,), option="--actor-column", may_be_bare=actor_column == "actor"
@@ -72,7 +72,7 @@ def _read_actors(file: str, actor_column: str, **conventions: Any) -> set[str]:
         with records.rereadable(Path(file)) as (path, shown):
             rows = table.Table(path, {"actor": column}, table.Conventions(**conventions), shown)
             actors = {rows.text(record, "actor") for record in rows.records}
-    except records.InputError as error:
+    except errors.InputError as error:
         raise CommandError(safe(str(error))) from None
     for warning in rows.warnings.values():
         say(f"warning: {safe(warning)}", err=True)

@@ -35,8 +35,9 @@ from agent.crdt.space import BOARD_NAME
 from agent.errors import TallyringError
 from agent.text_files import TextFileError, decode_text
 from cluster.expected import BoardSpec, Entry
+from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
-from cluster.tables.records import NULLS, InputError, Record, rereadable
+from cluster.tables.records import NULLS, Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 REGIONS_MAX = 8

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 NAMES_SHOWN_MAX = 20
@@ -33,11 +33,15 @@ class Field(NamedTuple):
                 return indexes
         return []
 
-    def not_among(self, names: Iterable[str]) -> str:
-        """The end of the error for a file that has only the columns `names`."""
-        listed = ", ".join(repr(name[:40]) for name in names) or "empty lines"
-        remedy = f"; select one with {self.option}" if self.option else ""
-        return f"{self.headers[0]!r} among {listed}{remedy}"
+
+def not_among(missing: Sequence[Field], names: Sequence[str]) -> str:
+    """The end of the error for a file that has only the columns `names`."""
+    wanted = " or ".join(repr(field.headers[0]) for field in missing)
+    listed = ", ".join(repr(name[:40]) for name in names[:NAMES_SHOWN_MAX]) or "empty lines"
+    options = [field.option for field in missing if field.option]
+    pronoun = "one" if len(options) == 1 else "them"
+    remedy = f"; select {pronoun} with {' and '.join(options)}" if options else ""
+    return f"{wanted} among {listed}{remedy}"
 
 
 def normalized(header: str) -> str:

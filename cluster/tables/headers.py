@@ -7,7 +7,8 @@ import shlex
 from collections.abc import Sequence
 from typing import Any
 
-from cluster.tables.fields import NAMES_SHOWN_MAX, Field
+from cluster.tables.errors import LayoutError
+from cluster.tables.fields import NAMES_SHOWN_MAX, Field, not_among
 
 NUMBER = re.compile(r"\s*[+-]?\d[\d.,: ]*")
 
@@ -16,7 +17,7 @@ def no_header(required: Sequence[Field], cells: Sequence[str]) -> str:
     """The error for the likeliest header, which lacks a field and may be the first row instead."""
     missing = [field for field in required if not field.matches(cells)]
     field, cells = missing[0], cells[:NAMES_SHOWN_MAX]
-    cause = f"no column {field.not_among(cells)}"
+    cause = f"no column {not_among(missing, cells)}"
     is_number = [NUMBER.fullmatch(cell) is not None for cell in cells]
     if not any(is_number) and (missing != required or len(cells) < len(required)):
         return cause
@@ -39,7 +40,7 @@ class ArrayHeader:
         self._is_checked = False
 
     def row(self, cells: list[Any]) -> dict[str, Any] | None:
-        """The cells by name; None for an empty row or the header. Raises ValueError."""
+        """The cells by name; None for an empty row or the header. Raises LayoutError."""
         if not cells:
             return None
         texts = [*map(str, cells)]
@@ -47,7 +48,7 @@ class ArrayHeader:
         if not self._is_checked:
             self._check(names)
         if len(cells) > len(names):
-            raise ValueError(
+            raise LayoutError(
                 f"expected {len(names)} columns, found {len(cells)}; name every column"
             )
         return None if texts == names else dict(zip(names, cells, strict=False))
@@ -56,7 +57,8 @@ class ArrayHeader:
         for field in self._fields:
             matches = field.matches(names)
             if field.required and not matches:
-                raise ValueError(no_header([f for f in self._fields if f.required], names))
+                required = [each for each in self._fields if each.required]
+                raise LayoutError(no_header(required, names), names=names)
             if len(matches) > 1 and not field.is_hint:
-                raise ValueError(f"duplicate column {names[matches[0]]!r}")
+                raise LayoutError(f"duplicate column {names[matches[0]]!r}")
         self._is_checked = True

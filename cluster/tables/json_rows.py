@@ -13,7 +13,8 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
-from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized
+from cluster.tables.errors import LayoutError
+from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized, not_among
 from cluster.tables.headers import NUMBER, ArrayHeader
 from cluster.tables.json_reader import JsonReader
 from cluster.tables.pages import ORIGIN_FIELDS, Origin, Page, Pages, add_pages
@@ -32,14 +33,6 @@ _NO_NUMBER = re.compile(r"#?n/?a|nan|none|nil|undefined|unknown|-?inf(inity)?|[-
 _ROW_NUMBERS_MAX = 20  # an object with more numbers than this is unlikely to be one row
 _NOT_ARRAYS = "--header applies only to CSV and to rows that are JSON arrays"
 _Rows = Iterator[tuple[int, dict[str, Any]]]
-
-
-class LayoutError(Exception):
-    """Valid JSON has no rows, or several plausible sets of them. `line` is 0 for the whole file."""
-
-    def __init__(self, cause: str, line: int = 0) -> None:
-        super().__init__(cause)
-        self.line = line
 
 
 class _Table(NamedTuple):
@@ -157,9 +150,11 @@ class JsonRows:
             if not (unseen := [field for field in unseen if not field.matches(names)]):
                 return
         if first is not None:
-            cause = unseen[0].not_among(name for name, _ in islice(_leaves(first), NAMES_SHOWN_MAX))
-            hint = self.warnings.get("inner rows", self._other_reading)
-            raise LayoutError(f"no row has a field {cause}" + (f"; {hint}" if hint else ""))
+            names = [name for name, _ in _leaves(first)]
+            cause = f"no row has a field {not_among(unseen, names)}"
+            if hint := self.warnings.get("inner rows", self._other_reading):
+                raise LayoutError(f"{cause}; {hint}")
+            raise LayoutError(cause, names=names)
 
     def read(self, reader: JsonReader) -> _Rows:
         """Yield each row with its line. Selected nested fields have dotted names."""
@@ -232,8 +227,8 @@ class JsonRows:
         line, cells = reader.line, reader.value()
         try:
             row = self._arrays.row(cells)
-        except ValueError as error:
-            raise LayoutError(str(error), line) from None
+        except LayoutError as error:
+            raise LayoutError(str(error), line, error.names) from None
         if row is not None:
             yield line, row
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from decimal import Decimal
 
+from cluster.tables.errors import UndecidedError
+
 _NORMALIZED = str.maketrans("\u2212\u00a0\u202f\u2009_\u2019\u2032\u201d\u2033", "-    ''\"\"")
 _PATTERNS = {
     mark: re.compile(
@@ -33,7 +35,8 @@ def number_readings(text: str, *, durations: bool = False) -> dict[str, int | fl
     text = text.strip().translate(_NORMALIZED)
     if clock := _CLOCK_TIME.fullmatch(text):
         if not durations:
-            raise ValueError("is ambiguous; if it is a time, `board import` needs --durations")
+            cause = "is ambiguous; if it is a time, `board import` needs --durations"
+            raise UndecidedError(cause, {"--durations": True})
         marks = clock["mark"] if clock["mark"] in _PATTERNS else _PATTERNS
         return dict.fromkeys(marks, _plain(_seconds(clock)))
     readings = {}

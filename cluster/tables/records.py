@@ -17,13 +17,16 @@ from itertools import chain, product
 from pathlib import Path
 from shutil import copyfileobj
 from tempfile import TemporaryDirectory
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from agent.text_files import encoding_of
+from cluster.tables.aligned import BAR, Frame, announced_rows, find_frames
+from cluster.tables.errors import InputError, LayoutError, MissingColumnError, Options
 from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
 from cluster.tables.json_reader import JsonReader
-from cluster.tables.json_rows import JsonRows, LayoutError
+from cluster.tables.json_rows import JsonRows
 from cluster.tables.pages import Origin, Pages
 from cluster.tables.quotes import joins_rows, needlessly_quoted
 from cluster.tables.splits import SplitValues, splits_text
@@ -54,11 +57,9 @@ _EXPORT_HEADERS = (
 )
 _PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also needs the BOM
 _CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
+_LITERAL: Options = {"--quotes": "literal"}
+_GRAND_TOTAL = "Grand total"  # Google Analytics appends this cell to its row of totals
 _Row = tuple[int, list[str], list[str]]  # a CSV row's first line number, lines and cells
-
-
-class InputError(Exception):
-    """Input is unusable. The message names the source and, if known, the line and column."""
 
 
 class Layout(NamedTuple):
@@ -83,12 +84,16 @@ class Layout(NamedTuple):
 class Record(NamedTuple):
     """The non-empty values of a row by field name, and the line on which the row starts.
 
-    `fields` also has those that are present but empty.
+    `fields` also has those that are present but empty. `others` has the header and the cell of
+    each column that no field selects, if the reader `keeps_others`. `headers` overrides the
+    reader's, for values that come from such a column.
     """
 
     line: int
     values: dict[str, Any]
     fields: Container[str]
+    others: Sequence[tuple[str, Any]] = ()
+    headers: Mapping[str, str] = MappingProxyType({})
 
     def is_blank(self, field: str) -> bool:
         """Whether the value is missing, empty or a spelling of null."""
@@ -134,6 +139,7 @@ class Records:
         self.lists: dict[Origin, Pages] = {}
         self.warnings: dict[str, str] = {}
         self.bytes_read = 0
+        self.keeps_others = False
         self._layout = layout
         self._quote = None if layout.quotes == "literal" else '"'
         self._has_bom = False
@@ -154,12 +160,21 @@ class Records:
         except (OSError, EOFError, zlib.error, UnicodeError) as error:
             reason = getattr(error, "strerror", None) or error
             raise InputError(f"cannot read {self.name}: {reason}") from error
+        except LayoutError as error:
+            place = f"{self.name}:{error.line}" if error.line else self.name
+            if error.names:
+                raise MissingColumnError(f"{place}: {error}", place, error.names) from None
+            raise InputError(f"{place}: {error}") from None
         finally:
             pieces.close()
 
     def reopened(self) -> Records:
-        """An independent reader of the same file."""
-        return Records(self.path, self.fields, self._layout, self.name)
+        """An independent reader of the same rows."""
+        return self.with_fields(self.fields)
+
+    def with_fields(self, fields: Mapping[str, Field]) -> Records:
+        """An independent reader of other columns of the same file."""
+        return Records(self.path, fields, self._layout, self.name)
 
     def shares_column(self, field: str) -> bool:
         """Whether another field was selected from the same column."""
@@ -170,8 +185,18 @@ class Records:
         unread = [*self.unread]
         return next((unread[index] for index in Field((header,)).matches(unread)), None)
 
-    def _error(self, line: int, cause: str) -> InputError:
-        return InputError(f"{self.name}:{line}: {cause}")
+    def _error(self, line: int, cause: str, suggested: Options | None = None) -> InputError:
+        return InputError(f"{self.name}:{line}: {cause}", suggested)
+
+    def _record(
+        self, line: int, header: Sequence[str], cells: Sequence[Any], indexes: Mapping[str, int]
+    ) -> Record:
+        values = {name: cells[i] for name, i in indexes.items() if cells[i] not in ("", None)}
+        if not self.keeps_others:
+            return Record(line, values, indexes)
+        columns = enumerate(zip(header, cells, strict=False))
+        others = [column for index, column in columns if index not in indexes.values()]
+        return Record(line, values, indexes, others)
 
     def _pieces(self) -> Generator[str, None, None]:
         """Yield lines, splitting those that exceed ROW_CHARS_MAX."""
@@ -203,9 +228,6 @@ class Records:
                 raise
             except (ValueError, RecursionError) as error:
                 raise self._error(reader.line, f"invalid JSON: {error}") from None
-            except LayoutError as error:
-                place = f"{self.name}:{error.line}" if error.line else self.name
-                raise InputError(f"{place}: {error}") from None
 
     def _json_records(self) -> Iterator[Record]:
         rows = JsonRows(self.fields, self._layout.json_key, self._layout.keys, self._given_names())
@@ -220,7 +242,7 @@ class Records:
                     names = list(row)
                     indexes = self._select(names, line)
                 cells = list(row.values())
-                record = _record(line, cells, indexes)
+                record = self._record(line, names, cells, indexes)
                 for name, index in indexes.items():
                     if cells[index] == "" and self.fields[name].keeps_empty:
                         record.values[name] = ""
@@ -235,7 +257,13 @@ class Records:
 
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
         """Return the header, and the rows that are neither empty nor repeat it."""
-        if (names := self._given_names() or self._bare_names(head)) is None:
+        if frame := self._find_frame(head):
+            self.delimiter = BAR
+            cells_by_line = frame.rows(chain(head[frame.line_index + 1 :], rest))
+            # The text of a line only serves to check its quotes, which these tables do not use.
+            header = frame.line_index + 1, [""], frame.names
+            rows: Iterator[_Row] = ((line, ["\n"], cells) for line, cells in cells_by_line)
+        elif (names := self._given_names() or self._bare_names(head)) is None:
             skipped, self.delimiter = self._find_header(head)
             rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
             header = next(rows)
@@ -245,7 +273,23 @@ class Records:
             if self._is_declared_list and self._layout.spaces != "keep":
                 lines = (_PADDING.sub("", line) for line in lines)
             rows = self._csv_rows(lines, 1, header[1][0])
-        return header, (row for row in rows if "".join(row[2]).strip() and row[2] != header[2])
+        return header, self._filled_rows(rows, header[2])
+
+    def _filled_rows(self, rows: Iterable[_Row], header: list[str]) -> Iterator[_Row]:
+        for row in rows:
+            cells = row[2]
+            is_footer = len(cells) == 1 and announced_rows(cells[0]) is not None  # of `psql -A`
+            if is_footer and (len(header) > 1 or cells[0].endswith((" row)", " rows)"))):
+                continue
+            if cells[len(header) :] == [_GRAND_TOTAL]:
+                cells.pop()
+            if "".join(cells).strip() and cells != header:
+                yield row
+
+    def _find_frame(self, head: list[str]) -> Frame | None:
+        if self._layout.header is not None:
+            return None
+        return next((each for each in find_frames(head) if not self._missing(each.names)), None)
 
     def _given_names(self) -> list[str] | None:
         if self._layout.header is None:
@@ -262,7 +306,7 @@ class Records:
             return None
         try:
             skipped, delimiter = self._find_header(head)
-        except InputError:
+        except LayoutError:
             return [field.headers[0]]
         if delimiter == _SPACES or "".join(head[:skipped]).strip():
             cause = (
@@ -318,16 +362,16 @@ class Records:
             if checks_quotes and '"' in texts[0]:
                 if joins_rows(texts, cells, self.delimiter, min(named, len(cells)), number_at):
                     cause = f"quotes join {len(texts):,} lines that look like separate rows"
-                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}")
+                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
                 values = (cells[i] for name, i in present.items() if not fields[name].is_hint)
                 if is_plain_tsv and (value := needlessly_quoted(texts[0], values)):
                     cause = f"the quotes around {value!r:.60} may be part of the value"
-                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}")
+                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
             splits.add(line, "".join(texts), cells[:named])
             for index, nulls in nullable.items():
                 if index < len(cells) and cells[index].strip() in nulls:
                     cells[index] = ""
-            yield _record(line, cells, present)
+            yield self._record(line, header, cells, present)
         if not self._layout.uneven_rows and (warning := splits.warning()):
             self.warnings["split"] = str(self._error(*warning))
 
@@ -354,7 +398,7 @@ class Records:
     @cached_property
     def _is_padded_alike(self) -> bool:
         """Whether the file has several rows, all with the same number of cells."""
-        other = self.reopened()
+        other = self.with_fields(self.fields)
         with closing(other._pieces()) as pieces:
             widths = (len(cells) for _, _, cells in other._csv_table(_head(pieces), pieces)[1])
             first = next(widths)
@@ -410,8 +454,10 @@ class Records:
                     return index, delimiter
                 candidates.append((len(missing), -len(cells), index, delimiter))
         *_, index, delimiter = min(candidates)
-        cells = [cell for cell in self._cells(head[index:], delimiter) if cell]
-        raise self._error(index + 1, no_header(self._missing([]), cells))
+        cells = [cell.strip() for cell in self._cells(head[index:], delimiter) if cell]
+        if frame := next(find_frames(head), None):
+            index, cells = frame.line_index, frame.names
+        raise LayoutError(no_header(self._missing([]), cells), index + 1, cells)
 
     def _cells(self, lines: list[str], delimiter: str) -> list[str]:
         """The cells of the first row, if it is valid."""
@@ -455,11 +501,6 @@ def _may_be_spaced(lines: list[str]) -> bool:
     """Whether the first line, and most of all lines, have no delimiter other than spaces."""
     is_plain = [not _SEPARATOR.search(line) for line in lines if line.strip()]
     return any(is_plain[:1]) and 2 * sum(is_plain) > len(is_plain)
-
-
-def _record(line: int, cells: Sequence[Any], indexes: Mapping[str, int]) -> Record:
-    values = {name: cells[i] for name, i in indexes.items() if cells[i] not in ("", None)}
-    return Record(line, values, indexes)
 
 
 def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -8,19 +8,20 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, tzinfo
+from datetime import UTC, date, tzinfo
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from cluster.tables.errors import InputError, Options, UndecidedError
 from cluster.tables.fields import Field
 from cluster.tables.numbers import number_readings
-from cluster.tables.records import InputError, Layout, Record, Records
+from cluster.tables.records import Layout, Record, Records
 from cluster.tables.text import is_enclosed, unescape
-from cluster.tables.times import time_readings, unix_ms
+from cluster.tables.times import COMPACT_HOUR, compact_hour, time_readings, unix_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,30 +45,45 @@ class Table:
     """Typed access to `records`. Every failure is an InputError with line, column and cause.
 
     `path` may be read more than once; see `rereadable`. `warnings` has one message per field.
+    `reader` takes the arguments of `Records`.
     """
 
     def __init__(
-        self, path: Path, fields: Mapping[str, Field], conventions: Conventions, name: str = ""
+        self,
+        path: Path,
+        fields: Mapping[str, Field],
+        conventions: Conventions,
+        name: str = "",
+        reader: Callable[[Path, Mapping[str, Field], Layout, str], Records] = Records,
     ) -> None:
         layout = Layout(*(getattr(conventions, option) for option in Layout._fields))
-        self.records = Records(path, fields, layout, name)
+        self.records = reader(path, fields, layout, name)
         self.warnings = self.records.warnings
         self._read_number = partial(number_readings, durations=conventions.durations)
         self._conventions = conventions
         self._evidence: dict[str, set[frozenset[str]]] = {}
+        self._has_hours: dict[str, bool] = {}
+        self._likeliest_orders: dict[str, str] = {}
 
-    def error(self, record: Record, field: str, cause: str) -> InputError:
+    def error(
+        self, record: Record, field: str, cause: str, suggested: Options | None = None
+    ) -> InputError:
         """Build the error for one cell."""
-        header = self.records.headers.get(field, field)
+        header = record.headers.get(field) or self.records.headers.get(field, field)
         if not self.records.delimiter and field != "member" and "member" in record.values:
             cause += f" (in the row of {record.values['member']!r:.60})"  # JSON may be one line
-        return InputError(f"{self.records.name}:{record.line}: {header}: {cause}")
+        return InputError(f"{self.records.name}:{record.line}: {header}: {cause}", suggested)
+
+    def invalid(self, record: Record, field: str, cause: str | ValueError) -> InputError:
+        """As `error`, with the cell's value in front of the cause."""
+        suggested = cause.suggested if isinstance(cause, UndecidedError) else None
+        return self.error(record, field, f"{record.values[field]!r:.60} {cause}", suggested)
 
     def text(self, record: Record, field: str) -> str:
         """Read a name or ID. A JSON integer keeps all its digits."""
         value = self._value(record, field)
         if type(value) not in (str, int):
-            raise self._invalid(record, field, "is not text")
+            raise self.invalid(record, field, "is not text")
         if not self.records.delimiter:
             return str(value)
         chosen = self._conventions.apostrophes
@@ -75,10 +91,10 @@ class Table:
         try:
             text = unescape(value, self._conventions.spaces, chosen or default)
         except ValueError as error:
-            raise self._invalid(record, field, error) from None
+            raise self.invalid(record, field, error) from None
         if text != value and not chosen and is_enclosed(value):
             cause = f"is read as {text!r:.60} because the file has the header of an export"
-            warning = self._invalid(record, field, f"{cause}; --apostrophes keep prevents that")
+            warning = self.invalid(record, field, f"{cause}; --apostrophes keep prevents that")
             self.warnings.setdefault(field, str(warning))
         return text
 
@@ -88,7 +104,7 @@ class Table:
             return names[names.index(text)]  # one object for all rows
         matches = [name for name in names if name.casefold() == text.casefold()]
         if len(matches) != 1:
-            raise self._invalid(record, field, f"is not one of {', '.join(names)}")
+            raise self.invalid(record, field, f"is not one of {', '.join(names)}")
         return matches[0]
 
     def number(self, record: Record, field: str, decimals: int = 0) -> int | float:
@@ -104,7 +120,7 @@ class Table:
         try:
             readings = self._read_number(text)
         except ValueError as error:
-            raise self._invalid(record, field, error) from None
+            raise self.invalid(record, field, error) from None
         if mark is None and len(set(readings.values())) > 1:
             marks = self._conventions_in(field, self._read_number, readings)
             if len(marks) > 1 and decimals >= 3:
@@ -113,35 +129,43 @@ class Table:
                     marks = {"." if "." in text else ","}
             if len(marks) != 1:
                 cause = f"is ambiguous ({readings['.']} or {readings[',']}); pass --decimal-mark"
-                raise self._invalid(record, field, cause)
+                suggested = {"--decimal-mark": self._likeliest_mark(readings, decimals)}
+                raise self.invalid(record, field, UndecidedError(cause, suggested))
             (mark,) = marks
         if mark is not None and mark not in readings:
-            raise self._invalid(record, field, f"does not match --decimal-mark {mark!r}")
+            raise self.invalid(record, field, f"does not match --decimal-mark {mark!r}")
         return readings[mark or min(readings)]
 
     def time_ms(self, record: Record, field: str) -> int:
         """Read a time as Unix milliseconds. A date alone means midnight."""
-        return self.time_and_date(record, field)[0]
-
-    def time_and_date(self, record: Record, field: str) -> tuple[int, date | None]:
-        """As `time_ms`; also return the date if the cell has no time of day."""
+        moment = self.moment(record, field)
         try:
-            readings = time_readings(str(self._value(record, field)))
-            order, orders = self._conventions.date_order, set(readings)
-            if order is not None:
-                if order not in readings:
-                    raise self._invalid(record, field, f"does not match --date-order {order}")
-                orders = {order}
-            elif len(set(readings.values())) > 1:
-                orders = self._conventions_in(field, time_readings, readings) or orders
-            moment, *others = {readings[order] for order in orders}
-            if others:
-                choices = " or ".join(sorted(orders))
-                raise self._invalid(record, field, f"is ambiguous; pass --date-order {choices}")
-            day = None if isinstance(moment, datetime) else moment
-            return unix_ms(moment, self._conventions.zone), day
+            return unix_ms(moment, self._conventions.zone)
         except ValueError as error:
-            raise self._invalid(record, field, error) from None
+            raise self.invalid(record, field, error) from None
+
+    def moment(self, record: Record, field: str) -> date:
+        """Read a time as it is written. It is a `datetime` only if it has a time of day."""
+        text = str(self._value(record, field)).strip()
+        if COMPACT_HOUR.fullmatch(text) and self._is_column_of_hours(field):
+            if hour := compact_hour(text):
+                return hour
+            raise self.invalid(record, field, "is not YYYYMMDDHH, with an hour from 00 to 23")
+        try:
+            readings = time_readings(text)
+        except ValueError as error:
+            raise self.invalid(record, field, error) from None
+        order, orders = self._conventions.date_order, set(readings)
+        if order is not None:
+            if order not in readings:
+                raise self.invalid(record, field, f"does not match --date-order {order}")
+            orders = {order}
+        elif len(set(readings.values())) > 1:
+            orders = self._conventions_in(field, time_readings, readings) or orders
+        moment, *others = {readings[order] for order in orders}
+        if others:
+            raise self.invalid(record, field, self._undecided_order(field, text, orders))
+        return moment
 
     def document(self, record: Record, field: str) -> Any:
         """Read an optional JSON value."""
@@ -149,15 +173,50 @@ class Table:
         try:
             return json.loads(value) if value and self.records.delimiter else value
         except (ValueError, RecursionError):
-            raise self._invalid(record, field, "is not JSON") from None
+            raise self.invalid(record, field, "is not JSON") from None
 
     def _value(self, record: Record, field: str) -> Any:
         if field not in record.values:
             raise self.error(record, field, "missing value")
         return record.values[field]
 
-    def _invalid(self, record: Record, field: str, cause: object) -> InputError:
-        return self.error(record, field, f"{record.values[field]!r:.60} {cause}")
+    def _column(self, field: str) -> Iterator[Any]:
+        """Scan a column's values."""
+        return (each.values[field] for each in self.records.reopened() if field in each.values)
+
+    def _likeliest_mark(self, readings: Mapping[str, float], decimals: int) -> str:
+        """`1,234` is more likely a thousand than a fraction that the board cannot store."""
+        if decimals < 3:
+            return max(readings, key=lambda mark: abs(readings[mark]))
+        return "," if self.records.delimiter == ";" else "."
+
+    def _is_column_of_hours(self, field: str) -> bool:
+        """Whether most of the column's numbers fit YYYYMMDDHH, as 1% of Unix times do."""
+        if field not in self._has_hours:
+            texts = (str(value).strip() for value in self._column(field))
+            votes = (1 if compact_hour(text) else -1 for text in texts if text.isdecimal())
+            self._has_hours[field] = sum(votes) >= 0
+        return self._has_hours[field]
+
+    def _undecided_order(self, field: str, text: str, orders: set[str]) -> UndecidedError:
+        """Suggest the order under which the column's dates are closest together."""
+        if field not in self._likeliest_orders:
+            first: dict[str, int] = {}
+            last: dict[str, int] = {}
+            for value in self._column(field):
+                with suppress(ValueError):
+                    for order, moment in time_readings(str(value)).items():
+                        day = moment.toordinal()
+                        first[order] = min(day, first.get(order, day))
+                        last[order] = max(day, last.get(order, day))
+            usual = "mdy" if "/" in text and self.records.delimiter != ";" else "dmy"
+            self._likeliest_orders[field] = min(
+                sorted(orders), key=lambda order: (last[order] - first[order], order != usual)
+            )
+        readings = time_readings(text)
+        choices = " or ".join(f"{order} ({readings[order]:%d %b %Y})" for order in sorted(orders))
+        suggested = {"--date-order": self._likeliest_orders[field]}
+        return UndecidedError(f"is ambiguous; pass --date-order {choices}", suggested)
 
     def _conventions_in(
         self, field: str, read: Callable[[str], Mapping[str, object]], candidates: Iterable[str]
@@ -165,8 +224,8 @@ class Table:
         """Return the `candidates` that fit every value of a column, which is scanned once."""
         if field not in self._evidence:
             evidence = self._evidence[field] = set()
-            for record in self.records.reopened():
+            for value in self._column(field):
                 with suppress(ValueError):
-                    if isinstance(value := record.values.get(field), str):
+                    if isinstance(value, str):
                         evidence.add(frozenset(read(value)))
         return set(candidates).intersection(*self._evidence[field])

@@ -11,6 +11,8 @@ import json
 import re
 from typing import Any
 
+from cluster.tables.errors import UndecidedError
+
 _ROUNDED_ID = re.compile(r"\d(([.,]\d+)?[eE]\+|[.,]\d+[eE])\d{2,3}")
 _TEXT_FORMULA = re.compile(r'="([^"]*)"')
 _FORMULA_STARTS = tuple("=+-@\uff1d\uff0b\uff0d\uff20")  # also in full width
@@ -51,9 +53,10 @@ def unescape(cell: str, spaces: str | None, apostrophes: str | None = "remove") 
         if apostrophes == "remove" or _is_corrupt(text):
             return text
         if not is_enclosed(cell):
-            raise ValueError(
+            raise UndecidedError(
                 "starts with an apostrophe that may only mark it as text;"
-                " pass --apostrophes remove or --apostrophes keep"
+                " pass --apostrophes remove or --apostrophes keep",
+                {"--apostrophes": "remove"},
             )
     if formula := _TEXT_FORMULA.fullmatch(cell):
         return formula[1]
@@ -63,7 +66,8 @@ def unescape(cell: str, spaces: str | None, apostrophes: str | None = "remove") 
             " or prefix the value with an apostrophe if it is correct"
         )
     if spaces is None and cell != cell.strip():
-        raise ValueError("has surrounding spaces; pass --spaces trim or --spaces keep")
+        cause = "has surrounding spaces; pass --spaces trim or --spaces keep"
+        raise UndecidedError(cause, {"--spaces": "trim"})
     return cell.strip() if spaces == "trim" else cell
 
 

@@ -11,6 +11,7 @@ from functools import lru_cache
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _UNIX = re.compile(r"(\d{9,10}|\d{13})(\.\d+)?")  # 12 digits could be YYYYMMDDhhmm
 _COMPACT = re.compile(r"^(20\d{6})(\d{4}|\d{6})$")
+COMPACT_HOUR = re.compile(r"(199|20\d)\d{7}")
 _UNIX_SECONDS_MAX = 10**11  # the year 5138 in seconds, 1973 in milliseconds
 _CLOCK = re.compile(
     r"(?:T|,? (?:AT )?)(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:[.,]\d+)?)?) ?(?P<half>[AP]M)?"
@@ -55,16 +56,40 @@ def time_readings(text: str) -> Mapping[str, date]:
     raise ValueError("is not a date; use RFC 3339, for example 2026-11-30T13:00:00Z")
 
 
-def unix_ms(moment: date, zone: tzinfo | None) -> int:
-    """Convert a time, which is in `zone` unless it has an offset; ValueError if ambiguous."""
+def compact_hour(text: str) -> datetime | None:
+    """Read YYYYMMDDHH, if the text fits. It is then also a number of Unix seconds, after 2032."""
+    if COMPACT_HOUR.fullmatch(text):
+        with suppress(ValueError):
+            return datetime.fromisoformat(f"{text[:8]}T{text[8:]}")
+    return None
+
+
+def instants_ms(moment: date, zone: tzinfo | None) -> list[int]:
+    """Convert a time, which is in `zone` unless it has an offset. A date alone means midnight.
+
+    A local time that a clock change skips or repeats has two readings, the earlier one first.
+    """
     if not isinstance(moment, datetime):
         moment = datetime.combine(moment, time())
-    if moment.tzinfo is None:
-        if zone is None:
-            raise ValueError("has no UTC offset and the board uses local time; pass --timezone")
-        moment = moment.replace(tzinfo=zone)
-        if moment.time() != time() and moment.utcoffset() != moment.replace(fold=1).utcoffset():
-            raise ValueError(f"is skipped or repeated by a clock change in {zone}; add an offset")
+    if moment.tzinfo is not None:
+        return [_since_epoch_ms(moment)]
+    if zone is None:
+        raise ValueError("has no UTC offset and the board uses local time; pass --timezone")
+    first, second = (moment.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+    if moment.time() == time() or first.utcoffset() == second.utcoffset():
+        return [_since_epoch_ms(first)]
+    return sorted([_since_epoch_ms(first), _since_epoch_ms(second)])
+
+
+def unix_ms(moment: date, zone: tzinfo | None) -> int:
+    """As `instants_ms`, but raise ValueError if the time has two readings."""
+    at_ms, *others = instants_ms(moment, zone)
+    if others:
+        raise ValueError(f"is skipped or repeated by a clock change in {zone}; add an offset")
+    return at_ms
+
+
+def _since_epoch_ms(moment: datetime) -> int:
     return (moment - _EPOCH) // timedelta(milliseconds=1)
 
 

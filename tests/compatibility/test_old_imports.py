@@ -1,6 +1,7 @@
 """A file that any release imported gives the same result today, with the same options."""
 
 import json
+from datetime import date, timedelta
 
 import pytest
 
@@ -79,3 +80,67 @@ def test_importable_files_stay_importable(agent, releases, column, module, tmp_p
     assert all(0 in each for each in accepted)
     assert set().union(*accepted) == {*range(len(FILES))}
     assert import_all(ROOT, agent, column, tmp_path) == {*range(len(FILES))}
+
+
+def dated(*rows):
+    return "date,member,score\n" + "".join(f"{row}\n" for row in rows)
+
+
+TODAY = date.fromisoformat(MONDAY)
+DAY_1, DAY_2, DAY_3 = (f"{TODAY - timedelta(days=age):%Y-%m-%d}" for age in (5, 3, 1))
+NEW_YORK = ["--timezone", "America/New_York"]
+MIDNIGHTS = dated(f"{DAY_1}T00:00Z,ann,5", f"{DAY_2}T00:00Z,bob,3")
+TOTALS = dated(*(f"{day},{row}" for day in (DAY_1, DAY_2) for row in ("Total,8", "ann,5", "bob,3")))
+# A file, its options in 0.9.0, and the option without which it is rejected today.
+HISTORIES = {
+    "rising": (dated(f"{DAY_1},ann,12", f"{DAY_2},ann,24", f"{DAY_3},ann,37"), NEW_YORK, []),
+    "local midnights": (MIDNIGHTS.replace("Z", ""), NEW_YORK, []),
+    "one midnight": (dated(f"{DAY_1}T00:00Z,ann,5", f"{DAY_1}T00:00Z,bob,3"), [], []),
+    "week": (dated(f"{TODAY:%G-W%V},ann,5"), NEW_YORK, []),
+    "chance": (
+        dated(f"{DAY_1},cy,3", f"{DAY_1},ann,2", f"{DAY_1},bob,1"),
+        [*NEW_YORK, "--total-row", "skip"],
+        [],
+    ),
+    "midnights": (MIDNIGHTS, [], ["--midnights", "times"]),
+    "totals": (TOTALS, NEW_YORK, ["--total-row", "keep"]),
+}
+
+
+def past_importer(agent, folder, name):
+    """Define a board without a longer window than days, so that nothing else reveals a repeat."""
+    board, (text, options, _) = name.replace(" ", "-"), HISTORIES[name]
+    window = {"name": "day", "zone": "America/New_York", "certify": False}
+    agent.api.send("PUT", f"/v1/boards/{board}", {"rule": "sum", "windows": [window]})
+    (file := folder / board).write_text(text)
+    command = ["board", "import", board, str(file), "--past", *options, "--url", agent.api.url]
+
+    def stored():
+        days = (f"day:{TODAY - timedelta(days=age):%Y-%m-%d}" for age in range(7))
+        pages = (agent.api.get(f"/v1/boards/{board}/scores", window=day) for day in days)
+        return [{row["member"]: row["score"] for row in page["scores"]} for page in pages]
+
+    return command, stored
+
+
+def test_repeating_an_import_of_the_past_counts_once(agent, releases, tmp_path):
+    agent.set_clock(noon(MONDAY))
+    commands, readers = zip(
+        *(past_importer(agent, tmp_path, name) for name in HISTORIES), strict=True
+    )
+    assert set(run_in(releases["782378df"], SCRIPT, json.dumps(commands))) == {0}
+    before = [read() for read in readers]
+    assert all(map(any, before))
+
+    needed = [option for _, _, option in HISTORIES.values()]
+    assert run_in(ROOT, SCRIPT, json.dumps(commands)) == [1 if option else 0 for option in needed]
+    completed = [command + option for command, option in zip(commands, needed, strict=True)]
+    assert set(run_in(ROOT, SCRIPT, json.dumps(completed))) == {0}
+    as_dates = [*commands[[*HISTORIES].index("midnights")], *NEW_YORK, "--midnights", "dates"]
+    assert run_in(ROOT, SCRIPT, json.dumps([as_dates])) == [1]
+    assert [read() for read in readers] == before
+
+    undoing = [[*command, "--undo"] for command in commands]
+    assert set(run_in(ROOT, SCRIPT, json.dumps(undoing))) == {0}
+    assert not any(day for read in readers for day in read())
+    assert run_in(ROOT, SCRIPT, json.dumps([as_dates])) == [0]

@@ -7,7 +7,7 @@ import pytest
 
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import rfc3339
-from cluster.commands.transfer.dates import DatePlacer
+from cluster.commands.transfer.reshaping.dates import DatePlacer
 
 DAY = date(2027, 3, 6)
 RESET_AT_4 = WindowSpec("day", reset_hour=4)

@@ -14,11 +14,12 @@ from hypothesis import strategies as st
 
 from agent.boards.definition import Definition
 from agent.errors import Refused
+from cluster.commands.transfer.reshaping.totals import ColumnSums
 from cluster.commands.transfer.spool import Row, Spool
-from cluster.commands.transfer.totals import ColumnSums
 from cluster.commands.transfer.validation import Validator
+from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
-from cluster.tables.records import ROW_CHARS_MAX, InputError
+from cluster.tables.records import ROW_CHARS_MAX
 from cluster.tables.table import Conventions, Table
 from cluster.tables.text import csv_line, escape, json_cell, unescape
 

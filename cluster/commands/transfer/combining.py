@@ -10,7 +10,7 @@ from agent.crdt.total import NEVER_MS
 from agent.errors import Refused
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
-from cluster.tables.records import InputError
+from cluster.tables.errors import InputError
 
 
 class Combiner:
@@ -40,13 +40,17 @@ class Combiner:
             raise InputError(f"{row.member!r:.60} has two groups; keep one, or pass --no-groups")
         return row._replace(groups=json.dumps(ours | theirs, sort_keys=True))
 
-    def _sum(self, first: Row, second: Row) -> int:
+    def gain(self, earlier: Row, later: Row) -> int:
+        """The difference of two running totals. Raises InputError if it is out of range."""
+        return self._sum(later, earlier, sign=-1)
+
+    def _sum(self, first: Row, second: Row, sign: int = 1) -> int:
         """Columns are added separately, because one that overflowed would carry into the next."""
         pair: list[Any] = [self._totals.format.show(each.score) for each in (first, second)]
         total = (
-            {name: pair[0][name] + pair[1][name] for name in pair[0]}
+            {name: pair[0][name] + sign * pair[1][name] for name in pair[0]}
             if self._totals.format.columns
-            else sum(pair)
+            else pair[0] + sign * pair[1]
         )
         try:
             return self._totals.stored_score(first.member, total)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -13,17 +13,18 @@ from typing import Any, ClassVar, NamedTuple
 from agent.boards.definition import COUNTERS, Definition
 from agent.limits import DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError, plural, safe
+from cluster.commands.terminal import CommandError
 from cluster.commands.transfer.combining import Combiner
 from cluster.commands.transfer.retries import TRANSIENT_CODES, Progress
 from cluster.commands.transfer.sending import IN_FLIGHT, pipelined, wait_for_ranks
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row, Spool
+from cluster.commands.transfer.undecided import Problems, SourceError
+from cluster.tables.errors import InputError
 from cluster.tables.pages import Origin, Pages, add_pages
-from cluster.tables.records import InputError
 
 BATCH_ROWS = 1_000
-ERRORS_SHOWN_MAX = 20
+LARGEST_SHOWN = 5
 SUM_ROWS = "pass --sum-rows to add up each member's rows"
 PAGES = "if these are pages of one list, pass --pages to count only each member's last row"
 REPLACE = "pass --replace to set the scores to those of the source"
@@ -56,6 +57,9 @@ class Summary:
     a different score, and `corrected` those of `superseded` whose score was set or removed.
     With `--past`, `missed` says why rows are missing from windows, as the API does. With `--undo`,
     `undone` takes the place of `imported`, and `reseated` counts members that changed divisions.
+    `overwritten`, `no_gain` and `excluded` count the rows that `--later-wins`, `--running-totals`
+    and `--skip-member` left out. In a dry run on a `sum` board, `largest` has the members whose
+    rows add up to the most.
     """
 
     board: str
@@ -69,6 +73,9 @@ class Summary:
     superseded: int = 0
     erased: int = 0
     skipped: int = 0
+    overwritten: int = 0
+    no_gain: int = 0
+    excluded: int = 0
     too_late: int = 0
     closed: dict[str, int] = field(default_factory=dict)
     rounded: int = 0
@@ -78,6 +85,7 @@ class Summary:
     undone: int = 0
     reseated: int = 0
     missed: list[dict[str, Any]] = field(default_factory=list)
+    largest: list[dict[str, Any]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
 
@@ -85,7 +93,9 @@ class Summary:
 class Import:
     """An import of current scores into `window`, or of dated results if `window` is None.
 
-    `warn` receives the warnings about the sources before anything is written.
+    `warn` receives the warnings about the sources before anything is written. They include `notes`
+    and `doubts`, which say what reshaping did, and how the files may be misread. `confirm` then
+    receives the risks, if there are any, and raises an error to stop the import.
     After `run`, `replaced_example` describes the first score that it overwrote.
     """
 
@@ -95,9 +105,12 @@ class Import:
     definition: Definition
     progress: Progress
     warn: Callable[[Iterable[str]], None]
+    confirm: Callable[[str], None]
     replace: bool = False
     sum_rows: bool = False
     pages: bool = False
+    notes: list[str] = field(default_factory=list)
+    doubts: list[str] = field(default_factory=list)
 
     wording: ClassVar[Wording] = Wording()
 
@@ -108,10 +121,10 @@ class Import:
         self._format = self.definition.entry_format
         self._combiner = Combiner(self.definition, results=self.window is None)
         self._sources: list[Source] = []
-        self._errors: list[str] = []
+        self._problems = Problems()
         self._warnings: list[str] = []
         self._name_by_digest: dict[int, str] = {}
-        self._error_count = self._outscored = self._combined = self._rows = 0
+        self._outscored = self._combined = self._rows = 0
         self.replaced_example = self._overlap = ""
 
     def run(self, sources: Iterable[Source], spool: Spool, *, dry_run: bool) -> Summary:
@@ -131,15 +144,18 @@ class Import:
                         self._combined += 1
                         self._overlap = self._overlap or self._overlap_warning(earlier, row)
                         self._combine(spool, earlier, row)
-        self._raise_errors(self.wording.nothing_written)
         total = len(spool)
+        if not total and not self._problems.count:
+            self._reject("the options leave no row with a score or a gain")
+        self._raise_errors(self.wording.nothing_written)
+        self._check_spool(spool)
         in_file_order = self.window is None and self.definition.rule == "latest"
         rows = spool.last_of_each_time if in_file_order else spool.__iter__
         if not dry_run and (self.window is None or spool.has_data):
             self._send(rows(), total, dry_run=True)
         self.warn(warnings := [*self._source_warnings(), *spool.warnings()])
-        if not dry_run:
-            self._before_writing()
+        if not dry_run and (risks := self._risks()):
+            self.confirm(" ".join(risks))
         summary = self._send(rows(), total, dry_run=dry_run)
         summary.warnings[:0] = warnings
         if summary.too_late and summary.too_late + summary.erased == summary.rows:
@@ -149,11 +165,25 @@ class Import:
         summary.combined = self._combined
         summary.duplicates = self._rows - total - self._outscored - self._combined
         summary.skipped = sum(source.skipped for source in self._sources)
-        summary.rows = self._rows + summary.skipped
+        left_out = sum((source.left_out for source in self._sources), Counter[str]())
+        summary.overwritten = left_out["overwritten"]
+        summary.combined += left_out["merged"]
+        summary.no_gain = left_out["no_gain"]
+        summary.excluded = left_out["excluded"]
+        summary.rows = self._rows + summary.skipped + left_out.total()
+        if dry_run and self.definition.rule == "sum":
+            summary.largest = [
+                {"member": member, "score": self._format.show(score)}
+                for member, score in spool.largest_sums(LARGEST_SHOWN)
+            ]
         return summary
 
-    def _before_writing(self) -> None:
-        """The last chance to stop: every warning has been shown, and nothing is written yet."""
+    def _check_spool(self, spool: Spool) -> None:
+        """Raise CommandError if the rows, though valid, must not be sent."""
+
+    def _risks(self) -> list[str]:
+        """Sentences that say why a person should confirm the import."""
+        return ["The warnings above may mean that the source is misread."] * bool(self.doubts)
 
     def _source_warnings(self) -> list[str]:
         """A file's list is not partial if another file has the remaining pages."""
@@ -164,7 +194,7 @@ class Import:
                 add_pages(lists, origin, pages)
         ended = {origin for origin, pages in lists.items() if not pages.gap()}
         resolved = {file.warnings.get("partial") for file in files if file.lists.keys() <= ended}
-        warnings = dict.fromkeys([*self._warnings, self._overlap])
+        warnings = dict.fromkeys([*self._warnings, *self.notes, *self.doubts, self._overlap])
         return [warning for warning in warnings if warning and warning not in resolved]
 
     def _overlap_warning(self, earlier: Row, row: Row) -> str:
@@ -186,26 +216,28 @@ class Import:
         try:
             for number, read in enumerate(source.rows()):
                 if isinstance(read, InputError):
-                    self._reject(str(read))
+                    self._problems.add(read)
                     continue
                 row = read._replace(source=index) if index else read
                 self._rows += 1
                 digest += hash(f"{row.member} {row.score} {row.at_ms} {row.key}")
                 self._add(spool, row)
                 if number % BATCH_ROWS == 0:
-                    self.progress("Reading", *source.progress())
+                    self.progress("Collecting", *source.progress())
         except InputError as error:
             self._reject(str(error))
-        if self._rows == rows_before and not self._errors:
-            cause = "no row has a score; select the scores with --score-column"
-            self._reject(f"{source.name}: {cause if source.skipped else 'contains no rows'}")
         self._warnings += source.warnings
+        if self._rows == rows_before:
+            if not self._problems.count and not source.left_out.total():
+                cause = "no row has a score; select the scores with --score-column"
+                self._reject(f"{source.name}: {cause if source.skipped else 'contains no rows'}")
+            return
         if twin := self._name_by_digest.get(digest):
             self._warnings.append(
                 f"{source.name} has the same rows as {twin}; omit it if it is a copy"
             )
         self._name_by_digest[digest] = source.name
-        if self.window is not None and not self._errors:
+        if self.window is not None and not self._problems.count:
             self._check_scores(source, spool)
 
     def _add(self, spool: Spool, row: Row) -> None:
@@ -302,6 +334,8 @@ class Import:
             cause = f"{conflict}; keep one row per member, or {SUM_ROWS}; {PAGES}"
             if is_dated and self.board != COUNTERS:
                 cause += f"; to count each row on its date, pass --results --past{others}"
+            if is_dated:
+                cause += "; if each row is a total so far, pass --running-totals"
         elif is_dated and rule in ("best", "latest"):
             cause = f"{conflict}; keep one row per member, or pass --results{others}"
         else:
@@ -428,10 +462,12 @@ class Import:
             elif problem["code"] == "window_closed" and self.window is None:
                 summary.too_late += 1
             else:
-                place = self._place(batch[problem["index"]])
+                row = batch[problem["index"]]
                 is_about_data = problem["code"] in ("too_large", "feature_unsupported")
                 remedy = "; --no-data leaves the data out" if is_about_data else ""
-                self._reject(f"{place}: {problem['detail']} ({problem['code']}){remedy}")
+                cause = f"{problem['detail']} ({problem['code']}){remedy}"
+                cell = f"; this line has the time {row.time_text!r}" * bool(row.time_text)
+                self._reject(f"{self._place(row)}: {cause}{cell}")
 
     def _why_kept(self) -> str:
         cause = "a group that an entry named changes only with --replace"
@@ -447,19 +483,11 @@ class Import:
         return f"{self._sources[row.source].name}:{suffix}"
 
     def _reject(self, message: str) -> None:
-        self._error_count += 1
-        if len(self._errors) < ERRORS_SHOWN_MAX:
-            self._errors.append(message)
+        self._problems.add(InputError(message))
 
     def _raise_errors(self, outcome: str) -> None:
-        if not self._errors:
-            return
-        detail = f"{plural(self._error_count, 'problem')} in the source; {outcome}"
-        lines = [detail, *map(safe, self._errors)]
-        if self._error_count > len(self._errors):
-            lines.append(f"and {self._error_count - len(self._errors):,} more")
-        document = {"detail": detail, "count": self._error_count, "errors": self._errors}
-        raise CommandError("\n  ".join(lines), document=document)
+        if self._problems.count:
+            raise SourceError(outcome, self._problems)
 
 
 def _saved_lists(source: Source) -> dict[Origin, Pages]:

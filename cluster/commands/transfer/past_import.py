@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby, islice
 from operator import attrgetter
@@ -27,6 +27,9 @@ ONLY_RETRACTION = (
     "this import cannot be undone, because the board keeps results. Wrong rows can only be"
     " retracted one by one, and their IDs can then never be imported again"
 )
+OVERLAPPING_EXPORTS = (
+    "for exports that overlap, name all of them, the oldest first, with --later-wins --replace"
+)
 _CAUSES = {
     "certified": "they have final standings or are about to, and an import never changes those",
     "closing": "they are in their grace period; import again when it has ended",
@@ -44,12 +47,12 @@ class PastImport(Import):
 
     is_partial: continue although some windows cannot take their rows.
     has_ids: the rows have IDs, so a repeated row is a duplicate and is not added up.
-    confirm: asks whether to continue with an import that cannot be undone.
+    has_moved_midnights: midnights are read as dates, which version 0.9 could not do.
     """
 
     is_partial: bool = False
     has_ids: bool = False
-    confirm: Callable[[], None] = lambda: None
+    has_moved_midnights: bool = False
 
     missed_detail: ClassVar[str] = "some windows cannot take their rows"
     partial_hint: ClassVar[str] = "pass --partial to import the rows into their other windows"
@@ -62,6 +65,7 @@ class PastImport(Import):
         self._stores_sums = self.definition.rule == "sum" and self.definition.results is None
         self._scores_kept = Counter[str]()
         self._running: set[str] = set()
+        self._repeats_in_file = False
 
     def run(self, sources: Iterable[Source], spool: Spool, *, dry_run: bool) -> Summary:
         """As for any import, but without the advice to pass --past."""
@@ -71,16 +75,30 @@ class PastImport(Import):
             summary.warnings.append("NO ROW COUNTS: no window accepts any of the dates")
         return summary
 
-    def _before_writing(self) -> None:
-        if not self._stores_sums:
-            self.confirm()
+    def _check_spool(self, spool: Spool) -> None:
+        """Past sums are recognized by their times, so the same rows at other times would be new."""
+        if not (self.has_moved_midnights and self._stores_sums):
+            return
+        moved = (row._replace(at_ms=row.read_ms) for row in spool if row.at_ms != row.read_ms)
+        for batch in self._batches(moved):
+            if self._post(batch, dry_run=True)["unchanged"]:
+                raise CommandError(
+                    "these rows were already imported with their midnights as times, and would"
+                    f" count twice; {self.wording.nothing_written}",
+                    "first remove them: repeat this command with --midnights times --undo",
+                )
+
+    def _risks(self) -> list[str]:
+        permanent = [f"The rows would be added to {self.board} permanently."]
+        return super()._risks() + permanent * (not self._stores_sums)
 
     def _add(self, spool: Spool, row: Row) -> None:
         if not self._stores_sums or self.has_ids:
             if earlier := spool.add(row):
                 self._resolve(spool, earlier, row)
         elif earlier := spool.add(row, may_repeat=False):
-            if not self._combined and not self.sum_rows:
+            if not self._repeats_in_file and not self.sum_rows and earlier.source == row.source:
+                self._repeats_in_file = True
                 self._warnings.append(
                     f"rows with the same member and time are added up, such as those of"
                     f" {row.member!r:.60} in {self._place(earlier)} and {self._place(row)}; remove"
@@ -98,10 +116,11 @@ class PastImport(Import):
         for member, group in groupby(rows, attrgetter("member")):
             own = [row._replace(key="") for row in islice(group, BATCH_ENTRIES_MAX + 1)]
             if len(own) > BATCH_ENTRIES_MAX:
+                other_remedy = ", or omit --id-column" * self.has_ids
                 self._reject(
                     f"{self._place(own[0])}: {member!r:.60} has more than the limit of"
-                    f" {BATCH_ENTRIES_MAX:,} results per member; replace their times with dates,"
-                    " or import one period after another"
+                    f" {BATCH_ENTRIES_MAX:,} results per member; import one period after"
+                    f" another{other_remedy}"
                 )
                 continue
             if batch and len(batch) + len(own) > SUM_BATCH_ROWS:
@@ -189,4 +208,5 @@ def _once_per_member(batch: list[Row], refused: list[dict[str, Any]]) -> Iterato
             reported.add(member)
             hint = (problem.get("hint") or "").replace("`replace`", "--replace")
             detail = f"the rows of {member!r:.60}: {problem['detail']}"
-            yield problem | {"detail": "; ".join(filter(None, (detail, hint)))}
+            overlap = OVERLAPPING_EXPORTS * (problem["code"] == "import_conflict")
+            yield problem | {"detail": "; ".join(filter(None, (detail, hint, overlap)))}

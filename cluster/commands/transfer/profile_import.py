@@ -29,8 +29,9 @@ from cluster.commands.transfer.redis_access import (
 from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.spellings import similar_members
 from cluster.commands.transfer.spool import temporary_database
+from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
-from cluster.tables.records import NULLS, InputError, Record, rereadable
+from cluster.tables.records import NULLS, Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 BATCH_ROWS = 2_000

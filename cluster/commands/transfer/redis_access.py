@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 import click
 import redis
 
-from cluster.tables.records import InputError
+from cluster.tables.errors import InputError
 
 SCAN_COUNT = 2_000
 REDIS_TIMEOUT_S = 30.0

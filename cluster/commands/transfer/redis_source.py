@@ -16,7 +16,8 @@ from cluster.commands.transfer.redis_access import SCAN_COUNT, masked, redis_cli
 from cluster.commands.transfer.sources import describe
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
-from cluster.tables.records import InputError, Records
+from cluster.tables.errors import InputError
+from cluster.tables.records import Records
 
 _OWN_KEY = re.compile(rb"(lb|ct|tr):\{s\d+\}:")
 _NUMBER = re.compile(rb"-?\d{1,40}(\.\d+)?")
@@ -38,6 +39,7 @@ class RedisSource:
         self.name = f"{self._server}Redis {'pattern' if selection.is_pattern else 'key'} {key!r}"
         self.warnings: list[str] = []
         self.skipped = 0
+        self.left_out = Counter[str]()
         self.file: Records | None = None
         self.is_renamed = any(validator.prefixes)
         self._url = url

@@ -21,7 +21,7 @@ class Row(NamedTuple):
     `line` is 0 for Redis, and `source` is the index of the row's source.
     `read_ms` is `at_ms` before a date was moved into its windows, and `named_data` is `data` if
     `--data-column` selected it. They identify a result, and are what version 0.2.0 stored.
-    `calendar_ms` is the time that version 0.3.0 stored.
+    `calendar_ms` is the time that version 0.3.0 stored. `time_text` is the cell, for messages.
     """
 
     line: int
@@ -35,6 +35,7 @@ class Row(NamedTuple):
     groups: str | None = None
     calendar_ms: int | None = None
     source: int = 0
+    time_text: str = ""
 
 
 def temporary_database() -> sqlite3.Connection:
@@ -57,8 +58,8 @@ class Spool:
         self._database = temporary_database()
         self._database.execute(
             "CREATE TABLE rows (line, member, score, at_ms, key, data, read_ms, named_data,"
-            " groups, calendar_ms, source, copies, position, part, PRIMARY KEY (member, key, part))"
-            " WITHOUT ROWID"
+            " groups, calendar_ms, source, time_text, copies, position, part,"
+            " PRIMARY KEY (member, key, part)) WITHOUT ROWID"
         )
         self.added = 0
         self.has_data = False
@@ -73,7 +74,7 @@ class Spool:
         self.added += 1
         self.has_data |= row.data is not None
         stored = self._database.execute(
-            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
+            "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
             " ON CONFLICT (member, key, part) DO UPDATE"
             " SET copies = copies + 1, position = iif(part = '', position, excluded.position)"
             " WHERE (score, at_ms, data) IS (excluded.score, excluded.at_ms, excluded.data)"
@@ -88,10 +89,11 @@ class Spool:
 
     def replace(self, row: Row) -> None:
         """Store a row that `add` did not, in place of the earlier one."""
+        changed = row.line, row.score, row.at_ms, row.data, row.groups, row.source, row.time_text
         self._database.execute(
-            "UPDATE rows SET line = ?, score = ?, at_ms = ?, data = ?, groups = ?, source = ?"
-            " WHERE member = ? AND key = ?",
-            (row.line, row.score, row.at_ms, row.data, row.groups, row.source, row.member, row.key),
+            "UPDATE rows SET line = ?, score = ?, at_ms = ?, data = ?, groups = ?, source = ?,"
+            " time_text = ? WHERE member = ? AND key = ?",
+            (*changed, row.member, row.key),
         )
 
     def __len__(self) -> int:
@@ -121,7 +123,7 @@ class Spool:
         """
         groups = self._database.execute(
             "SELECT line, member, score, at_ms, key, data, NULL, NULL, groups, NULL, source,"
-            " sum(iif(?, copies, 1)),"
+            " time_text, sum(iif(?, copies, 1)),"
             " lead(at_ms) OVER (PARTITION BY member ORDER BY at_ms),"
             " max(position)"  # selects the row that the plain columns come from
             " FROM rows GROUP BY member, at_ms",
@@ -137,6 +139,15 @@ class Spool:
     def warnings(self) -> list[str]:
         """Name members and groups that occur in two spellings."""
         return [*similar_members(self._database, "rows"), *similar_groups(self._database, "rows")]
+
+    def largest_sums(self, count: int) -> list[tuple[str, int]]:
+        """The members whose rows add up to the most, with those sums."""
+        sums = self._database.execute(
+            "SELECT member, total(score * iif(?, copies, 1)) AS sum FROM rows GROUP BY member"
+            " ORDER BY sum DESC, member LIMIT ?",
+            (self._content_keys, count),
+        )
+        return [(member, int(total)) for member, total in sums]
 
     def newest(self) -> Row:
         """Return the row with the latest time."""

@@ -10,8 +10,9 @@ from agent.entry import check_in_path, name_bytes
 from agent.errors import Refused
 from cluster.commands.terminal import CommandError, plural, safe, say
 from cluster.commands.transfer.spellings import similar_members
+from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
-from cluster.tables.records import InputError, Record, rereadable
+from cluster.tables.records import Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 ERRORS_SHOWN_MAX = 10

@@ -16,6 +16,10 @@ DRIFT_RELATIVE = 1e-9
 DRIFT_UNITS_MIN, DRIFT_UNITS_MAX = 1e-6, 5e-4
 
 
+class NeedsRounding(Malformed):
+    """A score has more decimal places than the board."""
+
+
 class Validator:
     """Converts rows for one board.
 
@@ -33,7 +37,7 @@ class Validator:
         counters: bool = False,
         prefixes: tuple[str, str] = ("", ""),
     ) -> None:
-        self._counters = counters
+        self.is_for_counters = counters
         self.prefixes = prefixes
         self._increments = results and definition.rule in ("sum", "mean")
         least, greatest = definition.score_range()
@@ -65,10 +69,10 @@ class Validator:
         try:
             stored = self.format.parse(score, "score", increment=self._increments)
         except Malformed as error:
-            error.hint = "pass --round"
-            if not self._counters:
-                error.hint += ", or define the board with more --decimals"
-            raise
+            hint = "pass --round"
+            if not self.is_for_counters:
+                hint += ", or define the board with more --decimals"
+            raise NeedsRounding(error.text, field=error.field, hint=hint) from None
         if not self._increments and not self._range[0] <= stored <= self._range[1]:
             least, greatest = map(self.format.show, self._range)
             cause = f"{score} is outside the board's range {least}..{greatest}"

@@ -7,7 +7,8 @@ import re
 import shlex
 import subprocess
 import sys
-from datetime import date, timedelta
+from collections import Counter
+from datetime import date, datetime, timedelta
 from itertools import count
 
 import aiohttp
@@ -98,6 +99,9 @@ async def test_the_guide(agent, board, game, tmp_path):
     await board.shows("day:2038-11-20", **{"/home": 700})
     explained = await board.cli.answers("explain", "pageviews", "/home")
     assert explained["sums"] == {"imported history": 790, "added": 5}
+    board.name = "docviews"
+    await board.shows("all", **{"/docs": 37, "/blog": 9})
+    await board.shows("day:2040-02-02", **{"/docs": 12})
 
 
 @pytest.mark.parametrize(
@@ -164,7 +168,7 @@ async def test_expired_rows_stop_the_import_unless_it_is_partial(board):
 async def test_an_edited_file_needs_replace_and_keeps_live_entries(board):
     await board.define("--rule sum --window all --window day,certify=false")
     await board.cli.says("add", board.name, "ann", 100)
-    summary = await board.load("2040-03-01,ann,1\n2040-03-02,ann,2\n" + "2040-03-03,ann,4\n" * 2)
+    summary = await board.load("2040-03-01,ann,2\n2040-03-02,ann,1\n" + "2040-03-03,ann,4\n" * 2)
     assert (summary["imported"], summary["combined"], len(summary["warnings"])) == (3, 1, 1)
     edited = "2040-03-01,ann,1\n2040-03-03,ann,4\n2040-03-03,bob,9\n"
     (error,) = (await board.refusal(edited))["errors"]
@@ -193,13 +197,30 @@ async def test_a_mistake_names_its_remedy_and_writes_nothing(board, rule, rows, 
     await board.shows("all")
 
 
-async def test_a_member_has_a_limit_of_times(board):
+async def test_a_member_has_a_limit_of_ids(board):
     await board.define("--rule sum")
-    rows = [f"{2_000_000_000 + second},ann,1\n" for second in range(10_001)]
-    assert "10,000" in (await board.refusal("".join(rows)))["errors"][0]
-    await board.load("".join(rows[:-1]))
-    await board.load(rows[-1])
+    rows = [f"{number},{2_000_000_000 + number},ann,1\n" for number in range(10_001)]
+    options, header = ("--id-column", "id"), f"id,{HEADER}"
+    command = board.command("".join(rows), "--past", *options, header=header)
+    assert "10,000" in await board.cli.fails(*command)
+    await board.load("".join(rows[:-1]), *options, header=header)
+    await board.load(rows[-1], *options, header=header)
     await board.shows("all", ann=10_001)
+
+
+async def test_a_member_that_outgrows_the_limit_of_times_counts_once(board):
+    """Without a longer window, only each day's first and last time can reveal the overlap."""
+    await board.define("--rule sum --window day,certify=false,zone=Asia/Tokyo")
+    start = datetime.fromisoformat("2040-02-29T06:00:00+09:00")
+    times = [start + timedelta(seconds=20 * number) for number in range(10_500)]
+    rows = [f"{time.isoformat()},ann,2\n" for time in times]
+    await board.load("".join(rows[:10_000]))
+    assert "--replace" in (await board.refusal("".join(rows)))["errors"][0]
+    summary = await board.load("".join(rows), "--replace")
+    assert summary["imported"] + summary["combined"] == summary["rows"] == 10_500
+    assert (await board.load("".join(reversed(rows))))["imported"] == 0
+    for day, plays in Counter(time.date() for time in times).items():
+        await board.shows(f"day:{day}", ann=2 * plays)
 
 
 async def test_the_suggested_keep_and_a_partition_on_one_shard(tmp_path):

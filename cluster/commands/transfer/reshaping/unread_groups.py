@@ -6,7 +6,8 @@ import shlex
 from collections.abc import Iterator
 
 from agent.boards.definition import Definition
-from cluster.tables.records import InputError, Records
+from cluster.tables.errors import InputError
+from cluster.tables.records import Records
 
 
 def unread_groups(records: Records, definition: Definition) -> Iterator[str]:

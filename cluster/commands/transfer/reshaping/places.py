@@ -8,12 +8,10 @@ from collections.abc import Iterator
 
 from agent.boards.definition import TIMED_TIES, Definition
 from cluster.commands.terminal import plural
+from cluster.commands.transfer.file_options import PLACE
 from cluster.commands.transfer.spool import Row
-from cluster.tables.fields import Field
 from cluster.tables.records import Record
 
-PLACE = "~place"  # the field's name, which no column of a board can have
-PLACE_FIELD = Field(("place", "rank", "position", "pos", "#"), required=False, is_hint=True)
 _NUMBER = re.compile(r"\d{1,9}")
 _THOUSANDS = re.compile(r"(?<=\d)[,.' ](?=\d{3})")
 

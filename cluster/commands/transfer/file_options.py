@@ -1,0 +1,228 @@
+"""The options of `board import` that describe its files, and the columns that they select."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime, tzinfo
+from zoneinfo import ZoneInfo
+
+import click
+
+from agent.boards.definition import Definition
+from agent.boards.groupings import find_grouping
+from agent.errors import Malformed
+from cluster.commands.terminal import CommandError
+from cluster.commands.transfer.validation import Validator
+from cluster.tables.fields import Field
+from cluster.tables.records import NULLS
+from cluster.tables.table import Conventions
+
+PLACE = "~place"  # the field's name, which no column of a board can have
+RESULT_TIMES = ("timestamp", "date")  # headers that are read only if the rows need times
+COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "count")}
+_PLACE_FIELD = Field(("place", "rank", "position", "pos", "#"), required=False, is_hint=True)
+_REQUIRED_OPTIONS = {
+    "partial": "past",
+    "id_column": "results",
+    "time_of_day": "results",
+    "midnights": "results",
+    "baseline": "running_totals",
+}
+_CONFLICTING_OPTIONS = {
+    "group_column": ("no_groups",),
+    "data_column": ("no_data",),
+    "member": ("member_column", "columns"),
+    "count_rows": ("score_column", "columns", "running_totals"),
+    "columns": ("score_column", "id_column"),
+    "pages": ("later_wins", "count_rows", "running_totals"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class FileOptions:
+    """Each field is the option of the same name; `board_import.py` has their help texts."""
+
+    past: bool
+    undo: bool
+    partial: bool
+    results: bool
+    member_column: str | None
+    score_column: tuple[str, ...]
+    at_column: str | None
+    id_column: str | None
+    data_column: str | None
+    group_column: tuple[str, ...]
+    decimal_mark: str | None
+    date_order: str | None
+    timezone: str | None
+    spaces: str | None
+    durations: bool
+    rounding: bool
+    no_data: bool
+    total_row: str | None
+    no_groups: bool
+    time_of_day: datetime | None
+    quotes: str | None
+    apostrophes: str | None
+    uneven_rows: bool
+    json_key: str | None
+    header: str | None
+    keys: str | None
+    sum_rows: bool
+    pages: bool
+    member: tuple[str, ...]
+    skip_member: tuple[str, ...]
+    count_rows: bool
+    columns: str | None
+    running_totals: bool | None
+    baseline: bool
+    later_wins: bool
+    midnights: str | None
+    clock_change: str | None
+
+    @property
+    def is_dated(self) -> bool:
+        """Whether every row needs a time."""
+        counts_times = bool(self.member) and self.count_rows
+        return any((self.results, self.running_totals, self.later_wins, self.columns, counts_times))
+
+    @property
+    def adds_rows(self) -> bool:
+        """Whether the user means a member's rows to be added up."""
+        return any((self.sum_rows, self.count_rows, self.running_totals))
+
+    def check_usage(self, in_redis: Sequence[bool]) -> None:
+        """Raise UsageError for options that contradict each other. `in_redis` is per source."""
+        given = [name for name, value in asdict(self).items() if value and name != "rounding"]
+        for name in given:
+            needs_only_files = name in ("results", "running_totals", "later_wins")
+            if any(in_redis) if needs_only_files else all(in_redis):
+                raise click.UsageError(f"{_flag(name)} applies only to files")
+        for name in given:
+            if (required := _REQUIRED_OPTIONS.get(name, name)) not in given:
+                raise click.UsageError(f"{_flag(name)} requires {_flag(required)}")
+            for other in _CONFLICTING_OPTIONS.get(name, ()):
+                if other in given:
+                    raise click.UsageError(f"{_flag(name)} cannot be combined with {_flag(other)}")
+        if self.pages and (self.results or self.sum_rows or any(in_redis)):
+            raise click.UsageError(
+                "--pages cannot be combined with --results, --sum-rows or Redis; for files of dated"
+                " rows that overlap, pass --later-wins"
+            )
+        if self.undo and not self.past:
+            raise click.UsageError(
+                "--undo requires --past; only an import of the past can be undone"
+            )
+        if self.columns == "members" and self.member_column:
+            raise click.UsageError("--columns members cannot be combined with --member-column")
+        if self.columns == "dates" and self.at_column:
+            raise click.UsageError("--columns dates cannot be combined with --at-column")
+        if len(self.member) not in (0, 1, in_redis.count(False)):
+            raise click.UsageError("pass one --member for all files, or one per file")
+
+    def check_board(self, validator: Validator) -> None:
+        """Raise UsageError for options that do not fit the board."""
+        for name in ("sum_rows", "count_rows", "running_totals"):
+            if getattr(self, name) and validator.definition.rule != "sum":
+                raise click.UsageError(f"{_flag(name)} requires a board with the rule sum")
+        for name in ("columns", "count_rows"):
+            if getattr(self, name) and validator.format.columns:
+                raise click.UsageError(f"{_flag(name)} requires a board with a single score")
+
+    def conventions(self, definition: Definition) -> Conventions:
+        """How to read ambiguous cells."""
+        return Conventions(
+            self.decimal_mark,
+            self.date_order,
+            self._zone(definition),
+            self.spaces,
+            self.durations,
+            self.quotes,
+            self.apostrophes,
+            self.uneven_rows,
+            self.json_key,
+            self.header,
+            self.keys,
+        )
+
+    def fields(self, validator: Validator) -> dict[str, Field]:
+        """The columns to read. A value that another option supplies has none."""
+        fields: dict[str, Field] = {}
+        if not self.member and self.columns != "members":
+            headers = self._headers(self.member_column, "member", validator)
+            fields["member"] = Field(headers, option="--member-column")
+        if not self.count_rows and not self.columns:
+            fields |= self._score_fields(validator)
+        if self.columns != "dates":
+            times = ("at", "reached_at", *(RESULT_TIMES if self.is_dated else ()))
+            headers = (self.at_column,) if self.at_column else times
+            is_required = self.is_dated or bool(self.at_column)
+            fields["at"] = Field(headers, is_required, "--at-column", (*NULLS, "null"))
+        if not self.is_dated:
+            fields[PLACE] = _PLACE_FIELD
+        if self.id_column:
+            fields["key"] = Field((self.id_column,))
+        if self.data_column or not (self.no_data or self.columns):
+            header, is_named = self.data_column or "data", bool(self.data_column)
+            fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=not is_named)
+        if not self.no_groups:
+            fields |= self._group_fields(validator.definition)
+        return fields
+
+    def _headers(self, chosen: str | None, field: str, validator: Validator) -> tuple[str, ...]:
+        if chosen:
+            return (chosen,)
+        return (field, *COUNTER_HEADERS[field]) if validator.is_for_counters else (field,)
+
+    def _score_fields(self, validator: Validator) -> dict[str, Field]:
+        columns = validator.format.names
+        if not columns:
+            if len(self.score_column) > 1:
+                raise click.UsageError(
+                    "--score-column can be repeated only on a board with columns"
+                )
+            if self.score_column == ("",):
+                raise click.UsageError("--score-column: expected the name of a column")
+            headers = self._headers(next(iter(self.score_column), None), "score", validator)
+            return {"score": Field(headers, option="--score-column", is_number=True)}
+        header_by_name = {name: name for name in columns}
+        for mapping in self.score_column:
+            name, _, header = mapping.partition("=")
+            if name not in columns or not header:
+                expected = f"NAME=HEADER, where NAME is one of {', '.join(columns)}"
+                raise click.UsageError(f"--score-column: expected {expected}")
+            header_by_name[name] = header
+        return {
+            name: Field((header,), option=f"--score-column {name}=HEADER", is_number=True)
+            for name, header in header_by_name.items()
+        }
+
+    def _group_fields(self, definition: Definition) -> dict[str, Field]:
+        """`groups.NAME` is the header of an export, in which NULL can only be a group's value."""
+        names = [f"groups.{grouping.name}" for grouping in definition.groups or ()]
+        fields = {name: Field((name,), required=False) for name in names}
+        for mapping in self.group_column:
+            grouping, _, header = mapping.partition("=")
+            try:
+                find_grouping(definition.groups, grouping, "--group-column")
+            except Malformed as error:
+                raise CommandError(error.detail, error.hint) from None
+            nulls = () if header in names else NULLS
+            option = f"--group-column {grouping}=HEADER"
+            fields[f"groups.{grouping}"] = Field((header or grouping,), option=option, nulls=nulls)
+        return fields
+
+    def _zone(self, definition: Definition) -> tzinfo | None:
+        if self.timezone is None:
+            return UTC if all(spec.zone == "UTC" for spec in definition.windows) else None
+        try:
+            return ZoneInfo(self.timezone)
+        except (KeyError, ValueError, OSError):
+            raise click.UsageError(
+                f"--timezone: {self.timezone!r} is not an IANA zone such as Europe/Berlin"
+            ) from None
+
+
+def _flag(name: str) -> str:
+    return f"--{name.replace('_', '-')}"

@@ -1,0 +1,171 @@
+"""Recognizes running totals, such as 12, 24 and 37, and replaces them with their gains."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, pairwise
+from operator import attrgetter
+
+from cluster.commands.terminal import plural
+from cluster.commands.transfer.combining import Combiner
+from cluster.commands.transfer.file_options import FileOptions
+from cluster.commands.transfer.reshaping.stage import Stage
+from cluster.commands.transfer.spool import Row
+from cluster.commands.transfer.validation import Validator
+from cluster.tables.errors import InputError, Options
+
+RISES_MIN = 2
+FALLS_PERCENT_MAX = 10  # daily numbers with a weekly pattern fall on at least one day in seven
+CONVINCING_RISES_MIN = 10  # fewer can be chance, so a suggested command does not rely on them
+LARGE_START_GAINS = 5  # a first total of this many average gains probably includes earlier ones
+_IDENTITY = attrgetter("member", "at_ms")
+
+
+def check_for_running_totals(stage: Stage) -> None:
+    """Add a doubt if members' numbers almost never fall from one time to the next.
+
+    Rows without a time are compared in the order of the file.
+    """
+    rises, falls, last, member, total = stage.database.execute(
+        "WITH times AS ("
+        " SELECT member, coalesce(at_ms, position) AS time, max(amount) AS amount"
+        " FROM rows GROUP BY member, time"
+        "), steps AS ("
+        " SELECT *, lag(amount) OVER (PARTITION BY member ORDER BY time) AS previous FROM times"
+        "), members AS ("
+        " SELECT member, total(amount > previous) AS rises, total(amount < previous) AS falls,"
+        " max(amount) AS last, total(amount) AS total FROM steps GROUP BY member"
+        ") SELECT total(rises), total(falls), max(last * (rises > 0)), member, total FROM members"
+    ).fetchone()
+    if rises < RISES_MIN or 100 * falls > FALLS_PERCENT_MAX * (rises + falls):
+        return
+    message = (
+        f"the numbers look like running totals, with {plural(int(rises), 'rise')} and"
+        f" {plural(int(falls), 'fall')}, but are added up: {member!r:.60} gets {total:,.15g}"
+        f" instead of {last:,.15g}; pass --running-totals to count only the gains, or else"
+        " --no-running-totals"
+    )
+    suggested = {"--running-totals": True} if rises >= CONVINCING_RISES_MIN else None
+    stage.doubts.append(InputError(message, suggested))
+
+
+class Gains:
+    """Subtracts from each row the member's previous one, in whichever file that is.
+
+    A row without a gain is left out, because it would rank a member that did nothing.
+    """
+
+    def __init__(self, stage: Stage, validator: Validator, options: FileOptions) -> None:
+        self._stage = stage
+        self._options = options
+        self._format = validator.format
+        self._combiner = Combiner(validator.definition, results=True)
+        self._problems: dict[str, tuple[int, InputError]] = {}
+        self._starts = self._start_sum = self._changes = self._change_sum = self._falls = 0
+        self._largest_start: Row | None = None
+        self._first_fall: tuple[Row, Row] | None = None
+
+    def replace_totals(self) -> None:
+        """Change the staged rows, or add a problem."""
+        stage = self._stage
+        stage.change_scores(self._gains(), reason="no_gain")
+        for source, problem in self._problems.values():
+            stage.add_problem(source, problem)
+        self._check_starts()
+        if self._first_fall:
+            before, after = self._first_fall
+            stage.warnings.append(
+                f"{plural(self._falls, 'running total')} fell, which counts as a loss, such as"
+                f" {after.member!r:.60} from {self._shown(before)} to {self._shown(after)} in"
+                f" {stage.place(after)}"
+            )
+
+    def _gains(self) -> Iterator[tuple[int, int | None]]:
+        """A member's last row of each time gets the gain."""
+        rows = self._stage.sorted_rows("member, at_ms, position")
+        previous: Row | None = None
+        partial: Row | None = None  # the member's earlier rows of the same time
+        for staged, following in pairwise(chain(rows, [None])):
+            assert staged is not None
+            total = self._combined(partial, staged.row) if partial else staged.row
+            if following and _IDENTITY(following.row) == _IDENTITY(total):
+                partial = total
+                yield staged.position, None
+                continue
+            if previous is None or previous.member != total.member:
+                gain = self._start(total)
+            else:
+                gain = self._change(previous, total)
+            yield staged.position, gain or None
+            previous, partial = total, None
+
+    def _combined(self, earlier: Row, later: Row) -> Row:
+        """One total for two rows of the same member and time."""
+        if self._options.sum_rows:
+            return self._sum(earlier, later)
+        if later.score != earlier.score and not self._options.later_wins:
+            self._reject_conflict(earlier, later)
+        return later
+
+    def _sum(self, first: Row, second: Row) -> Row:
+        try:
+            return self._combiner.combine(first, second)
+        except InputError as error:
+            self._reject("sum", second, str(error))
+            return second
+
+    def _start(self, row: Row) -> int:
+        if self._options.baseline:
+            return 0
+        self._starts += 1
+        self._start_sum += abs(row.score)
+        if self._largest_start is None or row.score > self._largest_start.score:
+            self._largest_start = row
+        return row.score
+
+    def _change(self, previous: Row, row: Row) -> int:
+        try:
+            gain = self._combiner.gain(previous, row)
+        except InputError as error:
+            self._reject("gain", row, str(error))
+            return 0
+        if gain:
+            self._changes += 1
+            self._change_sum += abs(gain)
+        if gain < 0 and not self._format.columns:
+            self._falls += 1
+            self._first_fall = self._first_fall or (previous, row)
+        return gain
+
+    def _check_starts(self) -> None:
+        """A lifetime total would win the day and the week of the first row."""
+        row = self._largest_start
+        if row is None or not self._options.results:
+            return
+        average_gain = self._change_sum / max(self._changes, 1)
+        if self._start_sum / self._starts > LARGE_START_GAINS * average_gain:
+            self._stage.warnings.append(
+                f"each member's first total counts as a gain of its date, such as"
+                f" {self._shown(row)} for {row.member!r:.60} at {row.time_text!r}; pass --baseline"
+                " if it includes earlier gains, or continues an earlier import"
+            )
+
+    def _reject_conflict(self, earlier: Row, row: Row) -> None:
+        cause = (
+            f"{row.member!r:.60} has another running total at {row.time_text!r} in"
+            f" {self._stage.place(earlier)}; pass --later-wins if the later row replaces it, or"
+            " --sum-rows if they are parts, such as regions"
+        )
+        suggested: Options = {}
+        if earlier.source != row.source:
+            suggested = {"--later-wins": True}
+        elif self._options.columns == "dates":  # a whole line repeats the member
+            suggested = {"--sum-rows": True}
+        self._reject("conflict", row, cause, suggested)
+
+    def _reject(self, kind: str, row: Row, cause: str, suggested: Options | None = None) -> None:
+        problem = InputError(f"{self._stage.place(row)}: {cause}", suggested)
+        self._problems.setdefault(kind, (row.source, problem))
+
+    def _shown(self, row: Row) -> object:
+        return self._format.show(row.score)

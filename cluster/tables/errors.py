@@ -1,0 +1,48 @@
+"""The errors of reading a file, and the options that would resolve them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+Options = Mapping[str, str | bool]
+"""Command-line options by flag, such as `{"--date-order": "mdy", "--round": True}`."""
+
+
+class InputError(Exception):
+    """Input is unusable. The message names the source and, if known, the line and column.
+
+    If the input has several readings, `suggested` has the options that select the likeliest.
+    """
+
+    def __init__(self, message: str, suggested: Options | None = None) -> None:
+        super().__init__(message)
+        self.suggested = suggested or {}
+
+
+class MissingColumnError(InputError):
+    """A required column is missing. `names` are those of the likeliest header, at `place`."""
+
+    def __init__(self, message: str, place: str, names: Sequence[str]) -> None:
+        super().__init__(message)
+        self.place = place
+        self.names = names
+
+
+class UndecidedError(ValueError):
+    """One value cannot be read without an option. `suggested` is as in `InputError`."""
+
+    def __init__(self, cause: str, suggested: Options) -> None:
+        super().__init__(cause)
+        self.suggested = suggested
+
+
+class LayoutError(Exception):
+    """The rows of a file cannot be found, or there are several plausible sets of them.
+
+    `line` is 0 for the whole file. `names` are a row's columns, if a required one is missing.
+    """
+
+    def __init__(self, cause: str, line: int = 0, names: Sequence[str] = ()) -> None:
+        super().__init__(cause)
+        self.line = line
+        self.names = names
