@@ -122,6 +122,15 @@ def midnights_in_utc(history):
 
 
 @shape
+def local_midnights_written_in_utc(history):
+    rows = [
+        (datetime.combine(day, time(), history.zone).astimezone(UTC), *rest)
+        for day, *rest in history.rows()
+    ]
+    return Saved([plain(rows)], ["--midnights", "dates"])
+
+
+@shape
 def midnights_as_unix_times(history):
     rows = [
         {"at": int(datetime.combine(day, time(), UTC).timestamp()), "member": member, "score": n}
@@ -259,5 +268,5 @@ def months(history):
 @shape
 def one_column_per_year(history):
     sums = Counter(member for _, member in history.plays)
-    rows = [(member, "", count) for member, count in sums.items()]
+    rows = [(member, "NA", count) for member, count in sums.items()]
     return Saved([table([("member", 2038, 2039), *rows])], ["--columns", "dates"])

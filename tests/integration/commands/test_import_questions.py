@@ -184,6 +184,14 @@ async def test_midnights_that_stay_on_their_date_need_no_option(board):
     assert await board.scores("day:2039-11-01") == {"ann": 5}
 
 
+async def test_midnights_of_utc_with_another_offset_are_dates_too(board):
+    await board.define(NEW_YORK)
+    text = f"{HEADER}2039-11-01 05:30+05:30,ann,5\n2039-11-01 07:00+05:30,bob,3\n"
+    summary = await board.load(text, "--past --midnights dates --timezone America/New_York")
+    assert ["07:00+05:30' is not a midnight" in each for each in summary["warnings"]] == [True]
+    assert await board.scores("day:2039-11-01") == {"ann": 5}
+
+
 async def test_the_midnight_of_an_hourly_export_is_only_a_warning(board):
     await board.define(NEW_YORK)
     (warning,) = (await board.load(MIDNIGHTS.replace("11-03", "11-01")))["warnings"]

@@ -41,6 +41,11 @@ class DatePlacer(NamedTuple):
     time_of_day: time | None = None
     clock_change: str | None = None
 
+    @property
+    def local_zone(self) -> tzinfo:
+        """The file's zone, or else the board's."""
+        return self.zone or ZoneInfo(self._board_zone())
+
     def instant_ms(self, moment: date) -> int:
         """Convert a time. Raises ValueError if its windows depend on an option that is missing."""
         try:
@@ -96,7 +101,7 @@ class DatePlacer(NamedTuple):
     @lru_cache(4_096)  # noqa: B019
     def is_in_windows_of(self, day: date, at_ms: int) -> bool:
         """Whether a time counts in the same days, weeks and so on as a date would."""
-        dates = self._replace(zone=self.zone or ZoneInfo(self._board_zone()), time_of_day=None)
+        dates = self._replace(zone=self.local_zone, time_of_day=None)
         series = [each for each in _series_of(self.windows) if each.name != "hour"]
         try:
             date_ms = dates.place(day).at_ms

@@ -15,6 +15,7 @@ from cluster.tables.records import COLUMNS_MAX, Layout, Record, Records
 from cluster.tables.times import time_readings
 
 _UNNAMED = re.compile(r"(Unnamed: \d+)?")  # as pandas saves its index
+_GAP = re.compile(r"\s*(n/?a|nan|-)?\s*", re.IGNORECASE)  # as R, pandas and spreadsheets pivot
 _DIGIT = re.compile(r"\d")
 
 
@@ -85,7 +86,7 @@ class ShapedRecords(Records):
             seen.add(header)
             self._has_cells = True
             values = record.values | {field: header}
-            if cell not in ("", None):
+            if cell is not None and not _GAP.fullmatch(str(cell)):
                 values["score"] = cell
             yield Record(record.line, values, values, (), {field: "header", "score": header[:60]})
 

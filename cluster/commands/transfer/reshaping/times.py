@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import date, datetime, time
+from contextlib import suppress
+from datetime import UTC, date, datetime, time
 from typing import NamedTuple
 
 from cluster.commands.transfer.file_options import FileOptions
@@ -13,6 +14,7 @@ from cluster.tables.records import Record
 from cluster.tables.table import Table
 
 MONTHS_MIN = 3  # with fewer dates, it may be chance that each is the first of a month
+CACHED_TIMES_MAX = 4_096
 _MIDNIGHT = time()
 _WHOLE_PERIODS = "import into a board without those windows, and add them afterwards"
 
@@ -32,7 +34,7 @@ class TimeColumn:
         self._table = table
         self._dates = dates
         self._options = options
-        self._accepts_periods = options.is_dated
+        self._times_by_text: dict[str, Times] = {}
         self._has_only_midnights = options.midnights is None
         self._first_midnight: date | None = None
         self._has_several_midnights = False
@@ -40,10 +42,19 @@ class TimeColumn:
         self._has_only_month_starts = True
         self._month_starts: dict[date, Record] = {}
         self._split_week: InputError | None = None
+        self._other_time: InputError | None = None
 
     def read(self, record: Record) -> Times:
         """Raises InputError if the time is invalid, or its windows are undecided."""
-        period = period_of(str(record.values.get("at"))) if self._accepts_periods else None
+        text = str(record.values.get("at"))
+        if text not in self._times_by_text:
+            if len(self._times_by_text) == CACHED_TIMES_MAX:
+                self._times_by_text.clear()
+            self._times_by_text[text] = self._parse(record, text)
+        return self._times_by_text[text]
+
+    def _parse(self, record: Record, text: str) -> Times:
+        period = period_of(text) if self._options.is_dated else None
         moment = period.first if period else self._table.moment(record, "at")
         try:
             read_ms = self._dates.instant_ms(moment)
@@ -73,8 +84,7 @@ class TimeColumn:
         per day.
         """
         doubts = [] if self._has_several_midnights else self._moved_midnights()
-        if self._split_week:
-            doubts.append(self._split_week)
+        doubts += filter(None, (self._split_week, self._other_time))
         if self._has_only_month_starts and len(self._month_starts) == MONTHS_MIN:
             day, record = next(iter(self._month_starts.items()))
             if names := self._dates.windows_splitting(month_of(day)):
@@ -100,10 +110,14 @@ class TimeColumn:
         if not isinstance(moment, datetime):
             self._note_date(record, moment)
             return moment
-        if moment.time() != _MIDNIGHT:
-            self._has_only_midnights = self._has_only_month_starts = False
+        day = self._day_starting_at(moment)
+        if day is None:
+            self._has_only_midnights = False
+            self._has_only_month_starts = False
+            if self._options.midnights == "dates" and not self._other_time:
+                cause = "is not a midnight, so it counts at its time despite --midnights dates"
+                self._other_time = self._table.invalid(record, "at", cause)
             return None
-        day = moment.date()
         self._note_date(record, day)
         self._first_midnight = self._first_midnight or day
         if day != self._first_midnight:
@@ -118,6 +132,15 @@ class TimeColumn:
             error = UndecidedError(cause, {"--midnights": "dates"})
             self._moved_midnight = self._table.invalid(record, "at", error)
         return day if self._options.midnights == "dates" else None
+
+    def _day_starting_at(self, moment: datetime) -> date | None:
+        """A database may print midnights with another offset than that of their own zone."""
+        readings = [moment]
+        if moment.tzinfo:
+            zones = [self._dates.local_zone, *[UTC] * (self._options.midnights == "dates")]
+            with suppress(OverflowError):
+                readings += [moment.astimezone(zone) for zone in zones]
+        return next((each.date() for each in readings if each.time() == _MIDNIGHT), None)
 
     def _note_date(self, record: Record, day: date) -> None:
         if day.day != 1:
