@@ -27,6 +27,10 @@ from cluster.commands.terminal import (
     safe,
     say,
 )
+from cluster.commands.transfer.earlier_reading import (
+    check_earlier_reading,
+    warnings_of_stored_totals,
+)
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.past_import import PastImport
@@ -64,7 +68,6 @@ def run_import(  # noqa: PLR0913 -- one per option
     window: str | None,
     dry_run: bool,
     yes: bool,
-    replace: bool,
     **file_options: Any,
 ) -> None:
     """Run `board import` or `counters import`."""
@@ -73,7 +76,7 @@ def run_import(  # noqa: PLR0913 -- one per option
     selection = Selection(bool(redis_pattern), skip_invalid, names_url=len(source) > 1)
     locations = _with_keys(source, redis_key, redis_pattern)
     in_redis = [key is not None for _, key in locations]
-    _check_usage(in_redis, window, options, skip_invalid=skip_invalid, replace=replace)
+    _check_usage(in_redis, window, options, skip_invalid=skip_invalid)
     definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
     if any(in_redis) and definition.entry_format.columns:
         raise CommandError(f"board {board!r} has columns, but Redis has one score per member")
@@ -89,7 +92,7 @@ def run_import(  # noqa: PLR0913 -- one per option
             }
             sources = _Sources(locations, files, selection, (strip_prefix, prefix))
             target = _Target(api, board, None if options.results else window or "all", definition)
-            command = _Command(sources, target, options, replace)
+            command = _Command(sources, target, options)
             summary = command.run(terminal, stack.enter_context(progress_bar()), dry_run=dry_run)
     except InputError as error:
         raise CommandError(safe(str(error))) from None
@@ -148,19 +151,24 @@ class _Command:
     sources: _Sources
     target: _Target
     options: FileOptions
-    replaces: bool
 
     def run(self, terminal: _Terminal, progress: Progress, *, dry_run: bool) -> Summary:
-        def try_with(assumed: Values, doubts: list[InputError]) -> None:
-            options = replace(self.options, **assumed)
-            options.check_usage([key is not None for _, key in self.sources.locations])
+        def dry_run_with(values: Values, doubts: list[InputError]) -> Summary:
+            changed = replace(self, options=replace(self.options, **values))
+            changed.options.check_usage([key is not None for _, key in self.sources.locations])
             silent = _Terminal(asks=False, is_silent=True)
-            replace(self, options=options)._attempt(silent, progress, doubts, dry_run=True)
+            return changed._attempt(silent, progress, doubts, dry_run=True)
 
+        def read_with(values: Values) -> Summary:
+            return dry_run_with({**values, "replace": False, "partial": self.options.past}, [])
+
+        check_earlier_reading(self.options, self.target.definition, read_with)
         try:
-            return self._attempt(terminal, progress, [], dry_run=dry_run)
+            summary = self._attempt(terminal, progress, [], dry_run=dry_run)
         except SourceError as error:
-            raise with_all_questions(error, try_with) from None
+            raise with_all_questions(error, dry_run_with) from None
+        summary.warnings += warnings_of_stored_totals(self.options, summary, read_with)
+        return summary
 
     def _attempt(
         self, terminal: _Terminal, progress: Progress, doubts: list[InputError], *, dry_run: bool
@@ -204,7 +212,7 @@ class _Command:
         arguments = (
             *(target.api, target.board, target.window, target.definition),
             *(progress, terminal.warn, terminal.confirm),
-            *(self.replaces, options.adds_rows and stores_sums),
+            *(options.replace, options.adds_rows and stores_sums),
         )
         if not options.past:
             return Import(*arguments, pages=options.pages)
@@ -212,7 +220,6 @@ class _Command:
             *arguments,
             is_partial=options.partial,
             has_ids=bool(options.id_column),
-            has_moved_midnights=options.midnights == "dates" and not options.undo,
         )
 
 
@@ -271,14 +278,13 @@ def _check_usage(
     options: FileOptions,
     *,
     skip_invalid: bool,
-    replace: bool,
 ) -> None:
     options.check_usage(in_redis)
     if options.results and window:
         raise click.UsageError("--window cannot be combined with --results: dates select windows")
     if skip_invalid and not any(in_redis):
         raise click.UsageError("--skip-invalid requires a Redis URL")
-    if replace and options.results and not options.past:
+    if options.replace and options.results and not options.past:
         raise click.UsageError("--replace cannot be combined with --results")
 
 

@@ -22,6 +22,7 @@ _PERIODS = [
         ("month", rf"(?P<part>\d\d?|[A-Z]{{3,9}})[-/., ]+{_YEAR}"),
     )
 ]
+_SPREADSHEET_MONTH = re.compile(r"^([A-Z]{3})-(\d\d)$")  # Excel saves 2026-10 as Oct-26
 _MONTHS_IN = {"month": 1, "quarter": 3, "year": 12}
 
 
@@ -36,7 +37,7 @@ class Period(NamedTuple):
 @lru_cache(4_096)
 def period_of(text: str) -> Period | None:
     """The period that a text names, or None."""
-    text = text.strip().upper()
+    text = _SPREADSHEET_MONTH.sub(r"\1 20\2", text.strip().upper())
     for kind, pattern in _PERIODS:
         if match := pattern.fullmatch(text):
             with suppress(ValueError):
@@ -44,9 +45,15 @@ def period_of(text: str) -> Period | None:
     return None
 
 
-def month_of(day: date) -> Period:
-    """The month that contains a date."""
-    return _period("month", day.year, str(day.month))
+def periods_starting(day: date) -> dict[str, Period]:
+    """The periods that may start on a date, by kind and longest first. Any day can start a week."""
+    periods = {
+        kind: _period(kind, day.year, str((day.month - 1) // months + 1))
+        for kind, months in reversed(_MONTHS_IN.items())
+        if day.day == 1 and (day.month - 1) % months == 0
+    }
+    last = date.fromordinal(min(day.toordinal() + 6, date.max.toordinal()))
+    return periods | {"week": Period("week", day, last)}
 
 
 def _period(kind: str, year: int, part: str) -> Period:

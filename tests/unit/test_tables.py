@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from agent.boards.definition import Definition
 from agent.errors import Refused
-from cluster.commands.transfer.reshaping.totals import ColumnSums
+from cluster.commands.transfer.reshaping.column_sums import ColumnSums
 from cluster.commands.transfer.spool import Row, Spool
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError

@@ -22,6 +22,7 @@ PLACE = "~place"  # the field's name, which no column of a board can have
 RESULT_TIMES = ("timestamp", "date")  # headers that are read only if the rows need times
 COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "count")}
 _PLACE_FIELD = Field(("place", "rank", "position", "pos", "#"), required=False, is_hint=True)
+_FOR_REDIS_TOO = ("rounding", "replace")
 _REQUIRED_OPTIONS = {
     "partial": "past",
     "id_column": "results",
@@ -59,6 +60,7 @@ class FileOptions:
     spaces: str | None
     durations: bool
     rounding: bool
+    replace: bool
     no_data: bool
     total_row: str | None
     no_groups: bool
@@ -94,7 +96,9 @@ class FileOptions:
 
     def check_usage(self, in_redis: Sequence[bool]) -> None:
         """Raise UsageError for options that contradict each other. `in_redis` is per source."""
-        given = [name for name, value in asdict(self).items() if value and name != "rounding"]
+        given = [
+            name for name, value in asdict(self).items() if value and name not in _FOR_REDIS_TOO
+        ]
         for name in given:
             needs_only_files = name in ("results", "running_totals", "later_wins")
             if any(in_redis) if needs_only_files else all(in_redis):
@@ -118,6 +122,8 @@ class FileOptions:
             raise click.UsageError("--columns members cannot be combined with --member-column")
         if self.columns == "dates" and self.at_column:
             raise click.UsageError("--columns dates cannot be combined with --at-column")
+        if self.later_wins and len(in_redis) == 1 and not self.running_totals:
+            raise click.UsageError("--later-wins compares files; name each export separately")
         if len(self.member) not in (0, 1, in_redis.count(False)):
             raise click.UsageError("pass one --member for all files, or one per file")
 

@@ -148,7 +148,6 @@ class Import:
         if not total and not self._problems.count:
             self._reject("the options leave no row with a score or a gain")
         self._raise_errors(self.wording.nothing_written)
-        self._check_spool(spool)
         in_file_order = self.window is None and self.definition.rule == "latest"
         rows = spool.last_of_each_time if in_file_order else spool.__iter__
         if not dry_run and (self.window is None or spool.has_data):
@@ -177,9 +176,6 @@ class Import:
                 for member, score in spool.largest_sums(LARGEST_SHOWN)
             ]
         return summary
-
-    def _check_spool(self, spool: Spool) -> None:
-        """Raise CommandError if the rows, though valid, must not be sent."""
 
     def _risks(self) -> list[str]:
         """Sentences that say why a person should confirm the import."""
@@ -468,6 +464,7 @@ class Import:
                 cause = f"{problem['detail']} ({problem['code']}){remedy}"
                 cell = f"; this line has the time {row.time_text!r}" * bool(row.time_text)
                 self._reject(f"{self._place(row)}: {cause}{cell}")
+                self._problems.codes.add(problem["code"])
 
     def _why_kept(self) -> str:
         cause = "a group that an entry named changes only with --replace"

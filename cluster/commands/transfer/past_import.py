@@ -27,8 +27,12 @@ ONLY_RETRACTION = (
     "this import cannot be undone, because the board keeps results. Wrong rows can only be"
     " retracted one by one, and their IDs can then never be imported again"
 )
+STORED_AS_READ = "the board has these rows as they were read here"
+NEW_BOARD = f"{STORED_AS_READ}; if they are wrong, import them into a new board"
+UNDO_FIRST = f"{STORED_AS_READ}; if they are wrong, first repeat this command with --undo"
 OVERLAPPING_EXPORTS = (
-    "for exports that overlap, name all of them, the oldest first, with --later-wins --replace"
+    "for exports that overlap, name all of them, the oldest first, with --later-wins --replace; if"
+    " the earlier import was wrong, repeat its command with --undo"
 )
 _CAUSES = {
     "certified": "they have final standings or are about to, and an import never changes those",
@@ -47,12 +51,10 @@ class PastImport(Import):
 
     is_partial: continue although some windows cannot take their rows.
     has_ids: the rows have IDs, so a repeated row is a duplicate and is not added up.
-    has_moved_midnights: midnights are read as dates, which version 0.9 could not do.
     """
 
     is_partial: bool = False
     has_ids: bool = False
-    has_moved_midnights: bool = False
 
     missed_detail: ClassVar[str] = "some windows cannot take their rows"
     partial_hint: ClassVar[str] = "pass --partial to import the rows into their other windows"
@@ -73,20 +75,9 @@ class PastImport(Import):
         if NOTHING_COUNTS in summary.warnings:
             summary.warnings.remove(NOTHING_COUNTS)
             summary.warnings.append("NO ROW COUNTS: no window accepts any of the dates")
+        if self.doubts and (summary.unchanged or not dry_run):
+            summary.warnings.append(UNDO_FIRST if self._stores_sums else NEW_BOARD)
         return summary
-
-    def _check_spool(self, spool: Spool) -> None:
-        """Past sums are recognized by their times, so the same rows at other times would be new."""
-        if not (self.has_moved_midnights and self._stores_sums):
-            return
-        moved = (row._replace(at_ms=row.read_ms) for row in spool if row.at_ms != row.read_ms)
-        for batch in self._batches(moved):
-            if self._post(batch, dry_run=True)["unchanged"]:
-                raise CommandError(
-                    "these rows were already imported with their midnights as times, and would"
-                    f" count twice; {self.wording.nothing_written}",
-                    "first remove them: repeat this command with --midnights times --undo",
-                )
 
     def _risks(self) -> list[str]:
         permanent = [f"The rows would be added to {self.board} permanently."]

@@ -34,15 +34,17 @@ class SourceError(CommandError):
         document = {"detail": detail, "count": problems.count, "errors": problems.shown}
         super().__init__("\n  ".join(lines), document=document)
         self.outcome = outcome
+        self.codes = problems.codes
         self.undecided = [*problems.undecided.values()]
 
 
 class Problems:
-    """Counts problems, and remembers only the first ones."""
+    """Counts problems, and remembers only the first ones. `codes` are those of the agent."""
 
     def __init__(self) -> None:
         self.count = 0
         self.shown: list[str] = []
+        self.codes: set[str] = set()
         self.undecided: dict[tuple[str, ...], InputError] = {}
 
     def add(self, problem: InputError) -> None:
@@ -75,7 +77,7 @@ class UndecidedOptionsError(CommandError):
 
 
 def with_all_questions(
-    error: SourceError, dry_run: Callable[[Values, list[InputError]], None]
+    error: SourceError, dry_run: Callable[[Values, list[InputError]], object]
 ) -> CommandError:
     """Extend a rejection with the questions that its own would hide.
 

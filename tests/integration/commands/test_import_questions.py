@@ -88,9 +88,7 @@ async def test_running_totals_cause_a_warning_and_the_dry_run_shows_their_sum(bo
 async def test_running_totals_that_start_high_fall_and_continue(board):
     await board.define(f"{DAYS} --decimals 2")
     text = HEADER + days("ann", 9000.1, 9000.3, 9000.3, 9000.2)
-    start, fall = sorted((await board.load(text, "--past --running-totals --dry-run"))["warnings"])[
-        ::-1
-    ]
+    fall, start = (await board.load(text, "--past --running-totals --dry-run"))["warnings"]
     assert ("--baseline" in start, "9000.3 to 9000.2" in fall) == (True, True)
     summary = await board.load(text, "--past --running-totals --baseline")
     assert (summary["rows"], summary["imported"], summary["no_gain"]) == (4, 2, 2)
@@ -105,6 +103,94 @@ async def test_running_totals_of_columns(board):
     text = "date,member,wins,goals\n2039-11-01,ann,1,9\n2039-11-02,ann,3,17\n"
     await board.load(text, "--past --running-totals")
     assert await board.scores() == {"ann": {"wins": 3, "goals": 17}}
+
+
+async def test_a_second_file_of_running_totals_causes_a_warning(board):
+    await board.define()
+    text = HEADER + days("ann", 900, 1100, 1300, first=4)
+    assert "--baseline" in (await board.load(text, "--past --running-totals"))["warnings"][0]
+
+
+async def test_replace_repairs_running_totals_on_days_without_a_gain_too(board):
+    await board.define(f"--window day,{KEPT} --window month,{KEPT}")
+    text = HEADER + "2039-10-30,ann,12\n2039-10-31,ann,24\n" + days("ann", 24, 24)
+    await board.load(text)
+    await board.load(text, "--past --running-totals --baseline --replace")
+    assert await board.scores("month:2039-10") == {"ann": 12}
+    assert await board.scores("month:2039-11") == {"ann": 0}
+
+
+async def test_a_running_total_without_a_gain_can_change_a_group(board):
+    await board.define(f"{DAYS} --group country")
+    text = "date,member,score,groups.country\n" + days("ann", "5,de", "9,de", "9,fr")
+    await board.load(text, "--past --running-totals")
+    page = await board.cli.answers("top", board.name, "--group", "country:fr")
+    assert [(row["member"], row["score"]) for row in page["entries"]] == [("ann", 9)]
+
+
+async def test_hourly_running_totals_across_a_clock_change(board):
+    await board.define(NEW_YORK)
+    totals = (("00", 10), ("01", 20), ("01", 30))
+    text = HEADER + "".join(f"2039-11-06 {hour}:00,ann,{n}\n" for hour, n in totals)
+    await board.load(text, "--past --running-totals --timezone America/New_York")
+    assert await board.scores() == {"ann": 30}
+
+
+async def test_a_latest_board_warns_of_a_repeated_hour(board):
+    await board.define(NEW_YORK, rule="latest")
+    text = f"{HEADER}2039-11-06 01:45,ann,10\n2039-11-06 01:15,ann,20\n"
+    summary = await board.load(text, "--past --timezone America/New_York --dry-run")
+    assert "clock change repeats" in summary["warnings"][0]
+
+
+@pytest.mark.parametrize(
+    ("first", "texts", "option"),
+    [
+        (days("ann", 12, 24, 37), [days("ann", 12, 24, 37)], "--running-totals"),
+        (days("ann", 5, 1), [days("ann", 5, 1), days("ann", 4, 2, first=2)], "--later-wins"),
+    ],
+)
+async def test_kept_results_do_not_count_again_in_another_shape(board, first, texts, option):
+    await board.define(f"--window month,{KEPT} --keep-results")
+    await board.load(HEADER + first)
+    before = await board.scores("month")
+    error = await board.refusal([HEADER + text for text in texts], f"--past {option}")
+    assert "new board" in error["hint"]
+    assert await board.scores("month") == before
+
+
+@pytest.mark.parametrize("replace", ["", "--replace"])
+async def test_corrected_midnights_do_not_add_to_an_import_as_times(board, replace):
+    await board.define(NEW_YORK)
+    await board.load(MIDNIGHTS, "--past --midnights times")
+    corrected = MIDNIGHTS.replace(",5", ",6").replace(",3", ",4")
+    options = f"--past --midnights dates {replace}"
+    assert "--undo" in (await board.refusal(corrected, options))["hint"]
+    await board.load(MIDNIGHTS, "--past --undo")
+    await board.load(MIDNIGHTS, options)
+    await board.load(corrected, "--past --midnights dates --replace")
+    assert await board.scores() == {"ann": 6, "bob": 4}
+
+
+async def test_totals_of_an_earlier_import_cause_a_warning_until_they_are_undone(board):
+    await board.define()
+    text = HEADER + days("Total", 8, 3) + days("ann", 5, 2) + days("bob", 3, 1)
+    await board.load(text, "--past --total-row keep")
+    warning = (await board.load(text, "--past --total-row skip"))["warnings"][-1]
+    await board.load(text, "--past " + warning.partition("import with ")[2].partition(",")[0])
+    for _ in range(2):
+        assert len((await board.load(text, "--past --total-row skip"))["warnings"]) == 1
+    assert await board.scores() == {"ann": 7, "bob": 4}
+
+
+async def test_a_year_beside_its_months_is_rejected(board):
+    await board.define("--window all")
+    error = await board.refusal(
+        "member,2039-09,2039-10,2039\nann,5,3,8\n", "--past --columns dates"
+    )
+    assert "'2039' is a year, and overlaps a month" in error["errors"][0]
+    await board.load("member,2038,2039-09\nann,5,3\n", "--past --columns dates")
+    assert await board.scores() == {"ann": 8}
 
 
 async def test_two_running_totals_of_one_time_need_an_option(board):
@@ -153,6 +239,7 @@ async def test_overlapping_exports_name_the_option(board, keeps):
     assert "--later-wins" in (await board.load(files, "--past --dry-run"))["warnings"][0]
     summary = await board.load(files, "--past --later-wins")
     assert (summary["rows"], summary["imported"], summary["overwritten"]) == (6, 4, 2)
+    assert (await board.load(files, "--past --later-wins"))["unchanged"] == 4
     assert await board.scores("month") == {"ann": 14}
 
 
@@ -188,14 +275,17 @@ async def test_midnights_of_utc_with_another_offset_are_dates_too(board):
     await board.define(NEW_YORK)
     text = f"{HEADER}2039-11-01 05:30+05:30,ann,5\n2039-11-01 07:00+05:30,bob,3\n"
     summary = await board.load(text, "--past --midnights dates --timezone America/New_York")
-    assert ["07:00+05:30' is not a midnight" in each for each in summary["warnings"]] == [True]
+    assert ["07:00+05:30' is not a midnight" in each for each in summary["warnings"]] == [
+        True,
+        False,
+    ]
     assert await board.scores("day:2039-11-01") == {"ann": 5}
 
 
 async def test_the_midnight_of_an_hourly_export_is_only_a_warning(board):
     await board.define(NEW_YORK)
-    (warning,) = (await board.load(MIDNIGHTS.replace("11-03", "11-01")))["warnings"]
-    assert "--midnights" in warning
+    doubt, advice = (await board.load(MIDNIGHTS.replace("11-03", "11-01")))["warnings"]
+    assert ("--midnights" in doubt, "--undo" in advice) == (True, True)
     assert await board.scores("day:2039-10-31") == {"ann": 5, "bob": 3}
 
 
@@ -230,7 +320,7 @@ async def test_every_error_about_a_time_quotes_its_cell(board, cells):
     assert repr(cells[0]) in error["errors"][0]
 
 
-@pytest.mark.parametrize("cell", ["2039-10", "203910", "10/2039", "Oct 2039", "2039M10"])
+@pytest.mark.parametrize("cell", ["2039-10", "203910", "10/2039", "Oct 2039", "2039M10", "Oct-39"])
 async def test_spellings_of_a_month(board, cell):
     await board.define(f"--window month,{KEPT},zone=Asia/Tokyo,reset_hour=4")
     await board.load(f"{HEADER}{cell},ann,5\n", "--past --timezone UTC")
@@ -258,11 +348,11 @@ async def test_shorter_windows_can_be_added_after_an_import_of_months(board):
     assert (await board.scores("month"), await board.scores()) == ({"ann": 3}, {"ann": 8})
 
 
-@pytest.mark.parametrize("cells", [["2039-08-01", "2039-09-01", "2039-10-01"], ["2039-W41"]])
+@pytest.mark.parametrize("cells", [["2039-08-01", "2039-09-01"], ["2039-W41"]])
 async def test_dates_that_may_be_periods_cause_a_warning(board, cells):
     await board.define()
     summary = await board.load(HEADER + "".join(f"{cell},ann,1\n" for cell in cells))
-    assert ["windows of day" in warning for warning in summary["warnings"]] == [True]
+    assert "windows of day" in summary["warnings"][0]
 
 
 @pytest.mark.parametrize(
@@ -276,6 +366,10 @@ async def test_dates_that_may_be_periods_cause_a_warning(board, cells):
         (days("ann", 5, 2) + ",ann Total,7\n" + days("bob", 1) + ",bob Total,1\n", "--past"),
         (days("ann", 5, 2) + days("bob", 3, 1) + days("", 8, 3) + ",,11\n", "--past"),
         (days("ann", 5, 2) + days("bob", 3, 1) + days("Total", 8, 3), "--sum-rows"),
+        (days("ann", 5, 2) + days("bob", 3, 4) + days("All", 8, 6), "--past"),
+        (days("ann", 500, 200, 9) + days("bob", 3, 4, 400) + days("Site", 503, 205, 409), "--past"),
+        (days("ann", 5, 2) + ",ann,7\n" + days("bob", 3, 1) + ",bob,4\n,,11\n", "--past"),
+        (days("ann", 5, 2) + "All,ann,7\n", "--past"),
     ],
 )
 async def test_totals_are_skipped_anywhere(board, rows, options):
@@ -285,8 +379,9 @@ async def test_totals_are_skipped_anywhere(board, rows, options):
     )
     expected = {}
     for line in rows.splitlines():
-        *_, member, score = line.split(",")
-        if member in ("ann", "bob", "cy", "di", "Total War") or len(member) == 1:
+        *day, member, score = line.split(",")
+        is_member = member in ("ann", "bob", "cy", "di", "Total War") or len(member) == 1
+        if is_member and day not in ([""], ["All"]):
             expected[member] = expected.get(member, 0) + int(score)
     assert await board.scores() == expected
 
@@ -296,6 +391,7 @@ async def test_totals_are_skipped_anywhere(board, rows, options):
     [
         days("Total", 1, 9, 2) + days("ann", 5, 2, 7) + days("bob", 3, 1, 1),
         days("cy", 8, 3) + days("ann", 5, 2, 7) + days("bob", 3, 1, 1),
+        days("/blog/total-war", 2) + days("ann", 1, 9, 4) + days("bob", 1, 3, 2),
         days("Soma", 50, 20, 40) + days("ann", 5, 2, 7) + days("bob", 3, 1, 1),
     ],
 )
@@ -368,6 +464,10 @@ async def test_one_message_has_every_question_and_a_command_that_works(board):
     [
         ("date,views\n2039-11-01,5\n2039-11-02,3\n", {"FILE": 8}),
         ("2039-11-01,ann,5\n2039-11-02,ann,3\n", {"ann": 8}),
+        ("date,ann,bob\n2039-11-01,5,1\n2039-11-02,3,1\n", {"ann": 8, "bob": 2}),
+        ("date,visitors,pageviews\n2039-11-01,2,5\n2039-11-02,1,3\n", {"FILE": 8}),
+        ("date,location,cases\n" + days("Peru", 5, 3, 4), {"Peru": 12}),
+        ("date,player,xp\n" + days("a", 1, 2, 3, 4) + days("b", 5, 6, 7, 9), {"a": 4, "b": 9}),
         ("id,user_id,created_at\n1,7,2039-11-01 09:00\n2,7,2039-11-01 09:05\n", {"7": 2}),
         ("Day,Weekday,Views\n2039-11-01,Tue,5\n2039-11-02,Wed,3\n2039-11-03,Thu,4\n", {"FILE": 12}),
         ('{"items": [{"article": "A", "timestamp": "2039110100", "views": 5}]}', {"A": 5}),

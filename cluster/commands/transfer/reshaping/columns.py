@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.reshaping.layouts import is_time
-from cluster.commands.transfer.reshaping.totals import is_total_label
+from cluster.commands.transfer.reshaping.total_labels import is_total_label
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError, MissingColumnError, Options
 from cluster.tables.fields import Field, normalized, not_among
@@ -24,12 +24,17 @@ _ENTITY = r"(member|player|user|account|item|page|post|video|team|clan|product|a
 _MEMBER_HEADERS = [rf"^{_ENTITY}_?id$|^uid$", rf"^{_ENTITY}_?(name)?$", "path|url|slug|name"]
 _SCORE_HEADERS = ["score|points|xp", "views|plays|downloads|count|value|amount|total|sum"]
 _TIME_HEADERS = ["date|time|_at$|^ts$", "day|hour|week|month|quarter|year|period"]
+_METRIC_HEADER = re.compile(r"(\w+_)?(score|points|xp|(page)?views|visits|visitors|users|sessions)")
 _ID_HEADER = re.compile(r"(^|_)u?id$")
 _RANK_HEADER = re.compile(r"#|no\.?|rank|place|position|pos|index|unnamed:_\d+")
+_ONE_OR_MANY = (
+    "if all rows belong to one member, name it with --member; if each column is a member, pass"
+    " --columns members"
+)
 _ALTERNATIVES = {
-    "--member": "if all rows belong to one member, name it with --member",
+    "--member": _ONE_OR_MANY,
     "--count-rows": "if each row counts as 1, pass --count-rows",
-    "members": "if each column is a member, pass --columns members",
+    "members": _ONE_OR_MANY,
     "dates": "if each column is a date, pass --columns dates",
 }
 
@@ -157,7 +162,7 @@ class _Guess:
         if "at" in self._missing and not self._take("at", self._of_kind("time"), _TIME_HEADERS):
             return {}
         if not self._find_member():
-            if "score" in self._missing and len(self._amounts()) > 1 and self._has_unique_times():
+            if "score" in self._missing and self._has_members_as_columns():
                 return self._suggested | {"--columns": "members"}
             if not self._is_dated:
                 return {}
@@ -183,9 +188,19 @@ class _Guess:
         candidates = [*texts, *ids]
         if self._has_unique_times():  # then a weekday or a note is no member
             telling = "|".join((*_MEMBER_HEADERS, _ID_HEADER.pattern))
-            candidates = [each for each in candidates if re.search(telling, each.header)]
+            candidates = [
+                each
+                for each in candidates
+                if re.search(telling, each.header) or len(set(each.cells)) == 1
+            ]
         candidates.sort(key=lambda column: column.header == "id")  # often the row's own
         return self._take("member", candidates, _MEMBER_HEADERS)
+
+    def _has_members_as_columns(self) -> bool:
+        """Unlike the metrics of one member, such as `visitors` and `pageviews`."""
+        amounts, times = self._amounts(), self._assigned.get("at")
+        has_metric = any(_METRIC_HEADER.fullmatch(column.header) for column in amounts)
+        return len(amounts) > 1 and times is not None and times.is_unique and not has_metric
 
     def _has_unique_times(self) -> bool:
         """Whether each row is a whole day or so, unlike the rows of single events."""

@@ -69,7 +69,7 @@ class DatePlacer(NamedTuple):
         Raises ValueError if there is none, or if the date does not tell which season is meant.
         """
         midnight_ms, series = self.instant_ms(day), _series_of(self.windows)
-        if not TIME_MS_MIN + 2 * DAY_MS < midnight_ms < TIME_MS_MAX - 2 * DAY_MS:
+        if not _is_ordinary(midnight_ms):
             return Placed(midnight_ms, midnight_ms)
         ranges = [_calendar_range(each, day) for each in series if isinstance(each, Calendar)]
         calendar_ms = _nearest(midnight_ms, ranges) or midnight_ms
@@ -110,6 +110,13 @@ class DatePlacer(NamedTuple):
             return _nearest(at_ms, ranges) == at_ms
         return all(_range_at(each, at_ms) == _range_at(each, date_ms) for each in series)
 
+    def is_in_repeated_hour(self, at_ms: int) -> bool:
+        """Whether the file's zone has another instant with the same local time."""
+        if not _is_ordinary(at_ms):
+            return False
+        local = datetime.fromtimestamp(at_ms // 1_000, self.local_zone)
+        return local.utcoffset() != local.replace(fold=1 - local.fold).utcoffset()
+
     def earliest_alike_ms(self, at_ms: int) -> int:
         """The earliest time of the same day in UTC that counts in the same windows."""
         starts = (_range_at(each, at_ms)[0] for each in _series_of(self.windows))
@@ -129,6 +136,11 @@ class DatePlacer(NamedTuple):
 
 
 _series_of = lru_cache(64)(all_series)
+
+
+def _is_ordinary(ms: int) -> bool:
+    """Whether the days around a time are within the agents' limits in every zone."""
+    return TIME_MS_MIN + 2 * DAY_MS < ms < TIME_MS_MAX - 2 * DAY_MS
 
 
 def _range_at(series: Series, ms: int) -> tuple[int, int]:

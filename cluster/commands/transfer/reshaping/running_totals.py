@@ -9,15 +9,16 @@ from operator import attrgetter
 from cluster.commands.terminal import plural
 from cluster.commands.transfer.combining import Combiner
 from cluster.commands.transfer.file_options import FileOptions
+from cluster.commands.transfer.reshaping.dates import DatePlacer
 from cluster.commands.transfer.reshaping.stage import Stage
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError, Options
 
-RISES_MIN = 2
+RISES_MIN = 2  # of one member, unless there are convincingly many
 FALLS_PERCENT_MAX = 10  # daily numbers with a weekly pattern fall on at least one day in seven
-CONVINCING_RISES_MIN = 10  # fewer can be chance, so a suggested command does not rely on them
-LARGE_START_GAINS = 5  # a first total of this many average gains probably includes earlier ones
+CONVINCING_RISES_MIN = 5  # fewer can be chance, so a suggested command does not rely on them
+LARGE_START_GAINS = 2  # a first total of this many average gains probably includes earlier ones
 _IDENTITY = attrgetter("member", "at_ms")
 
 
@@ -26,7 +27,7 @@ def check_for_running_totals(stage: Stage) -> None:
 
     Rows without a time are compared in the order of the file.
     """
-    rises, falls, last, member, total = stage.database.execute(
+    rises, falls, has_series, last, member, total = stage.database.execute(
         "WITH times AS ("
         " SELECT member, coalesce(at_ms, position) AS time, max(amount) AS amount"
         " FROM rows GROUP BY member, time"
@@ -35,9 +36,12 @@ def check_for_running_totals(stage: Stage) -> None:
         "), members AS ("
         " SELECT member, total(amount > previous) AS rises, total(amount < previous) AS falls,"
         " max(amount) AS last, total(amount) AS total FROM steps GROUP BY member"
-        ") SELECT total(rises), total(falls), max(last * (rises > 0)), member, total FROM members"
+        ") SELECT total(rises), total(falls), total(rises >= ?), max(last * (rises > 0)),"
+        " member, total FROM members",
+        (RISES_MIN,),
     ).fetchone()
-    if rises < RISES_MIN or 100 * falls > FALLS_PERCENT_MAX * (rises + falls):
+    is_convincing = rises >= CONVINCING_RISES_MIN
+    if not (has_series or is_convincing) or 100 * falls > FALLS_PERCENT_MAX * (rises + falls):
         return
     message = (
         f"the numbers look like running totals, with {plural(int(rises), 'rise')} and"
@@ -45,17 +49,21 @@ def check_for_running_totals(stage: Stage) -> None:
         f" instead of {last:,.15g}; pass --running-totals to count only the gains, or else"
         " --no-running-totals"
     )
-    suggested = {"--running-totals": True} if rises >= CONVINCING_RISES_MIN else None
+    suggested = {"--running-totals": True} if is_convincing else None
     stage.doubts.append(InputError(message, suggested))
 
 
 class Gains:
     """Subtracts from each row the member's previous one, in whichever file that is.
 
-    A row without a gain is left out, because it would rank a member that did nothing.
+    A row without a gain is left out, because it would rank a member that did nothing. It stays
+    if it changes the member's groups, or marks an end of the period that `--replace` overwrites.
     """
 
-    def __init__(self, stage: Stage, validator: Validator, options: FileOptions) -> None:
+    def __init__(
+        self, stage: Stage, validator: Validator, dates: DatePlacer, options: FileOptions
+    ) -> None:
+        self._dates = dates
         self._stage = stage
         self._options = options
         self._format = validator.format
@@ -92,19 +100,25 @@ class Gains:
                 partial = total
                 yield staged.position, None
                 continue
+            is_end = following is None or following.row.member != total.member
             if previous is None or previous.member != total.member:
                 gain = self._start(total)
+                is_needed = self._options.replace
             else:
                 gain = self._change(previous, total)
-            yield staged.position, gain or None
+                is_needed = total.groups != previous.groups or (is_end and self._options.replace)
+            yield staged.position, gain if gain or is_needed else None
             previous, partial = total, None
 
     def _combined(self, earlier: Row, later: Row) -> Row:
         """One total for two rows of the same member and time."""
         if self._options.sum_rows:
             return self._sum(earlier, later)
-        if later.score != earlier.score and not self._options.later_wins:
-            self._reject_conflict(earlier, later)
+        if later.score == earlier.score or self._options.later_wins:
+            return later
+        if later.at_ms is not None and self._dates.is_in_repeated_hour(later.at_ms):
+            return max(earlier, later, key=attrgetter("score"))
+        self._reject_conflict(earlier, later)
         return later
 
     def _sum(self, first: Row, second: Row) -> Row:
@@ -144,11 +158,12 @@ class Gains:
             return
         average_gain = self._change_sum / max(self._changes, 1)
         if self._start_sum / self._starts > LARGE_START_GAINS * average_gain:
-            self._stage.warnings.append(
+            message = (
                 f"each member's first total counts as a gain of its date, such as"
                 f" {self._shown(row)} for {row.member!r:.60} at {row.time_text!r}; pass --baseline"
                 " if it includes earlier gains, or continues an earlier import"
             )
+            self._stage.doubts.append(InputError(message))
 
     def _reject_conflict(self, earlier: Row, row: Row) -> None:
         cause = (

@@ -117,7 +117,7 @@ class Reshaper:
         table = Table(file.path, options.fields(validator), self._conventions, file.name, reader)
         source = FileSource(stage, index, table.records, is_renamed=any(validator.prefixes))
         stage.names[index] = source.name
-        times = TimeColumn(table, self._dates, options)
+        times = TimeColumn(table, self._dates, options, validator.definition.rule)
         totals = TotalRows(stage, index, len(validator.decimals), options)
         with closing(temporary_database()) as database:
             rows = RowReader(
@@ -165,7 +165,7 @@ class Reshaper:
 
         has_series = options.is_dated or (options.sum_rows and any(s.has_times for s in sources))
         if options.running_totals:
-            Gains(stage, validator, options).replace_totals()
+            Gains(stage, validator, self._dates, options).replace_totals()
         elif is_sum and has_series and options.running_totals is None and not options.count_rows:
             check_for_running_totals(stage)
 

@@ -9,11 +9,11 @@ from typing import NamedTuple
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.reshaping.dates import DatePlacer
 from cluster.tables.errors import InputError, UndecidedError
-from cluster.tables.periods import Period, month_of, period_of
+from cluster.tables.periods import Period, period_of, periods_starting
 from cluster.tables.records import Record
 from cluster.tables.table import Table
 
-MONTHS_MIN = 3  # with fewer dates, it may be chance that each is the first of a month
+MOSTLY_MIDNIGHTS = 3  # times as many as other times; an hourly series has far fewer
 CACHED_TIMES_MAX = 4_096
 _MIDNIGHT = time()
 _WHOLE_PERIODS = "import into a board without those windows, and add them afterwards"
@@ -30,19 +30,19 @@ class Times(NamedTuple):
 class TimeColumn:
     """The field `at`. Once all rows are read, `problems` and `doubts` judge the whole column."""
 
-    def __init__(self, table: Table, dates: DatePlacer, options: FileOptions) -> None:
+    def __init__(self, table: Table, dates: DatePlacer, options: FileOptions, rule: str) -> None:
         self._table = table
         self._dates = dates
         self._options = options
+        self._is_ordered = rule == "latest"
         self._times_by_text: dict[str, Times] = {}
-        self._has_only_midnights = options.midnights is None
-        self._first_midnight: date | None = None
-        self._has_several_midnights = False
+        self._doubts: dict[str, InputError] = {}
+        self._first_date: tuple[date, Record] | None = None
+        self._has_several_dates = False
+        self._midnights = self._other_times = 0
         self._moved_midnight: InputError | None = None
-        self._has_only_month_starts = True
-        self._month_starts: dict[date, Record] = {}
-        self._split_week: InputError | None = None
-        self._other_time: InputError | None = None
+        self._started_kinds = ["year", "quarter", "month", "week"]  # that every date could start
+        self._kind_by_month: dict[tuple[int, int], str] = {}
 
     def read(self, record: Record) -> Times:
         """Raises InputError if the time is invalid, or its windows are undecided."""
@@ -58,24 +58,27 @@ class TimeColumn:
         moment = period.first if period else self._table.moment(record, "at")
         try:
             read_ms = self._dates.instant_ms(moment)
+            if self._options.is_dated and not self._options.running_totals:
+                self._check_overlap(period or Period("day", moment, moment))
             if not self._options.results:
                 return Times(read_ms, read_ms, read_ms)
             if period:
                 self._check_period(record, period)
             if day := self._date_of(record, moment, read_ms):
-                return Times(*self._dates.place(day), read_ms)
+                dates = self._dates._replace(zone=self._dates.local_zone)
+                return Times(*dates.place(day), read_ms)
         except ValueError as error:
             raise self._table.invalid(record, "at", error) from None
         return Times(read_ms, read_ms, read_ms)
 
     def problems(self) -> list[InputError]:
-        """Reject midnights that would count on another date than they name.
+        """Reject a column of midnights that would count on other dates than they name.
 
         Reading them as dates without the option would count a repeated import of version 0.9
         twice. An undo needs no option, so that the same command still undoes such an import.
         """
-        is_column = self._has_several_midnights and not self._options.undo
-        return self._moved_midnights() if is_column else []
+        is_certain = self._has_several_dates and not self._other_times and not self._options.undo
+        return self._moved_midnights() if is_certain else []
 
     def doubts(self) -> list[InputError]:
         """Warn of times that may stand for a whole day, week or month.
@@ -83,27 +86,33 @@ class TimeColumn:
         The midnights of a single date are only a doubt, because every hourly export has them once
         per day.
         """
-        doubts = [] if self._has_several_midnights else self._moved_midnights()
-        doubts += filter(None, (self._split_week, self._other_time))
-        if self._has_only_month_starts and len(self._month_starts) == MONTHS_MIN:
-            day, record = next(iter(self._month_starts.items()))
-            if names := self._dates.windows_splitting(month_of(day)):
-                cause = (
-                    "and all other dates are the first of a month. If the rows are totals per"
-                    f" month, the windows of {names} will be wrong; {_WHOLE_PERIODS}"
+        midnights = [] if self.problems() else self._moved_midnights()
+        return [*midnights, *self._doubts.values(), *self._period_starts()]
+
+    def _doubt(self, kind: str, record: Record, cause: str) -> None:
+        if kind not in self._doubts:
+            self._doubts[kind] = self._table.invalid(record, "at", cause)
+
+    def _check_overlap(self, period: Period) -> None:
+        """A report often has a year's total beside its months."""
+        if period.kind == "week":
+            return
+        for month in range(period.first.month, period.last.month + 1):
+            kind = self._kind_by_month.setdefault((period.first.year, month), period.kind)
+            if kind != period.kind:
+                raise ValueError(
+                    f"is a {period.kind}, and overlaps a {kind} of the same file, so its scores"
+                    " would count twice; remove one of them"
                 )
-                doubts.append(self._table.invalid(record, "at", cause))
-        return doubts
 
     def _check_period(self, record: Record, period: Period) -> None:
-        self._has_only_month_starts = False
+        self._started_kinds = []
         if not (names := self._dates.windows_splitting(period)):
             return
         cause = f"is a whole {period.kind}, so the windows of {names} would be wrong"
         if period.kind != "week":
             raise ValueError(f"{cause}; {_WHOLE_PERIODS}")
-        # Version 0.9 read a week as its Monday.
-        self._split_week = self._split_week or self._table.invalid(record, "at", cause)
+        self._doubt("week", record, cause)  # version 0.9 read a week as its Monday
 
     def _date_of(self, record: Record, moment: date, read_ms: int) -> date | None:
         """The date on which a row counts; None if it counts at its time of day."""
@@ -112,21 +121,15 @@ class TimeColumn:
             return moment
         day = self._day_starting_at(moment)
         if day is None:
-            self._has_only_midnights = False
-            self._has_only_month_starts = False
-            if self._options.midnights == "dates" and not self._other_time:
-                cause = "is not a midnight, so it counts at its time despite --midnights dates"
-                self._other_time = self._table.invalid(record, "at", cause)
+            self._note_other_time(record, moment, read_ms)
             return None
         self._note_date(record, day)
-        self._first_midnight = self._first_midnight or day
-        if day != self._first_midnight:
-            self._has_several_midnights = True
-        is_in_doubt = self._has_only_midnights and not self._moved_midnight
+        self._midnights += 1
+        is_in_doubt = self._options.midnights is None and not self._moved_midnight
         if is_in_doubt and not self._dates.is_in_windows_of(day, read_ms):
             cause = (
-                "and all other times are midnights, which count in other windows than their dates"
-                " on this board; pass --midnights dates if they stand for whole days, or else"
+                "is one of a column of midnights, which count in other windows than their dates on"
+                " this board; pass --midnights dates if they stand for whole days, or else"
                 " --midnights times"
             )
             error = UndecidedError(cause, {"--midnights": "dates"})
@@ -142,13 +145,48 @@ class TimeColumn:
                 readings += [moment.astimezone(zone) for zone in zones]
         return next((each.date() for each in readings if each.time() == _MIDNIGHT), None)
 
+    def _note_other_time(self, record: Record, moment: datetime, read_ms: int) -> None:
+        self._other_times += 1
+        self._started_kinds = []
+        if self._options.midnights == "dates":
+            cause = "is not a midnight, so it counts at its time despite --midnights dates"
+            self._doubt("other time", record, cause)
+        if self._is_ordered and not moment.tzinfo and self._dates.is_in_repeated_hour(read_ms):
+            cause = (
+                "is in an hour that a clock change repeats, so a member's last row of that hour may"
+                " not win; add offsets to those times"
+            )
+            self._doubt("order", record, cause)
+
     def _note_date(self, record: Record, day: date) -> None:
-        if day.day != 1:
-            self._has_only_month_starts = False
-        elif len(self._month_starts) < MONTHS_MIN:
-            self._month_starts.setdefault(day, record)
+        self._first_date = self._first_date or (day, record)
+        first_day, _ = self._first_date
+        if day != first_day:
+            self._has_several_dates = True
+        if self._started_kinds:
+            kinds = set(periods_starting(day))
+            if day.weekday() != first_day.weekday():
+                kinds.remove("week")
+            self._started_kinds = [kind for kind in self._started_kinds if kind in kinds]
 
     def _moved_midnights(self) -> list[InputError]:
         """An export has exact times, such as the starts of seasons."""
-        is_doubtful = self._has_only_midnights and not self._table.records.is_export
+        is_column = self._midnights >= MOSTLY_MIDNIGHTS * self._other_times
+        is_doubtful = is_column and not self._table.records.is_export
         return [self._moved_midnight] if self._moved_midnight and is_doubtful else []
+
+    def _period_starts(self) -> list[InputError]:
+        """Databases write a month as its first day. Weekly dates may also be single events."""
+        if not (self._first_date and self._has_several_dates and self._started_kinds):
+            return []
+        day, record = self._first_date
+        kind = self._started_kinds[0]
+        if kind == "week" and kind not in self._table.records.headers.get("at", "").casefold():
+            return []
+        if not (names := self._dates.windows_splitting(periods_starting(day)[kind])):
+            return []
+        cause = (
+            f"and all other dates each start a {kind}. If the rows are totals per {kind}, the"
+            f" windows of {names} will be wrong; {_WHOLE_PERIODS}"
+        )
+        return [self._table.invalid(record, "at", cause)]

@@ -6,30 +6,28 @@ a verdict, and only `--total-row skip` removes any.
 
 from __future__ import annotations
 
-import math
-import re
-from collections.abc import Sequence
+import shlex
 from enum import IntEnum
 from typing import NamedTuple
 
 from cluster.commands.terminal import plural
 from cluster.commands.transfer.file_options import FileOptions
+from cluster.commands.transfer.reshaping.column_sums import (
+    DISPLAY_ROUNDING,
+    UNLABELLED_ROWS_MIN,
+    ColumnSums,
+)
 from cluster.commands.transfer.reshaping.stage import Reading, Stage
+from cluster.commands.transfer.reshaping.total_labels import (
+    is_bare_label,
+    is_everyone,
+    is_total_label,
+    is_total_phrase,
+)
 from cluster.tables.errors import InputError
 from cluster.tables.records import NULLS
 
-UNLABELLED_ROWS_MIN = 5  # in shorter files, such as 1, 2, 3, a matching sum is often chance
-UNLABELLED_TIMES_MIN = 3  # the same, for the dates on which a member has the sum of the others
-FIRST_ROW_ROWS_MIN = 2  # a first row causes only a warning, and is often called "all" or "World"
-_DISPLAY_ROUNDING = 0.01
-_EXACT = 1e-12
-_TOTAL = (
-    r"(sub|grand ?)?tota(l|ls|le|li|lt|al|ux)|gesamt\w*|insgesamt|итого?|всего|разом"
-    r"|合計|合计|総計|总计|總計|합계|총계"
-)
-_ALSO_NAMES = r"sum|sum(m|me|ma|a)|som(a|me|ma)?|ergebnis|overall|razem|celkem|toplam"
-_LABEL = re.compile(rf"\b({_TOTAL}|{_ALSO_NAMES}|összesen|yhteensä)\b", re.IGNORECASE)
-_BARE_LABEL = re.compile(rf"\W*({_TOTAL})[\s:*)\]]*", re.IGNORECASE)
+UNLABELLED_TIMES_MIN = 3  # on fewer dates, a member often has the sum of the others by chance
 
 # For each member that may be a total: at how many times it has a row, and what the row looks like.
 # `:dated` is false if the whole file counts as one time.
@@ -51,7 +49,6 @@ WITH candidates AS (
     FROM own JOIN times USING (time)
 )
 SELECT label, (SELECT count(*) FROM times), count(*),
-    sum(abs(amount - others) <= :exact * abs(amount)),
     sum(abs(amount - others) <= :rounding * abs(amount)),
     sum(abs(amount - others) <= :rounding * abs(amount) AND other_parts > 1),
     sum(other_parts > 0 AND amount >= iif(:dated, largest, others))
@@ -75,8 +72,7 @@ class _Evidence(NamedTuple):
     label: str
     in_file: int
     present: int
-    equal: int  # to the sum of the other members
-    close: int  # the same, as a report may round it
+    close: int  # to the sum of the other members, as a report may round it
     close_to_several: int  # and there are at least two others
     leading: int
 
@@ -98,7 +94,8 @@ class TotalRows:
         """Compare a row with those before it."""
         label, numbers = reading.label, reading.numbers
         is_labelled = not label or is_total_label(label)
-        self._has_labels |= is_labelled
+        if is_labelled or is_everyone(label):
+            self._has_labels = True
         if self._is_dated and reading.problem and self._lacks_time(reading):
             return Verdict.CERTAIN
         if not self._compares_sums:
@@ -119,6 +116,7 @@ class TotalRows:
         if self._options.total_row == "keep":
             return
         if self._compares_sums:
+            self._judge_member_subtotals()
             self._judge_members()
             self._judge_included_total()
         stage = self._stage
@@ -126,7 +124,7 @@ class TotalRows:
             if found := self._find(Verdict.IF_SKIPPED):
                 more = f", with {plural(found.rows - 1, 'more such row')}" * (found.rows > 1)
                 stage.warnings.append(
-                    f"the total row {found.label!r:.60} in line {found.line} is left out{more}"
+                    f"the total row {found.shown} in line {found.line} is left out{more}"
                 )
             self._delete(Verdict.IF_SKIPPED)
         elif found := self._find(Verdict.CERTAIN):
@@ -140,49 +138,78 @@ class TotalRows:
     def _lacks_time(self, reading: Reading) -> bool:
         """Whether the time is replaced by a label, or missing beside one."""
         if reading.row.time_text:
-            return is_total_label(reading.row.time_text)
+            return is_total_label(reading.row.time_text) or is_everyone(reading.row.time_text)
         has_no_member = self._options.member or reading.label in ("", *NULLS)
         return bool(has_no_member) or is_total_label(reading.label)
+
+    def _judge_member_subtotals(self) -> None:
+        """SQL's ROLLUP gives each member's sum a row without a date."""
+        if self._is_dated and self._stage.has_problems():
+            sums = (
+                "SELECT label, round(total(amount), 6) FROM rows"
+                " WHERE source = ? AND time_text != '' GROUP BY label"
+            )
+            condition = f"time_text = '' AND (label, round(amount, 6)) IN ({sums})"
+            self._mark(Verdict.CERTAIN, condition, self._source)
 
     def _judge_members(self) -> None:
         if not (self._is_dated or self._has_labels):
             return
-        parameters = {"source": self._source, "dated": self._is_dated, "certain": Verdict.CERTAIN}
-        tolerances = {"rounding": _DISPLAY_ROUNDING, "exact": _EXACT}
+        parameters = {
+            "source": self._source,
+            "dated": self._is_dated,
+            "certain": Verdict.CERTAIN,
+            "rounding": DISPLAY_ROUNDING,
+        }
         database = self._stage.database
         database.execute("CREATE TABLE verdicts (label PRIMARY KEY, verdict)")
-        members = map(_Evidence._make, database.execute(_EVIDENCE, parameters | tolerances))
+        members = map(_Evidence._make, database.execute(_EVIDENCE, parameters))
         verdicts = ((member.label, self._verdict(member)) for member in members)
         database.executemany("INSERT INTO verdicts VALUES (?, ?)", verdicts)
-        for verdict in Verdict.LIKELY, Verdict.CERTAIN:
+        for verdict in Verdict.POSSIBLE, Verdict.LIKELY, Verdict.CERTAIN:
             self._mark(verdict, "label IN (SELECT label FROM verdicts WHERE verdict = ?)", verdict)
         database.execute("DROP TABLE verdicts")
 
     def _verdict(self, member: _Evidence) -> Verdict:
-        if member.label and not is_total_label(member.label):
-            is_regular = member.equal == member.present and 2 * member.present > member.in_file
-            is_total = is_regular and member.close_to_several >= UNLABELLED_TIMES_MIN
-            return Verdict.LIKELY if is_total else Verdict.MEMBER
+        """The plainer a label is, the less evidence it needs."""
+        label = member.label
+        is_bare = not label or is_bare_label(label)
+        is_regular = 2 * member.present > member.in_file
         if member.close_to_several and 2 * member.close > member.present:
-            # An undo must accept the command with which version 0.9 imported the totals.
-            must_decide = self._is_dated and not self._options.undo
-            return Verdict.CERTAIN if must_decide or not member.label else Verdict.LIKELY
+            is_repeated = is_regular and member.close_to_several > 1
+            if is_bare or (is_total_label(label) and is_repeated):
+                # An undo must accept the command with which version 0.9 imported the totals.
+                must_decide = self._is_dated and not self._options.undo
+                return Verdict.CERTAIN if must_decide or not label else Verdict.LIKELY
+            is_always = is_regular and 10 * member.close >= 9 * member.present
+            is_proven = is_always and member.close_to_several >= UNLABELLED_TIMES_MIN
+            if is_proven or is_everyone(label) or is_total_phrase(label):
+                return Verdict.LIKELY
         # The total of a report that lists only its top members is more than their sum.
-        is_bare = _BARE_LABEL.fullmatch(member.label)
-        return Verdict.LIKELY if is_bare and 2 * member.leading > member.present else Verdict.MEMBER
+        if label and 2 * member.leading > member.present:
+            if is_bare:
+                return Verdict.LIKELY
+            if self._options.total_row == "skip" and (is_total_phrase(label) or is_everyone(label)):
+                return Verdict.POSSIBLE
+        return Verdict.MEMBER
 
     def _judge_included_total(self) -> None:
         """Weak evidence counts only if it is the only explanation of `--total-row skip`."""
         has_others = self._find(Verdict.LIKELY) is not None
-        if row := self._sums.included_total():
+        row = self._sums.included_total()
+        if row and not (self._is_dated and self._has_other_rows(row.member)):
             is_labelled = not row.member or is_total_label(row.member)
             is_likely = is_labelled or (self._sums.rows > UNLABELLED_ROWS_MIN and not has_others)
             verdict = Verdict.LIKELY if is_likely else Verdict.POSSIBLE
             self._mark(verdict, "line = ? AND label = ?", row.line, row.member)
         last = self._find(Verdict.IF_SKIPPED, up_to=Verdict.IF_SKIPPED)
-        if last and has_others and last.label and not _BARE_LABEL.fullmatch(last.label):
+        if last and has_others and last.label and not is_bare_label(last.label):
             query = "UPDATE rows SET total = 0 WHERE source = ? AND total = ?"
             self._stage.database.execute(query, (self._source, Verdict.IF_SKIPPED))
+
+    def _has_other_rows(self, label: str) -> bool:
+        query = "SELECT count(*) > 1 FROM rows WHERE source = ? AND label = ?"
+        return bool(self._stage.database.execute(query, (self._source, label)).fetchone()[0])
 
     def _mark(self, verdict: Verdict, condition: str, *values: object) -> None:
         query = f"UPDATE rows SET total = max(total, ?) WHERE source = ? AND {condition}"  # noqa: S608
@@ -196,7 +223,8 @@ class TotalRows:
         ).fetchone()
         if not rows:
             return None
-        return _Found(line, time_text if is_total_label(time_text) else label, rows)
+        is_time_a_label = is_total_label(time_text) or is_everyone(time_text)
+        return _Found(line, time_text if is_time_a_label else label, rows)
 
     def _delete(self, least: Verdict) -> None:
         query = "DELETE FROM rows WHERE source = ? AND total >= ?"
@@ -205,8 +233,8 @@ class TotalRows:
     def _question(self, found: _Found, choice: str | None, outcome: str) -> InputError:
         place = f"{self._stage.names[self._source]}:{found.line}"
         more = f" (as {'does' if found.rows == 2 else 'do'} {plural(found.rows - 1, 'more row')})"
-        cause = f"{found.label!r:.60} looks like a total of other rows{more * (found.rows > 1)}"
-        option = f"--total-row {choice}" if choice else "--skip-member with its name"
+        cause = f"the row {found.shown} looks like a total of other rows{more * (found.rows > 1)}"
+        option = f"--total-row {choice}" if choice else f"--skip-member {shlex.quote(found.label)}"
         remedy = f"pass {option}, or --total-row keep if it is a member"
         suggested = {"--total-row": choice} if choice else None
         return InputError(f"{place}: {cause}{outcome}; {remedy}", suggested)
@@ -219,70 +247,6 @@ class _Found(NamedTuple):
     label: str
     rows: int
 
-
-def is_total_label(member: str) -> bool:
-    """Whether the text contains a word for "total" in a common language."""
-    return _LABEL.search(member) is not None
-
-
-class SummedRow(NamedTuple):
-    """A row that may be the total of the others."""
-
-    numbers: Sequence[float]
-    member: str
-    line: int
-
-
-class ColumnSums:
-    """The sum of each score column over the rows so far."""
-
-    def __init__(self, columns: int) -> None:
-        self._sums = [0.0] * columns
-        self.rows = 0
-        self._first: SummedRow | None = None
-        self._largest: SummedRow | None = None
-
-    def add(self, numbers: Sequence[float], member: str = "", line: int = 0) -> None:
-        """Include a row."""
-        if any(numbers):
-            self.rows += 1
-            self._sums = [sum(pair) for pair in zip(self._sums, numbers, strict=True)]
-            if self._largest is None or abs(numbers[0]) > abs(self._largest.numbers[0]):
-                self._largest = SummedRow(numbers, member, line)
-                self._first = self._first or self._largest
-
-    def match(self, member: str, numbers: Sequence[float | None]) -> bool:
-        """Whether a further row looks like these sums. None is an empty or unreadable cell."""
-        return _is_total(member, numbers, self._sums, self.rows >= UNLABELLED_ROWS_MIN)
-
-    def equals(self, numbers: Sequence[float | None]) -> bool:
-        """Whether a further row has exactly these sums, of at least two rows."""
-        return self.rows > 1 and _are_equal(numbers, self._sums)
-
-    def included_total(self) -> SummedRow | None:
-        """The first or the largest row, if it looks like the sums of the others."""
-        for row, rows_min in (
-            (self._first, FIRST_ROW_ROWS_MIN),
-            (self._largest, UNLABELLED_ROWS_MIN),
-        ):
-            if row is not None:
-                others = [total - n for total, n in zip(self._sums, row.numbers, strict=True)]
-                if _is_total(row.member, row.numbers, others, self.rows > rows_min):
-                    return row
-        return None
-
-
-def _is_total(
-    member: str, numbers: Sequence[float | None], sums: Sequence[float], may_lack_label: bool
-) -> bool:
-    if member and not is_total_label(member):
-        return may_lack_label and _are_equal(numbers, sums)
-    pairs = zip(numbers, sums, strict=True)
-    return any(n and math.isclose(n, total, rel_tol=_DISPLAY_ROUNDING) for n, total in pairs)
-
-
-def _are_equal(numbers: Sequence[float | None], sums: Sequence[float]) -> bool:
-    pairs = zip(numbers, sums, strict=True)
-    return any(numbers) and all(
-        n is None or math.isclose(n, total, rel_tol=_EXACT) for n, total in pairs
-    )
+    @property
+    def shown(self) -> str:
+        return f"{self.label!r:.60}" if self.label else "without a member"
