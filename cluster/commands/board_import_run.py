@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import sys
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass, replace
@@ -80,7 +79,6 @@ def run_import(  # noqa: PLR0913 -- one per option
     definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
     if any(in_redis) and definition.entry_format.columns:
         raise CommandError(f"board {board!r} has columns, but Redis has one score per member")
-    terminal = _Terminal(asks=not yes and is_interactive(api.as_json))
     try:
         if len(locations) > 1:
             _check_distinct(locations, selection)
@@ -93,7 +91,9 @@ def run_import(  # noqa: PLR0913 -- one per option
             sources = _Sources(locations, files, selection, (strip_prefix, prefix))
             target = _Target(api, board, None if options.results else window or "all", definition)
             command = _Command(sources, target, options)
-            summary = command.run(terminal, stack.enter_context(progress_bar()), dry_run=dry_run)
+            asks = not yes and is_interactive(api.as_json)
+            terminal = _Terminal(stack.enter_context(progress_bar()), asks=asks)
+            summary = command.run(terminal, dry_run=dry_run)
     except InputError as error:
         raise CommandError(safe(str(error))) from None
     except sqlite3.Error as error:
@@ -106,7 +106,8 @@ def run_import(  # noqa: PLR0913 -- one per option
 class _Terminal:
     """Shows each warning once, and asks at most one question. Scripts are never asked."""
 
-    def __init__(self, *, asks: bool, is_silent: bool = False) -> None:
+    def __init__(self, progress: Progress, *, asks: bool, is_silent: bool = False) -> None:
+        self.progress = progress
         self._asks = asks
         self._is_silent = is_silent
         self._shown: set[str] = set()
@@ -115,13 +116,16 @@ class _Terminal:
         for warning in warnings:
             if warning not in self._shown and not self._is_silent:
                 self._shown.add(warning)
-                _erase_progress_bar()
+                self._hide_progress()
                 say(f"warning: {safe(warning)}", err=True)
 
     def confirm(self, risk: str) -> None:
         if self._asks:
-            _erase_progress_bar()
+            self._hide_progress()
             confirm(safe(risk))
+
+    def _hide_progress(self) -> None:
+        self.progress("", 0, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,27 +156,25 @@ class _Command:
     target: _Target
     options: FileOptions
 
-    def run(self, terminal: _Terminal, progress: Progress, *, dry_run: bool) -> Summary:
+    def run(self, terminal: _Terminal, *, dry_run: bool) -> Summary:
         def dry_run_with(values: Values, doubts: list[InputError]) -> Summary:
             changed = replace(self, options=replace(self.options, **values))
             changed.options.check_usage([key is not None for _, key in self.sources.locations])
-            silent = _Terminal(asks=False, is_silent=True)
-            return changed._attempt(silent, progress, doubts, dry_run=True)
+            silent = _Terminal(terminal.progress, asks=False, is_silent=True)
+            return changed._attempt(silent, doubts, dry_run=True)
 
         def read_with(values: Values) -> Summary:
             return dry_run_with({**values, "replace": False, "partial": self.options.past}, [])
 
         check_earlier_reading(self.options, self.target.definition, read_with)
         try:
-            summary = self._attempt(terminal, progress, [], dry_run=dry_run)
+            summary = self._attempt(terminal, [], dry_run=dry_run)
         except SourceError as error:
             raise with_all_questions(error, dry_run_with) from None
         summary.warnings += warnings_of_stored_totals(self.options, summary, read_with)
         return summary
 
-    def _attempt(
-        self, terminal: _Terminal, progress: Progress, doubts: list[InputError], *, dry_run: bool
-    ) -> Summary:
+    def _attempt(self, terminal: _Terminal, doubts: list[InputError], *, dry_run: bool) -> Summary:
         """Adds the doubts about the files to `doubts`, even if the import then fails."""
         options, sources = self.options, self.sources
         validator = Validator(
@@ -190,14 +192,14 @@ class _Command:
             closing(Spool(content_keys=content_keys)) as spool,
         ):
             stage = Stage(database)
-            files = Reshaper(stage, options, validator, progress).sources(sources.files)
+            files = Reshaper(stage, options, validator, terminal.progress).sources(sources.files)
             if not options.undo:  # it must misread the files just as the import did
                 doubts += stage.doubts
             readers = (
                 files[index] if key is None else RedisSource(url, key, validator, sources.selection)
                 for index, (url, key) in enumerate(sources.locations)
             )
-            job = self._job(validator, terminal, progress)
+            job = self._job(validator, terminal)
             job.doubts = [*map(str, doubts)]
             job.notes = stage.warnings
             summary = job.run(readers, spool, dry_run=dry_run)
@@ -206,12 +208,12 @@ class _Command:
             summary.warnings.append(_replaced_warning(summary, job.replaced_example))
         return summary
 
-    def _job(self, validator: Validator, terminal: _Terminal, progress: Progress) -> Import:
+    def _job(self, validator: Validator, terminal: _Terminal) -> Import:
         options, target = self.options, self.target
         stores_sums = validator.adds_results or not options.results
         arguments = (
             *(target.api, target.board, target.window, target.definition),
-            *(progress, terminal.warn, terminal.confirm),
+            *(terminal.progress, terminal.warn, terminal.confirm),
             *(options.replace, options.adds_rows and stores_sums),
         )
         if not options.past:
@@ -230,10 +232,6 @@ def _replaced_warning(summary: Summary, example: str) -> str:
         f"{verb} {plural(summary.replaced, 'earlier value')}, such as {example}. If a source of"
         f" those values is missing here and should also count, import all in one command: {command}"
     )
-
-
-def _erase_progress_bar() -> None:
-    click.echo("\r\x1b[2K" * sys.stderr.isatty(), nl=False, err=True)
 
 
 def _with_keys(

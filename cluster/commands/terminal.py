@@ -100,7 +100,10 @@ def file_errors() -> Iterator[None]:
 
 @contextmanager
 def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
-    """A progress bar on standard error, where that is a terminal; takes (stage, done, total)."""
+    """A progress bar on standard error, where that is a terminal; takes (stage, done, total).
+
+    An empty stage hides the bar until the next one, so that it does not overwrite a question.
+    """
     if not sys.stderr.isatty():
         yield lambda _stage, _done, _total: None
         return
@@ -118,6 +121,10 @@ def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
 
         def report(stage: str, done: int, total: int) -> None:
             bar.update(task, description=stage, completed=done, total=total or None)
+            if stage:
+                bar.start()
+            else:
+                bar.stop()
 
         yield report
 

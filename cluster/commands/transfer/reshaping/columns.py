@@ -74,7 +74,9 @@ def suggest_columns(
     except InputError:
         return error
     guess = _Guess(columns, required, missing)
-    suggested = guess.options(records.path.stem, is_sum=validator.definition.rule == "sum")
+    stem = records.path.stem  # as --member, the name of a column would be taken for a mistake
+    member = records.path.name if Field((stem,)).matches(names) else stem
+    suggested = guess.options(member, is_sum=validator.definition.rule == "sum")
     if not suggested:
         return error
     cause = f"no column {not_among([*missing.values()], names)}"

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from cluster.commands.transfer.spool import Row
 from cluster.tables.errors import InputError
 
+CACHE_KIB = 4 * 1024  # each sort of a query takes as much again, and rows are read in order
 _ROW_COLUMNS = ", ".join(Row._fields)
 
 
@@ -53,6 +54,7 @@ class Stage:
         self.left_out = defaultdict[int, Counter[str]](Counter)
         self.doubts: list[InputError] = []
         self.warnings: list[str] = []
+        database.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         database.execute(
             f"CREATE TABLE rows (position INTEGER PRIMARY KEY, {_ROW_COLUMNS},"
             " label, amount, rounded, total, problem)"
