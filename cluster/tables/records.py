@@ -10,7 +10,7 @@ import re
 import sys
 import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
 from io import TextIOWrapper
 from itertools import chain, product
@@ -111,7 +111,8 @@ def rereadable(path: Path) -> Iterator[tuple[Path, str]]:
     with TemporaryDirectory() as folder:
         copy = Path(folder, path.name)
         try:
-            with copy.open("wb") as file, sys.stdin.buffer if is_stdin else path.open("rb") as pipe:
+            source = nullcontext(sys.stdin.buffer) if is_stdin else path.open("rb")
+            with source as pipe, copy.open("wb") as file:
                 copyfileobj(pipe, file)
         except OSError as error:
             raise InputError(f"cannot copy {name} to {folder}: {error.strerror}") from error
