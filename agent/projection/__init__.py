@@ -9,7 +9,8 @@ checks the expected watermark, writes data and advances it. Therefore:
 
 Commits never wait for Redis, so a caller that needs its own write must wait for the projection.
 A rebuild fills a temporary key and swaps it in. After a takeover, old windows are served until they
-are refilled. Finding wrong values in Redis is left to agent/repair.
+are refilled. A full Redis still receives removals (log_writer.py). Finding wrong values in Redis is
+left to agent/repair.
 
 Start with projector.py, then read follower.py and conditional_writer.py.
 """

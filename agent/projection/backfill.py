@@ -116,8 +116,7 @@ class Backfill:
         """Discard a backfill that was evicted or does not fit in Redis, and queue it again.
 
         Unless this is a refresh, the old set is deleted to free memory: it is either not served or
-        may be wrong. The script starts with a deletion, so even a full Redis lets it advance the
-        watermark.
+        may be wrong.
         """
         window, change = self._window_of(filling), Change()
         if not filling.refreshes:

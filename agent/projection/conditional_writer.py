@@ -127,12 +127,12 @@ class ConditionalWriter:
     async def write(
         self, change: Change, moved: Watermark | None = None, *, head: bool = False
     ) -> None:
-        """Apply a change and advance the watermark atomically.
+        """Apply a change and advance the watermark atomically. `change` is not modified.
 
         moved: the new watermark; by default, `next()`.
         head: also write its `vv` and `as_of`.
         """
-        moved = moved or self.next()
+        moved, change = moved or self.next(), change.copy()
         fields = moved.steps_of() | (moved.includes() if head else {})
         change.fields(
             self.client.keys.progress if self.is_preparing else self.client.keys.watermark,

@@ -11,11 +11,13 @@ from functools import partial
 from typing import NamedTuple
 
 import structlog
+from redis.exceptions import OutOfMemoryError
 
 from agent.boards.catalog import BoardWindow
 from agent.projection.backfill import Backfill
 from agent.projection.computed_windows import ComputedWindows
 from agent.projection.expected import Changes, changes_in, read_changes, read_projected
+from agent.projection.log_writer import LogWriter
 from agent.projection.missing_keys import MissingKeys
 from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
@@ -46,7 +48,8 @@ class Follower:
         self._counts = parts.counts
         self._touched_s = 0.0
         self._missing_keys = MissingKeys(parts, windows)
-        self._policy_changes = PolicyChanges(parts, windows)
+        self._log_writer = LogWriter(parts)
+        self._policy_changes = PolicyChanges(parts, windows, self._log_writer)
         self._computed_windows = ComputedWindows(parts, windows)
         self.windows = windows
         self.profiles = self._policy_changes.profiles
@@ -79,9 +82,14 @@ class Follower:
         return lsn is not None and above_lsn < lsn <= upto_lsn
 
     @property
+    def rejection(self) -> OutOfMemoryError | None:
+        """Set while Redis is full, and only the log's removals are written."""
+        return self._log_writer.rejection
+
+    @property
     def has_backlog(self) -> bool:
         """Whether pausing could let unprojected rows drop out of the store's recent batches."""
-        return self._parts.state().lsn - self._writer.watermark.lsn > ROWS_MAX // 8
+        return self._parts.state().lsn - self._log_writer.lsn > ROWS_MAX // 8
 
     @property
     def is_touch_due(self) -> bool:
@@ -146,7 +154,7 @@ class Follower:
             to_read.append((window.board_window, [name for name in members if not is_erased(name)]))
         self.windows.put(change, await self._parts.read(read_projected, windows=to_read))
         if change:
-            await self._writer.write(change)
+            await self._log_writer.write(change)
 
     async def refill_lost(self) -> None:
         """Check the next windows for missing keys, and refill those that lost one."""
@@ -177,10 +185,11 @@ class Follower:
             await self._writer.write(Change(), replace(self._writer.next(), is_rebuilding=False))
 
     async def catch_up(self) -> bool:
-        """Write the next changes above the watermark; returns whether they reach the log head."""
+        """Write the log's next changes; returns whether they reach its head."""
+        self._log_writer.retry_if_due()
         # Read the state and time before the snapshot, so that it includes all that they claim.
         state, now_ms = self._parts.state(), self._parts.now_ms()
-        after, catalog = self._writer.watermark.lsn, self.windows.policy.catalog
+        after, catalog = self._log_writer.lsn, self.windows.policy.catalog
         view = self._parts.async_store.store.current_view()
         changes = None
         batches = [] if after == view.state.lsn else view.recent.since(after)
@@ -199,12 +208,10 @@ class Follower:
     async def _project(self, changes: Changes, as_of: Mapping[str, int | None]) -> None:
         """Write changes in batches; the last batch moves the watermark."""
         windows = self.windows
-        if changes.to == self._writer.watermark.lsn:
+        if changes.to == self._log_writer.lsn:
             if self.is_touch_due:
                 await self._write_last(Change(), changes, as_of)
-            # The vector may have grown without a row.
-            self._vv, self._head_lsn = changes.vv, changes.to
-            self._parts.on_progress()
+            self._reached_head(changes)  # the vector may have grown without a row
             return
         before = self._included_in_redis()
         if changes.own:
@@ -215,7 +222,7 @@ class Follower:
         last = max(0, len(changes.members) - 1) // size * size
         for start in range(0, last, size):
             self._counts.members += windows.put(change, changes.members[start : start + size])
-            await self._writer.write(change)
+            await self._log_writer.write(change)
             change = Change()
         self._counts.members += windows.put(change, changes.members[last:])
         if changes.own:
@@ -234,8 +241,12 @@ class Follower:
         head = changes.head and not self.windows.rebuild_queue.serves_stale
         if head:
             watermark = replace(watermark, vv=changes.vv, as_of=as_of)
-        await self._writer.write(change, watermark, head=head)
+        await self._log_writer.write(change, watermark, head=head)
         if changes.head:
+            self._reached_head(changes)
+
+    def _reached_head(self, changes: Changes) -> None:
+        if self.rejection is None:
             self._vv, self._head_lsn = changes.vv, changes.to
             self._parts.on_progress()
 

@@ -66,14 +66,18 @@ class Memory:
             self.kills.poll()
         if info is None:  # evictions are still detected, as missing keys
             return
-        was_evicting, limit_bytes = self.evicts, self.limit_bytes
+        was_evicting, settings = self.evicts, (self.limit_bytes, self.policy)
         self.limit_bytes = int(info.get("maxmemory", 0))
         self._used_bytes = int(info.get("used_memory", 0))
         self.policy = str(info.get("maxmemory_policy", ""))
         if self.evicts and not was_evicting:
             logger.warning("redis_evicts", maxmemory_policy=self.policy, hint="set noeviction")
-        if self.limit_bytes != limit_bytes:  # there may be room now
-            self._losses.clear()
+        if (self.limit_bytes, self.policy) != settings:
+            self.end_backoffs()
+
+    def end_backoffs(self) -> None:
+        """Let the waiting windows try again, because there may be room now."""
+        self._losses.clear()
 
     async def require_room(self, scores_and_members: Sequence[bytes]) -> None:
         """Raise OutOfMemoryError if these members would fill Redis beyond FILLED_MAX."""

@@ -20,6 +20,7 @@ from agent.crdt.space import (
     board_prefix,
 )
 from agent.projection.expected import read_projected
+from agent.projection.log_writer import LogWriter
 from agent.projection.parts import Parts
 from agent.projection.profiles import ProfileHash
 from agent.projection.window import Included, MaterialisedWindow
@@ -39,16 +40,18 @@ MemberWindow: TypeAlias = tuple[bytes, MaterialisedWindow]
 class PolicyChanges:
     """Applies policy changes for the lifetime of one `Follower`."""
 
-    def __init__(self, parts: Parts, windows: MaterialisedWindows) -> None:
+    def __init__(self, parts: Parts, windows: MaterialisedWindows, log_writer: LogWriter) -> None:
         self._parts = parts
+        self._log_writer = log_writer
         self._writer = parts.writer
         self._windows = windows
+        self._applied_rows: set[Row] = set()  # definitions and erasures above the watermark
         self.profiles = ProfileHash(parts)
         self.yesterday = YesterdayCopies(parts, windows)
 
     async def apply(self, rows: Sequence[Row], before: Included) -> None:
         """Apply definitions, marks, erasures and profiles. Call before writing the members."""
-        windows = self._windows
+        windows, rows = self._windows, self._without_repeats(rows)
         previous_erasures = windows.policy.erased
         windows.policy = windows.policy.with_rows(rows)
         change = Change()
@@ -58,7 +61,10 @@ class PolicyChanges:
             spaces = await self._parts.read(_spaces_of, names=names)
             # Members read with the old definition may still be written; the backfill, which begins
             # after this, writes all of them again.
+            old_windows = [window for name in names for window in windows.of(name)]
             windows.follow(names, spaces, change)
+            if any(windows.find(window.id) is not window for window in old_windows):
+                self._parts.memory.end_backoffs()  # a retirement or a reset has freed memory
         marks = (row for row in rows if row.space == MARKS_SPACE and row.slot[0] == Kind.COLLECTED)
         for count, row in enumerate(marks, 1):
             windows.collect(row, change)
@@ -83,6 +89,18 @@ class PolicyChanges:
         if nameless and self.profiles.is_used:
             await self.profiles.refill(serve=False)
         await self.profiles.apply(rows, erased_names, windows.policy.erased)
+
+    def _without_repeats(self, rows: Sequence[Row]) -> list[Row]:
+        """Omit the definitions and erasures that a replay repeats while Redis is full.
+
+        They add nothing, so they are complete. Repeating an erasure whose name has been dropped
+        would refill every window.
+        """
+        if not self._log_writer.needs_replay:
+            self._applied_rows.clear()
+        rows = [row for row in rows if row not in self._applied_rows]
+        self._applied_rows.update(row for row in rows if row.space in (BOARDS_SPACE, ERASED_SPACE))
+        return rows
 
     async def _erase(self, names: list[bytes], before: Included, change: Change) -> Change:
         """Remove names from the windows of players; returns the change to continue with."""
@@ -170,7 +188,7 @@ class PolicyChanges:
         """Write a change if it is full; returns the change to continue with."""
         if not change.full:
             return change
-        await self._writer.write(change)
+        await self._log_writer.write(change)
         return Change()
 
 

@@ -74,8 +74,8 @@ class ProfileHash:
         keys, change = self._keys, Change()
         self._is_served = serve and await self._marker() is not None
         self.is_used, self._is_due, self._after = True, True, None
-        change.unlink(keys.filling)  # a full Redis accepts only scripts that start by deleting
-        change.set_fields(keys.filling, {MARKER: b""})  # tells the next follower to refill
+        change.unlink(keys.filling)
+        change.fields(keys.filling, {MARKER.decode(): ""})  # tells the next follower to refill
         if not self._is_served:
             change.unlink(keys.served)
         await self._write_as_used(change)
@@ -159,7 +159,7 @@ class ProfileHash:
         """Create an empty hash."""
         change = Change()
         change.unlink(key)
-        change.set_fields(key, {MARKER: self._writer.watermark.tenure.encode()})
+        change.fields(key, {MARKER.decode(): self._writer.watermark.tenure})
         await self._write_as_used(change)
 
     async def _write_as_used(self, change: Change) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Literal, NoReturn, assert_never
 
 import structlog
-from redis.exceptions import RedisError
+from redis.exceptions import OutOfMemoryError, RedisError
 
 from agent.boards.catalog import BoardWindow
 from agent.config import Config
@@ -66,7 +66,8 @@ class _Outage:
     """Logs each new cause for which Redis can't be written, and the recovery.
 
     A response does not prove recovery, because a full or read-only Redis still serves reads. An
-    outage ends only when a write succeeds, or when another agent of the region writes to Redis.
+    outage ends only when a write succeeds and no additions are rejected, or when another agent of
+    the region writes to Redis.
 
     error: why Redis can't be written, and what to do; empty while there is no outage.
     """
@@ -433,7 +434,7 @@ class Projector:
                     logger.warning("projection_clock_went_back")
             except (RedisError, OSError) as error:
                 self._parts.counts.failures += 1
-                self._writer.is_stale = True  # a full Redis accepts a retry's first changes
+                self._writer.is_stale = True  # until the log is followed to its head again
                 self._enter(Phase.DOWN, explain(error))
                 self._lease_timer.forget()
                 if loop.time() - began_s > BACKOFF_MAX_S:  # this is a new outage
@@ -491,7 +492,7 @@ class Projector:
             case _:
                 assert_never(decision)
         self._projected_log = claim.log
-        self._enter(Phase.REBUILDING if self._writer.watermark.is_rebuilding else Phase.FOLLOWING)
+        self._enter(self._following_phase())
         await self._follow(self._follower)
 
     def _decide(self, live: Fields, progress: Fields, state: State) -> Decision:
@@ -512,7 +513,7 @@ class Projector:
                 await self._writer.rename_log(log)
                 self._projected_log = log
             busy = not await self._catch_up(follower)
-            self._outage.wrote(self._writer.changes)
+            self._update_phase(follower)
             await self.rebuild_requests.process(follower)
             if self._pace.due():
                 await self._check_server()
@@ -525,13 +526,24 @@ class Projector:
             busy = not await follower.update_due() or busy
             busy = await follower.backfill.fill() or busy
             await follower.end_rebuild()
-            if self._phase == Phase.REBUILDING and not self._writer.watermark.is_rebuilding:
-                self._enter(Phase.FOLLOWING)
+            self._update_phase(follower)
             busy = await follower.profiles.fill() or busy
             busy = await follower.yesterday.purge() or busy
             busy = await follower.backfill.sweep() or busy
             if not (busy or follower.has_backlog):
                 await self._pace.pause()
+
+    def _following_phase(self) -> Phase:
+        return Phase.REBUILDING if self._writer.watermark.is_rebuilding else Phase.FOLLOWING
+
+    def _update_phase(self, follower: Follower) -> None:
+        """Report that Redis is full or has room again, or that a full rebuild has ended."""
+        if follower.rejection is None:
+            self._outage.wrote(self._writer.changes)
+            if self._phase != self._following_phase():
+                self._enter(self._following_phase())
+        elif self._phase != Phase.DOWN:
+            self._enter(Phase.DOWN, explain(follower.rejection))
 
     async def _catch_up(self, follower: Follower) -> bool:
         """Project the next part of the log; returns whether it reached the head."""
@@ -539,15 +551,16 @@ class Projector:
         since_s, self._behind_since_s = self._behind_since_s, None
         is_behind_peers = self._is_behind_peers()  # first, so that the read includes their writes
         self._writer.is_stale |= is_behind_peers
-        head = False
+        is_current = False
         try:
             head = await follower.catch_up()
+            is_current = head and follower.rejection is None
         finally:
-            if not head:
+            if not is_current:
                 self._behind_since_s = since_s or self._behind_since_s
         if (
             self._writer.is_stale
-            and head
+            and is_current
             and not (is_behind_peers or follower.windows.rebuild_queue.serves_stale)
         ):
             self._writer.is_stale = False
@@ -558,7 +571,9 @@ class Projector:
         await self.server_clock.measure_offset()
         await self.memory.read_settings()
         state, name = self._parts.state(), self._config.name
-        await write_identity_marker(self._client, name, state.log, state.boot.number, replace=False)
+        with suppress(OutOfMemoryError):  # removals must continue
+            boot = state.boot.number
+            await write_identity_marker(self._client, name, state.log, boot, replace=False)
 
     def _claim(self, state: State) -> Claim:
         config = self._config

@@ -205,7 +205,8 @@ class MaterialisedWindows:
             change.unlink(key)
             return
         ids = self._boards.get(name, ())
-        change.put(key, window_index(board, ids, self.rebuild_queue.tenure, self.clock.now_ms()))
+        index = window_index(board, ids, self.rebuild_queue.tenure, self.clock.now_ms())
+        change.put_metadata(key, index)
 
     def remove(self, window: MaterialisedWindow, change: Change) -> None:
         """Remove a window, and add the steps that delete its keys."""
@@ -244,8 +245,6 @@ class MaterialisedWindows:
                 yield change
                 change = Change()
         for board in self.policy.catalog:
-            # A full Redis rejects a script that starts with SET, which would block later deletes.
-            change.unlink(self._keys.window_index(board.name))
             self._write_index(board.name, change)
             if change.full:
                 yield change

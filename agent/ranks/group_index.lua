@@ -89,7 +89,6 @@ local function update_groups(set, index, states, updates)
   if last_id then
     append(stored, '\0', string.format('%d', last_id))
   end
-  -- Deletions go first, because a full server rejects a script that begins with an addition.
   if #deleted > 0 and type(redis.pcall('HDEL', states, unpack(deleted))) == 'table' then
     -- An older ACL denies HDEL. Losing the index rebuilds this window; an error would stop all.
     call('UNLINK', index, states)

@@ -78,3 +78,11 @@ def composite_in(key: bytes) -> int:
 def removal(member: bytes) -> IndexUpdate:
     """The update that leaves nothing of a member in the index."""
     return member, NO_SCORE, (b"",) * GROUPINGS_MAX
+
+
+def removals_in(update: IndexUpdate) -> IndexUpdate:
+    """The part of an update that removes the member's score, or removes it from groups."""
+    member, key, groups = update
+    if groups:
+        groups = tuple(b"" if name == b"" else False for name in groups)
+    return member, NO_SCORE if key == NO_SCORE else False, groups

@@ -76,6 +76,7 @@ class Keys:
     """The names of one shard's keys. All have its hash tag, so a cluster keeps them on one node.
 
     watermark, progress: the hashes with the watermark, and with its draft before a full rebuild.
+    absent: a key that is never created, for writes without an effect.
     boards, counters: patterns of all keys of boards, and of all counters.
     """
 
@@ -88,6 +89,7 @@ class Keys:
         self._samples = f"tr:{tag}:samples:"
         self.watermark = f"{self._prefix}wm"
         self.progress = f"{self._prefix}wm:new"
+        self.absent = f"{self._prefix}absent"
         self.boards = f"[lt][br]:{tag}:*"  # one SCAN for windows (lb) and their indexes (tr)
         self.counters = f"ct:{tag}:*"
         self.counter_prefix = f"ct:{tag}:".encode()

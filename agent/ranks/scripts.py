@@ -1,4 +1,9 @@
-"""Lua scripts, and conditional changes, which are built from steps."""
+"""Lua scripts, and conditional changes, which are built from steps.
+
+Redis checks `maxmemory` only until a script's first write, so the order of steps would decide what
+a full Redis accepts. Instead, each change begins with a write that has no effect. If the change
+adds data, that is a SET, which a full Redis rejects. Otherwise it is an UNLINK, which it accepts.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +11,13 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
-from redis.exceptions import NoScriptError
+from redis.exceptions import NoScriptError, OutOfMemoryError, ResponseError
 
 from agent.ranks.client import RankClient
-from agent.ranks.group_index import UPDATES_MAX, IndexUpdate, index_keys
+from agent.ranks.group_index import UPDATES_MAX, IndexUpdate, index_keys, removals_in
 from agent.ranks.keys import DETAILS_SUFFIX, META_SUFFIX, Guard
 
 Argument: TypeAlias = str | bytes | int
@@ -24,6 +29,7 @@ STEP_ARGUMENTS_MAX = 4_000
 pack: Callable[[Sequence[object]], bytes] = msgpack.Packer(use_bin_type=False).pack
 # Small steps of one call; Redis runs about a million per second.
 STEPS_MAX = 1_000
+_COMMANDS_WITHOUT_DATA = {"UNLINK", "DROP", "ZREM", "HDEL", "RENAME", "PEXPIRE", "PERSIST"}
 
 
 class Script:
@@ -56,20 +62,60 @@ HOLDING = Script("holding.lua")
 RANKS = Script("steps.lua", "lookups.lua", "group_ranks.lua", "ranks.lua")
 
 
+class _Step(NamedTuple):
+    """A step of apply.lua.
+
+    adds: whether it needs free memory.
+    updates: those of a `GROUPS` step, which may both add and remove.
+    """
+
+    command: str
+    keys: Sequence[Argument]
+    arguments: Sequence[Argument]
+    adds: bool
+    updates: Sequence[IndexUpdate] = ()
+
+
 class Change:
-    """The steps of one conditional change, in order."""
+    """The steps of one conditional change, in order.
+
+    A full Redis rejects the whole change if any step adds data. Metadata is exempt: it has a small
+    size per window, and removals could not be recorded without it.
+    """
 
     def __init__(self) -> None:
+        self._steps: list[_Step] = []
         self._keys: list[Argument] = []
-        self._arguments: list[Argument] = []
         self._sets: set[str] = set()  # whose members or meta change
 
     def __bool__(self) -> bool:
-        return bool(self._arguments)
+        return bool(self._steps)
+
+    def _append(self, step: _Step) -> None:
+        self._steps.append(step)
+        self._keys += step.keys
 
     def _step(self, command: str, keys: Sequence[Argument], *arguments: Argument) -> None:
-        self._keys += keys
-        self._arguments += (command, len(keys), len(arguments), *arguments)
+        self._append(_Step(command, keys, arguments, command not in _COMMANDS_WITHOUT_DATA))
+
+    def copy(self) -> Change:
+        """A change with the same steps, which can be extended independently."""
+        copy = Change()
+        copy._steps += self._steps
+        copy._keys += self._keys
+        copy._sets |= self._sets
+        return copy
+
+    def without_additions(self) -> Change:
+        """The part of this change that a full Redis accepts."""
+        rest = Change()
+        rest._sets |= self._sets
+        for step in self._steps:
+            if not step.adds:
+                rest._append(step)
+            elif step.updates:
+                rest.index(str(step.keys[0]), [*map(removals_in, step.updates)])
+        return rest
 
     @property
     def full(self) -> bool:
@@ -82,15 +128,17 @@ class Change:
         self._packed("ZADD", key, scores_and_members)
 
     def _packed(self, command: str, key: str, arguments: Sequence[object]) -> None:
+        adds = command not in _COMMANDS_WITHOUT_DATA
         for start in range(0, len(arguments), STEP_ARGUMENTS_MAX):
             part = arguments[start : start + STEP_ARGUMENTS_MAX]
-            self._step("PACKED", (key,), command, pack(part))
+            self._append(_Step("PACKED", (key,), (command, pack(part)), adds))
 
     def index(self, key: str, updates: Sequence[IndexUpdate]) -> None:
         """Update distinct members in the group index of a sorted set."""
         for start in range(0, len(updates), UPDATES_MAX):
             part = updates[start : start + UPDATES_MAX]
-            self._step("GROUPS", (key, *index_keys(key)), pack(part))
+            adds = any(update != removals_in(update) for update in part)
+            self._append(_Step("GROUPS", (key, *index_keys(key)), (pack(part),), adds, part))
 
     def details(self, key: str, values: Mapping[bytes, bytes | None]) -> None:
         """Set members' fields in the details of a sorted set; None deletes one."""
@@ -112,14 +160,18 @@ class Change:
         """Set a string."""
         self._step("SET", (key,), value)
 
+    def put_metadata(self, key: bytes, value: bytes) -> None:
+        """Set a string of metadata, such as a window index."""
+        self._append(_Step("SET", (key,), (value,), adds=False))
+
     def fields(self, key: str, fields: Mapping[str, str]) -> None:
-        """Set fields of a hash; others are kept."""
+        """Set fields of metadata in a hash, such as a meta or the watermark; others are kept."""
         if key.endswith(META_SUFFIX):
             self._sets.add(key.removesuffix(META_SUFFIX))
-        self._step("HSET", (key,), *chain.from_iterable(fields.items()))
+        self._append(_Step("HSET", (key,), [*chain.from_iterable(fields.items())], adds=False))
 
     def set_fields(self, key: str, fields: Mapping[bytes, bytes]) -> None:
-        """Set fields of a hash that is not a meta; at most STEP_ARGUMENTS_MAX / 2."""
+        """Set fields of data in a hash; at most STEP_ARGUMENTS_MAX / 2."""
         self._step("HSET", (key,), *chain.from_iterable(fields.items()))
 
     def delete_fields(self, key: str, fields: Sequence[bytes]) -> None:
@@ -156,8 +208,19 @@ class Change:
         arguments: list[Argument] = [len(guards), len(self._sets)]
         for expected in guards.values():
             arguments += expected
+        if any(step.adds for step in self._steps):
+            arguments += ("SET", 1, 2, "", "XX")
+        else:
+            arguments += ("UNLINK", 1, 0)
+        for step in self._steps:
+            arguments += (step.command, len(step.keys), len(step.arguments), *step.arguments)
         sets = [key for name in self._sets for key in (name, name + META_SUFFIX)]
-        done = await APPLY.call(
-            client, [*guards, *sets, *self._keys], [*arguments, *self._arguments]
-        )
+        keys = [*guards, *sets, client.keys.absent, *self._keys]
+        try:
+            done = await APPLY.call(client, keys, arguments)
+        except ResponseError as error:
+            _, is_wrapped, reason = str(error).partition("-OOM ")  # by Redis 6.2
+            if is_wrapped:
+                raise OutOfMemoryError(reason.strip()) from error
+            raise
         return bool(done == 1)
