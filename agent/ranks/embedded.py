@@ -178,6 +178,7 @@ class EmbeddedValkey:
         self._password = await asyncio.to_thread(_read, self._password_file)
         await self._stop_orphan()  # an old server needs the old password
         await asyncio.to_thread(self._update_password)
+        await asyncio.to_thread(self._reject_oversized_copy)
         for attempts_left in range(STARTS_MAX, 0, -1):
             if not self._configured_port:
                 self.port = _free_port()
@@ -201,6 +202,12 @@ class EmbeddedValkey:
         except OSError as error:  # then this agent does not start either
             await self.stop()
             raise ConfigError("agent.data_dir", f"{self._port_file}: {error.strerror}") from error
+
+    def _reject_oversized_copy(self) -> None:
+        """The server would load it despite its limit. A rebuild serves the windows that fit."""
+        if 0 < self._limit_bytes < saved_files.needed_bytes(self._folder):
+            logger.info("saved_ranks_rejected", reason="they exceed redis.maxmemory")
+            saved_files.delete_files(self._folder)
 
     async def run(self) -> None:
         """Restart the server whenever it dies, until `stop`."""

@@ -9,6 +9,10 @@ FOLDER = "valkey"
 SAVED = "ranks.rdb"
 # The server's own name for it. What a client's SAVE writes there is never loaded.
 WORKING = "temp-ranks.rdb"
+# An RDB file begins with a few named fields.
+HEADER_BYTES = 256
+USED_MEMORY_FIELD = b"\xfa\x08used-mem"
+INT32_ENCODING = 0xC2
 
 
 def delete_files(folder: Path, *, keep_copy: bool = False) -> None:
@@ -29,6 +33,18 @@ def delete_copies(data_dir: Path, *, except_in: Path | None = None) -> None:
     with suppress(OSError):  # the caller reports an unusable data directory
         for folder in {data_dir, *data_dir.glob("shard-*-of-*")} - {except_in}:
             delete_files(folder / FOLDER)
+
+
+def needed_bytes(folder: Path) -> int:
+    """The memory that the server used when it saved the copy; 0 if unknown or without a copy."""
+    try:
+        with (folder / SAVED).open("rb") as file:
+            _, _, value = file.read(HEADER_BYTES).partition(USED_MEMORY_FIELD)
+        if value[0] == INT32_ENCODING:
+            return int.from_bytes(value[1:5], "little")
+        return int(value[1 : 1 + value[0]])  # from 2 GiB on: a length, then decimal digits
+    except (OSError, IndexError, ValueError):
+        return 0
 
 
 def stage(folder: Path) -> bool:

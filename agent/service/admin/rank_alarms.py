@@ -59,10 +59,10 @@ def _of_memory(memory: Memory, who: str) -> dict[AlarmName, str]:
             " that fit, and restart the agent; or move to an external Redis"
         )
     elif waiting := memory.waiting():
-        setting = "redis.maxmemory" if memory.is_embedded else "maxmemory"
+        limit = f"maxmemory (currently {memory.limit_bytes:,} bytes)"
+        increase = f"redis.{limit} and restart the agent" if memory.is_embedded else limit
         sentences["redis_full"] = (
             f"the Redis of {who} is out of memory: {len(waiting)} windows are unavailable,"
-            f" including {waiting[0][0]!r}; increase {setting} (currently {memory.limit_bytes:,}"
-            " bytes)"
+            f" including {waiting[0][0]!r}; increase {increase}, or retire boards"
         )
     return sentences
