@@ -28,6 +28,7 @@ from agent.limits import AGENT_NAME_BYTES_MAX, TIME_MS_MAX
 from agent.text_files import TextFileError, parse_toml, read_text
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+VARIABLE_PREFIX = "TALLYRING_"
 EMBEDDED = "embedded"
 EVERY_ADDRESS = ("0.0.0.0", "::", "0", "::0")  # noqa: S104 -- compared, never bound
 ORIGIN = re.compile(
@@ -299,6 +300,17 @@ class Config:
 _type_hints: Callable[[type], dict[str, Any]] = cache(get_type_hints)
 
 
+def variable_of(field_name: str) -> str:
+    """The environment variable that overrides a setting such as `ring.seeds`."""
+    return VARIABLE_PREFIX + field_name.replace(".", "_").upper()
+
+
+def setting_variables() -> list[str]:
+    """The environment variables of all settings."""
+    sections = _type_hints(Config).items()
+    return [variable_of(f"{name}.{key}") for name, cls in sections for key in _type_hints(cls)]
+
+
 def load(path: Path, environ: Mapping[str, str] = os.environ) -> Config:
     """Read a configuration file, with the environment on top; ConfigError names the field."""
     try:
@@ -346,7 +358,8 @@ def _section(
             )
     values = {}
     for key, hint in hints.items():
-        field, variable = f"{name}.{key}", f"TALLYRING_{name}_{key}".upper()
+        field = f"{name}.{key}"
+        variable = variable_of(field)
         if variable in environ:
             values[key] = _converted(field, environ[variable], hint, folder, from_text=True)
         elif key in given:

@@ -26,6 +26,7 @@ from agent.api.http.listener import Listener
 from agent.api.server import AgentServer
 from agent.assembly import Loop, Resources, assemble
 from agent.config import Config
+from agent.config_variables import unknown_variables
 from agent.crdt import hybrid_clock
 from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
@@ -41,7 +42,7 @@ from agent.startup.bootstrap import any_seed_responds, bootstrap
 from agent.startup.joining import begin_joining
 from agent.startup.restored import complete_restore, plan_merge, restore_empty
 from agent.startup.saved_ranks import SavedRanks
-from agent.stopping import cancel_on_signals, run_loops
+from agent.stopping import cancelled_by_signals, ignore_stray_signals, run_loops
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
@@ -82,13 +83,16 @@ def monotonic_ms() -> int:
 
 
 def prepare(config: Config, path: Path) -> None:
-    """Set up this process and its log, and warn of secrets in files that everybody can read."""
+    """Set up this process and its log, and warn of exposed secrets and misspelled variables."""
+    ignore_stray_signals()
     os.umask(UMASK)
     configure_logging(config.agent.log_level)
     with_password = path if "@" in config.redis.url else None
     secrets = config.ring.secret_file, config.auth.tokens_file, config.tls.key_file, with_password
     for file in exposed(secrets):
         log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
+    for detail in unknown_variables(os.environ):
+        log.warning("unknown_variable", detail=detail)
 
 
 def warn_of_agent_settings(config: Config) -> None:
@@ -138,7 +142,6 @@ def tune_interpreter() -> None:
 
 
 async def _run_until_stopped(config: Config, machine: Machine) -> bool:
-    cancel_on_signals()
     failure: StoreError | None = None
     left = asyncio.Event()
     try:
@@ -230,7 +233,7 @@ async def _open(stack: AsyncExitStack, config: Config, machine: Machine) -> _Ope
 
 async def _run(config: Config, machine: Machine, left: asyncio.Event) -> None:
     """Assemble the agent, run its loops until cancelled, and close everything in reverse order."""
-    async with AsyncExitStack() as stack:
+    async with cancelled_by_signals() as stack:
         opened = await _open(stack, config, machine)
         config = opened.config
         committer = Committer(opened.store, new_identity, config.agent.facts_max)

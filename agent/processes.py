@@ -21,7 +21,7 @@ from agent.errors import ConfigError, StoreError
 logger = structlog.get_logger("tallyring.supervisor")
 
 ENDS = (signal.SIGTERM, signal.SIGINT)
-OTHERS_ENDED = signal.SIGUSR2  # unlike ENDS, never sent to a whole process group
+OTHERS_ENDED = signal.SIGVTALRM  # no terminal, service manager or reload hook sends it
 PAUSE_MIN_S, PAUSE_MAX_S = 0.1, 5.0  # before a process that died begins again
 SETTLED_S = 30.0  # a process that lived so long begins again at once
 FRONT_STOP_S = 7.0  # a little longer than a server waits for its open requests

@@ -49,11 +49,14 @@ STARTS_MAX = 5  # each on a new free port, because another process may bind it f
 # PR_SET_PDEATHSIG = 1, which survives exec), and exits if the parent already has. It is a separate
 # program, because Python code between fork and exec can deadlock in a threaded process.
 # It blocks the signals that a terminal or systemd sends to all of the agent's processes, because
-# the server must outlive the agent's stop to be saved.
+# the server must outlive the agent's stop to be saved. It ignores stray signals again, because
+# uvloop resets every signal's action in a child.
 # It asks to be killed first if memory runs out, because the agent can rebuild its data.
 _EXIT_WITH_PARENT = """
 import contextlib, ctypes, os, signal, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT))
+for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+    signal.signal(number, signal.SIG_IGN)
 ctypes.CDLL(None).prctl(1, 9)
 with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
     score.write("1000")

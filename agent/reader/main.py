@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -27,7 +27,7 @@ from agent.processes import Child, Processes, Role
 from agent.reader.services import reader_services
 from agent.reader.site import ReaderSite
 from agent.region.reader_reports import ReaderReports
-from agent.stopping import cancel_on_signals, run_loops
+from agent.stopping import cancelled_by_signals, run_loops
 
 log = structlog.get_logger("tallyring.reader")
 
@@ -112,8 +112,7 @@ class ReaderGroup:
         process: int,
         report_started: Callable[[], None],
     ) -> None:
-        cancel_on_signals()
-        async with AsyncExitStack() as stack:
+        async with cancelled_by_signals() as stack:
             tracing = start_tracing(f"{config.agent.region}-reader")
             if tracing is not None:
                 stack.push_async_callback(asyncio.to_thread, tracing.close)

@@ -82,3 +82,47 @@ def test_only_systemd_gets_the_exit_code_that_prevents_a_restart(tmp_path, comma
     text = VALID + "shard = 2"
     assert check(tmp_path, text, command, NOTIFY_SOCKET=None)[0] == 1
     assert check(tmp_path, text, command, NOTIFY_SOCKET="@unused")[0] == 78
+
+
+@pytest.mark.parametrize(
+    ("variable", "meant"),
+    [
+        ("TALLYRING_API_PLAYER_READ_PER_S", "TALLYRING_API_PLAYER_READS_PER_S"),
+        ("TALLYRING_LOG_LEVEL", "TALLYRING_AGENT_LOG_LEVEL"),
+        ("TALLYRING_BACKUPS_TO", "TALLYRING_BACKUP_TO"),
+        ("tallyring_ring_seeds", "TALLYRING_RING_SEEDS"),
+        ("TALLYRING_AGENT_PORT", None),
+        ("TALLYRING_ZZZ", None),
+    ],
+)
+def test_an_unknown_variable_is_named_without_its_value(tmp_path, variable, meant):
+    code, output = check(tmp_path, VALID, **{variable: "s3cret"})
+    assert (code, output.count("warning"), "s3cret" in output) == (0, 1, False)
+    assert f"variable {variable} is not" in output
+    assert meant is None or f"did you mean {meant}?" in output
+
+
+def test_the_variables_of_clients_and_kubernetes_cause_no_warning(tmp_path):
+    variables = {
+        "TALLYRING_URL": "http://eu:7401",
+        "TALLYRING_TOKEN": "secret",
+        "TALLYRING_CA_FILE": "ca.pem",
+        "TALLYRING_GOSSIP_POKE_S": "1",
+    }
+    for service in ("TALLYRING", "TALLYRING_EU_READERS"):
+        variables |= {
+            f"{service}_SERVICE_HOST": "10.0.0.1",
+            f"{service}_SERVICE_PORT": "7401",
+            f"{service}_SERVICE_PORT_HTTP_API": "7401",
+            f"{service}_PORT": "tcp://10.0.0.1:7401",
+            f"{service}_PORT_7401_TCP": "tcp://10.0.0.1:7401",
+            f"{service}_PORT_7401_TCP_ADDR": "10.0.0.1",
+        }
+    assert check(tmp_path, VALID, **variables) == (0, "eu.toml is valid: agent eu of ring game")
+
+
+def test_the_variables_of_the_service_are_checked_too(tmp_path):
+    (tmp_path / "eu.toml").write_text(VALID)
+    (tmp_path / "backup.env").write_text("AWS_REGION=eu-west-1\nTALLYRING_BACKUP_KEPP=30d\n")
+    result = CliRunner().invoke(main, ["check", "--config", "eu.toml"])
+    assert (result.exit_code, "TALLYRING_BACKUP_KEEP?" in result.stderr) == (0, True)
