@@ -11,6 +11,7 @@ import click
 
 from agent.score_text import to_text
 from cluster.commands.api import Api, Command, api_options
+from cluster.commands.backup_env import credentials_option
 from cluster.commands.terminal import (
     CheckError,
     CommandError,
@@ -36,6 +37,7 @@ REASONS = {
 
 def _search_options(command: Command) -> Command:
     for option in (
+        credentials_option,
         click.option(
             "--backups",
             "urls",

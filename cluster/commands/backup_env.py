@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import click
+
 from agent.text_files import TextFileError, read_text
 
 FILE = "backup.env"
@@ -45,6 +47,19 @@ def backup_environment(config_file: Path | None) -> Iterator[None]:
     finally:
         for name in added:
             os.environ.pop(name, None)
+
+
+def _load_credentials(context: click.Context, _option: object, config_file: Path | None) -> None:
+    context.with_resource(backup_environment(config_file))
+
+
+credentials_option = click.option(
+    "--config",
+    type=click.Path(path_type=Path, dir_okay=False, exists=True),
+    callback=_load_credentials,
+    expose_value=False,
+    help="Read AWS variables that are not set from backup.env beside this configuration file.",
+)
 
 
 def parse_environment(text: str) -> dict[str, str]:

@@ -7,13 +7,12 @@ import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from agent.region.diagnosis import duration_of
-from cluster.commands.backup_env import backup_environment
+from cluster.commands.backup_env import credentials_option
 from cluster.commands.terminal import (
     CommandError,
     Table,
@@ -34,14 +33,7 @@ if TYPE_CHECKING:
 
 MANIFEST_READERS = 8
 
-region_option = click.option("--region", help="Only the backups of this region.")
 ring_option = click.option("--ring", help="Ring name, if several rings share the location.")
-credentials_option = click.option(
-    "--config",
-    "config_file",
-    type=click.Path(path_type=Path, dir_okay=False, exists=True),
-    help="Read AWS variables that are not set from backup.env beside this configuration file.",
-)
 
 
 @click.group()
@@ -56,13 +48,11 @@ def backups() -> None:
 
 @backups.command("list", epilog="Example: tallyring backups list s3://bucket/prefix --region eu")
 @click.argument("url")
-@region_option
+@click.option("--region", help="Only the backups of this region.")
 @ring_option
 @credentials_option
 @json_option
-def list_backups(
-    url: str, region: str | None, ring: str | None, config_file: Path | None, as_json: bool
-) -> None:
+def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
     """List the complete full backups at URL, oldest first, and the periods of continuous ones.
 
     A backup is abandoned if it has writes that a restore to an earlier time discarded. Its version
@@ -72,7 +62,6 @@ def list_backups(
     from agent.backups.catalog import complete_backups, ring_objects, select
     from agent.backups.lineage import History
 
-    click.get_current_context().with_resource(backup_environment(config_file))
     with file_errors(), ThreadPoolExecutor(MANIFEST_READERS) as readers:
         bucket = Bucket(url)
         objects = ring_objects(bucket, ring)
@@ -117,19 +106,23 @@ def list_backups(
         show_table(table)
 
 
-@backups.command(epilog="Example: tallyring backups verify s3://bucket/prefix latest")
+@backups.command(epilog="Example: tallyring backups verify s3://bucket/prefix latest --region eu")
 @click.argument("url")
 @click.argument("when", required=False)
-@region_option
+@click.option(
+    "--region",
+    "regions",
+    multiple=True,
+    help="Require a backup of this region, and check only its backups. Repeat it for several.",
+)
 @ring_option
 @credentials_option
 @json_option
 def verify(
     url: str,
     when: str | None,
-    region: str | None,
+    regions: tuple[str, ...],
     ring: str | None,
-    config_file: Path | None,
     as_json: bool,
 ) -> None:
     """Download backups and check their checksums.
@@ -137,6 +130,7 @@ def verify(
     WHEN is 'latest' or a time, and selects one backup per region. Without it, all are checked, with
     every upload of continuous backups. Shows each one's age, and whether the ring's newest backup
     records its region as retired. Exits with 1 if one is damaged or incomplete, or there is none.
+    A region that has never stored a backup is noticed only if --region names it.
     """
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import complete_backups, ring_objects, select
@@ -145,12 +139,14 @@ def verify(
     from agent.entry import rfc3339
     from agent.errors import StoreError
 
-    click.get_current_context().with_resource(backup_environment(config_file))
     with file_errors():
         at_ms, bucket = None if when is None else parse_when(when), Bucket(url)
         objects = ring_objects(bucket, ring)
         history = History(bucket, objects)
-        stored = select(url, history.around(at_ms), ring, region)
+        stored = select(url, history.around(at_ms), ring, None)
+        if regions:
+            _require_regions(url, stored, regions)
+            stored = [each for each in stored if each.region in regions]
         chosen = _restored_backups(url, history, stored, at_ms)
         if when is None:
             places = {each.parts[0][:2] for each in stored}
@@ -186,6 +182,16 @@ def verify(
         raise CommandError(detail, hint, {"detail": detail, "hint": hint, "backups": documents})
     if as_json:
         click.echo(json.dumps({"backups": documents}))
+
+
+def _require_regions(url: str, stored: list[Scheduled], regions: tuple[str, ...]) -> None:
+    present = {each.region for each in stored}
+    if missing := sorted(set(regions) - present):
+        raise CommandError(
+            f"{url}: has no complete backup of region {', '.join(map(repr, missing))}",
+            f"it has backups of {', '.join(sorted(present)) or 'no region'}; check the name, and"
+            " run 'tallyring status' in that region",
+        )
 
 
 def _restored_backups(

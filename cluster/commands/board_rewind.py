@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options
+from cluster.commands.backup_env import credentials_option
 from cluster.commands.terminal import dry_run_option, yes_option
 
 
@@ -32,6 +33,7 @@ def _check_suffix(_context: click.Context, _option: object, file: Path | None) -
     metavar="URL",
     help="Location of the scheduled backups. Default: the agent's backup.to.",
 )
+@credentials_option
 @click.option("--region", help="Region whose scheduled backups to use. Default: the agent's.")
 @click.option(
     "--allow-incomplete", is_flag=True, help="Accept a backup that lacks another region's writes."

@@ -49,6 +49,8 @@ async def test_the_last_region_that_backs_up_or_archives_needs_force_to_leave(sh
 
         await restart(ring, "eu", store, archive=True)
         await eventually(lambda: has_backup("eu"))
+        both = "--region=us", "--region=eu"
+        assert "of region 'us'" in await Cli().fails("backups", "verify", store, "latest", *both)
         assert "backup.to" in await eu.fails("ring", "leave", "--dry-run")
         assert "backup.to" in await eu.says("ring", "leave", "--force", "--dry-run")
         await until_all_show(ring, "Backups: eu; none in us", "Archive: eu; none in us")
@@ -68,6 +70,7 @@ async def test_the_last_region_that_backs_up_or_archives_needs_force_to_leave(sh
         await until_all_show(ring, "Backups: eu, us", "Archive: eu, us")
         await eventually(lambda: has_backup("us"))
         assert await retired() == {"eu": False, "us": False}
+        assert (await verified(*both)).keys() == {"eu", "us"}
         output = await eu.says("ring", "leave", "--force")
         assert ("backup.to" in output, "archive.enabled" in output) == (False, False)
         await until_status(("status", "--url", ring["us"].url), "", "Backups: us\n")

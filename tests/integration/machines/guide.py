@@ -29,7 +29,7 @@ async def first_backups(store, *machines):
 
 
 async def until_backed_up(store, *machines, since=""):
-    """Wait until each agent has a backup. `backups verify` succeeds as soon as one has."""
+    """Wait until each agent has a backup."""
 
     async def are_backed_up():
         command = f"sudo tallyring backups list {store} --config /etc/tallyring/agent.toml --json"
