@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -11,12 +12,17 @@ from pathlib import Path
 from typing import IO
 
 from agent.backups.folder_store import FolderStore
-from agent.backups.mounts import missing_mount
+from agent.backups.mounts import hidden_mount, missing_mount
 from agent.backups.object_store import ObjectStore, Stored
 from agent.config import S3, backup_location
 from agent.errors import AccessDenied, StoreError
 
 DELETES_AT_ONCE = 32
+DEAD_MOUNT_ERRORS = (errno.ENOTCONN, errno.ECONNABORTED, errno.ESTALE, errno.EHOSTDOWN)
+UPDATE_UNIT = (
+    "run 'tallyring ring refresh' and install this machine's folder, or correct the unit's"
+    " ReadWritePaths, and then restart the agent"
+)
 
 
 class Bucket:
@@ -82,13 +88,25 @@ class Bucket:
             with self._errors("read an object that a restore needs"):
                 self._store.check_readable(ring)
 
+    def lacks_any(self, keys: Sequence[str]) -> bool:
+        """Whether a folder lacks one of these objects. S3 is not asked: it charges per request."""
+        with self._errors("open"):
+            return self.folder is not None and not all((self.folder / key).exists() for key in keys)
+
     def shares_disk(self, path: Path) -> bool:
         """Whether the store is a folder on the same file system as a path."""
         with self._errors("open"):
             return self.folder is not None and self.folder.stat().st_dev == path.stat().st_dev
 
     def _require_mount(self) -> None:
-        if self.folder is not None and (mount := missing_mount(self.folder)):
+        if self.folder is None:
+            return
+        if mount := hidden_mount(self.folder):
+            raise StoreError(
+                f"{self.url}: is unavailable, because {mount} was mounted again and the service"
+                f" still sees the previous file system; {UPDATE_UNIT}"
+            )
+        if mount := missing_mount(self.folder):
             raise StoreError(
                 f"{self.url}: is unavailable, because {mount} is not mounted; mount it, or remove"
                 " its entry from /etc/fstab or its mount unit"
@@ -96,25 +114,47 @@ class Bucket:
 
     @contextmanager
     def _errors(self, action: str) -> Iterator[None]:
-        self._require_mount()
         try:
+            self._require_mount()
             yield
             self._require_mount()  # a listing is incomplete if the mount disappeared meanwhile
         except OSError as error:
             problem = f"{self.url}: cannot {action}: {error.strerror or error}"
             if isinstance(error, PermissionError):
-                raise AccessDenied(problem + self._remedy(error.filename)) from None
-            raise StoreError(problem) from None
+                raise AccessDenied(problem + self._access_remedy(error.filename)) from None
+            raise StoreError(problem + self._mount_remedy(error.errno)) from None
 
-    def _remedy(self, denied: str | None) -> str:
+    def _access_remedy(self, denied: str | None) -> str:
         """Names only the affected top-level folder, because the store may hold other files."""
-        if self.folder is None or denied is None or not Path(denied).is_relative_to(self.folder):
+        if self.folder is None or denied is None:
             return ""
-        top = self.folder.joinpath(*Path(denied).relative_to(self.folder).parts[:1])
+        if self.folder.is_relative_to(denied) and _is_missing(self.folder):
+            command = f"install -d -o tallyring {self.folder}"
+        elif Path(denied).is_relative_to(self.folder):
+            top = self.folder.joinpath(*Path(denied).relative_to(self.folder).parts[:1])
+            command = f"chown -R tallyring: {top if os.path.lexists(top) else self.folder}"
+        else:
+            return ""
         return (
-            f"; the agent's user needs access to {denied}: for the user tallyring, run 'sudo chown"
-            f" -R tallyring: {top if os.path.lexists(top) else self.folder}'"
+            f"; the agent's user needs access to {denied}: for the user tallyring, run 'sudo"
+            f" {command}'"
         )
+
+    def _mount_remedy(self, code: int | None) -> str:
+        if self.folder is not None and code in DEAD_MOUNT_ERRORS:
+            return "; restore its server, then run 'umount --lazy' on its mount and mount it again"
+        if self.folder is not None and code == errno.EROFS:
+            return f"; mount it for writing. If it already is, {UPDATE_UNIT}"
+        return ""
+
+
+def _is_missing(path: Path) -> bool:
+    """Whether a path is known not to exist, as opposed to being hidden from this user."""
+    try:
+        path.lstat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def bucket_at(url: str) -> Bucket:

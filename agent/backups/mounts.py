@@ -1,4 +1,4 @@
-"""Finds out whether a folder belongs on a file system that is not mounted.
+"""Finds out whether a folder is on the file system that the machine's operator sees there.
 
 An empty mount point looks like an empty store, and may be writable. Only the machine's
 configuration tells them apart.
@@ -9,12 +9,14 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 FSTAB = Path("/etc/fstab")
+MOUNTINFO = Path("/proc/self/mountinfo")
 UNITS = Path("/etc/systemd/system")
-_OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")  # fstab writes a space as \040
+_OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")  # fstab and mountinfo write a space as \040
 
 
 class _Mount(NamedTuple):
@@ -27,6 +29,9 @@ def missing_mount(folder: Path) -> Path | None:
     """The mount point at or above a folder that is declared, but not mounted.
 
     The folder need not exist. Mount points above a mounted one do not matter.
+
+    Raises:
+        OSError: a file system on the path is mounted, but has failed.
     """
     resolved = Path(os.path.realpath(folder))
     names = {*folder.parts, *resolved.parts}
@@ -37,11 +42,31 @@ def missing_mount(folder: Path) -> Path | None:
         if mount.target.startswith("/") and Path(mount.target).name in names
     }
     for path in (resolved, *resolved.parents):
-        # Not /proc/self/mountinfo: it lists every folder in a unit's ReadWritePaths.
+        with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+            path.lstat()  # `ismount` would take a dead mount for a missing one
+        # Not MOUNTINFO: it lists every folder in a unit's ReadWritePaths.
         if os.path.ismount(path):
             return None
         if path in declared:
             return None if _is_bound(declared[path]) else path
+    return None
+
+
+def hidden_mount(folder: Path) -> Path | None:
+    """The mount point at or above a folder whose newest file system this process cannot see.
+
+    A unit's ReadWritePaths keeps a file system attached in the service's mount namespace. Linux
+    then inserts a later mount at that place beneath it, so that an older mount covers a newer one.
+    """
+    resolved = Path(os.path.realpath(folder))
+    covering: dict[str, Path] = {}  # the mount points of older mounts, by the ID of their parent
+    for line in _lines(MOUNTINFO):  # oldest first
+        mount_id, parent_id, _, _, target, *_ = _fields(line)
+        point = Path(target)
+        if point != point.parent and resolved.is_relative_to(point):
+            if covering.get(mount_id) == point:
+                return point
+            covering[parent_id] = point
     return None
 
 
@@ -59,8 +84,7 @@ def _is_bound(mount: _Mount) -> bool:
 
 def _fstab_mounts() -> Iterator[_Mount]:
     for line in _lines(FSTAB):
-        fields = [_OCTAL_ESCAPE.sub(lambda it: chr(int(it[1], 8)), each) for each in line.split()]
-        match fields:
+        match _fields(line):
             case [source, target, _, options, *_]:
                 yield _Mount(source, target, options)
             case [source, target, _]:
@@ -72,6 +96,10 @@ def _unit_mounts() -> Iterator[_Mount]:
         assignments = (line.partition("=") for line in _lines(unit))
         values = {name.strip(): value.strip() for name, _, value in assignments}
         yield _Mount(values.get("What", ""), values.get("Where", ""), values.get("Options", ""))
+
+
+def _fields(line: str) -> list[str]:
+    return [_OCTAL_ESCAPE.sub(lambda it: chr(int(it[1], 8)), each) for each in line.split()]
 
 
 def _lines(file: Path) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cache
 from io import BytesIO
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,6 +24,7 @@ class PieceTask(msgspec.Struct, frozen=True):
 
     lists: the files that are new since the last piece.
     is_retry: whether to skip those that are stored, which takes a listing of all past lists.
+    follows: for a point, the keys of the chain's previous piece and of its full copy.
     """
 
     url: str
@@ -35,10 +37,18 @@ class PieceTask(msgspec.Struct, frozen=True):
     lists: list[str]
     commits: bytes
     is_retry: bool = False
+    follows: tuple[str, ...] = ()
 
 
-def upload_piece(task: PieceTask) -> list[ListFile]:
-    """Store the new lists, then the piece that may certify them; returns the lists. Idempotent."""
+class StoredPiece(NamedTuple):
+    """The lists of a piece, and whether a folder has lost what precedes it, as a new mount has."""
+
+    lists: list[ListFile]
+    is_cut_off: bool
+
+
+def upload_piece(task: PieceTask) -> StoredPiece:
+    """Store the new lists, then the piece that may certify them. Idempotent."""
     part, database, lists = task.part, Path(task.database), []
     destination = _destination(task.url, database, task.free_min_bytes, task.local_shards)
     if task.lists:
@@ -48,7 +58,7 @@ def upload_piece(task: PieceTask) -> list[ListFile]:
         lists = [*destination.write_lists(part, paths, keys)]
     manifest = msgspec.json.encode(Manifest(FORMAT, "", lists, task.lineage, task.as_of))
     destination.write(part.data_key, BytesIO(pack_piece(part.data_key, manifest, task.commits)))
-    return lists
+    return StoredPiece(lists, destination.bucket.lacks_any(task.follows))
 
 
 if __name__ == "__main__":

@@ -105,8 +105,10 @@ class BackupSchedule:
         )
         self._shipper = None
         if backup.continuous:
-            store, wake = async_store.store, self._loop.wake
-            self._shipper = Shipper(config, queue, store, now_ms, local_shards, wake)
+            on_need, on_loss = self._loop.wake, self._position_loop.wake
+            self._shipper = Shipper(
+                config, queue, async_store.store, now_ms, local_shards, on_need, on_loss
+            )
         self.every_s = backup.copy_every_ms / 1_000 if backup.to else None
         self.taken_ms: int | None = None
 

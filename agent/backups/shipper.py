@@ -80,6 +80,7 @@ class Shipper:
 
     Args:
         on_need: called when `needs_copy` becomes true.
+        on_loss: called when the store seems to have lost an object of a chain.
 
     Attributes:
         position: the last point that was stored.
@@ -93,10 +94,11 @@ class Shipper:
         now_ms: Callable[[], int],
         local_shards: int,
         on_need: Callable[[], None],
+        on_loss: Callable[[], None],
     ) -> None:
         self._config, self._queue, self._now_ms = config, queue, now_ms
         self._tap = store.tap
-        self._local_shards, self._on_need = local_shards, on_need
+        self._local_shards, self._on_need, self._on_loss = local_shards, on_need, on_loss
         self._chains: list[OpenChain] = []  # oldest first
         self._uploads = deque[_Upload]()
         self.position: Position | None = None
@@ -219,7 +221,9 @@ class Shipper:
                 taken_ms = last.taken_ms if is_idle and last.number else now_ms
                 each.last = last.chain.piece(last.number + 1, scheduled_ms, taken_ms, copy_ms)
                 task = self._task(each.last, tapped.state, as_of or {}, new_lists, commits)
-                self._uploads.append(_Upload(each, task, sealed_s))
+                previous = [last.data_key] if last.number else []
+                follows = (*previous, copy.manifest_key) if copy else ()
+                self._uploads.append(_Upload(each, replace(task, follows=follows), sealed_s))
                 each.size_bytes += tapped.size_bytes
                 each.has_point |= bool(copy_ms)
             self._uploading.wake()
@@ -264,12 +268,15 @@ class Shipper:
             chain, task, sealed_s = upload = self._uploads[0]
             attempt = msgspec.structs.replace(task, is_retry=task.part == self._attempted)
             self._attempted = task.part
-            lists = await self._worker.run_async(partial(upload_piece, attempt))
+            stored = await self._worker.run_async(partial(upload_piece, attempt))
             if not (self._uploads and self._uploads[0] is upload):  # abandoned meanwhile
                 continue
             self._uploads.popleft()
-            chain.list_keys += tuple(map(task.part.list_key, lists))
+            chain.list_keys += tuple(map(task.part.list_key, stored.lists))
             if chain.copy and task.part.copy_ms:
                 self.position, self._overflow = Position(chain.copy, task.part, chain.list_keys), ""
+                if stored.is_cut_off:
+                    self._on_loss()
+                    continue
                 while self._pending_s and self._pending_s[0] <= sealed_s:
                     self._pending_s.popleft()

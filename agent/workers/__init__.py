@@ -9,7 +9,8 @@ Callers may assume:
   which raises the alarm `worker_stalled`. A slow worker has no time limit.
 - An error of a declared type is raised unchanged. Any other failure, including a stall, a crash or
   replaced code, is a StoreError. The caller retries.
-- After a failure or a cancellation, the process and its forks are killed and reaped.
+- After a failure or a cancellation, the process and its forks are killed and reaped. A cancelled
+  task waits only a second for that, because a hung mount can keep a process from exiting.
 - A worker exits with its agent, unless it is declared to finish its function first.
 - It cannot starve: it is in the idle class for a limited time, or while it gets a tenth of a core.
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, aclosing, closing, suppress
 from dataclasses import dataclass, field
 from socket import socket, socketpair
-from subprocess import DEVNULL, PIPE, Popen
+from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired
 from threading import RLock
 from typing import TypeVar, cast
 
@@ -26,6 +26,7 @@ Result = TypeVar("Result")
 POLL_S = 0.1  # how soon a cancellation is noticed
 POLLS_PER_SAMPLE = 5  # of the CPU time
 STALL_S = 300.0
+EXIT_S = 1.0  # a task's wait for a killed process
 ALARM_S = 3_600.0  # after a stalled process has exited
 
 _alarm_ends_s: dict[str, float] = {}
@@ -59,6 +60,7 @@ class Worker:
     process: Popen[bytes] | None = field(default=None, init=False)
     _socket: socket = field(init=False, repr=False)
     _in_use: RLock = field(default_factory=RLock, init=False)
+    _exit_deadline_s: float = field(default=math.inf, init=False)
 
     def run(
         self,
@@ -75,6 +77,7 @@ class Worker:
         with self._in_use, ExitStack() as on_failure:
             if self.process is None or self.process.poll() is not None:
                 self.close()
+                self._exit_deadline_s = math.inf
                 self.process = self._start()
             process = self.process
             on_failure.callback(self.close)
@@ -85,7 +88,7 @@ class Worker:
         raise StoreError(exit_reason(self.name, process.returncode))
 
     async def run_async(self, function: Callable[[], Result]) -> Result:
-        """Like `run`, for a task. If that is cancelled, the process has exited before it ends."""
+        """Like `run`, for a task. If that is cancelled, it ends with `aclose`."""
         try:
             return await run_job(lambda job: self.run(function, job.check))
         except asyncio.CancelledError:
@@ -98,8 +101,12 @@ class Worker:
             process, self.process = self.process, None
             if process is None:
                 return
-            with self._socket, process, suppress(OSError):  # all have exited
+            with self._socket, suppress(OSError):  # all have exited
                 os.killpg(process.pid, signal.SIGKILL)
+            if process.stdin is not None:
+                process.stdin.close()
+            if not self._wait_for_exit(process):
+                return
             with suppress(ChildProcessError):
                 while True:  # as process 1 of a container, the agent inherits the forks
                     os.waitpid(-process.pid, 0)
@@ -107,8 +114,24 @@ class Worker:
                 _alarm_ends_s[self.name] = time.monotonic() + ALARM_S
 
     async def aclose(self) -> None:
-        """Like `close`, for a task."""
+        """Like `close`, for a task, but it waits at most EXIT_S for the killed process.
+
+        Even SIGKILL does not end a system call that a FUSE daemon has accepted and not answered.
+        Such a process runs no more code, and must not delay the agent's stop.
+        """
+        self._exit_deadline_s = time.monotonic() + EXIT_S
         await asyncio.shield(asyncio.to_thread(self.close))
+
+    def _wait_for_exit(self, process: Popen[bytes]) -> bool:
+        """Returns False if `aclose` has ended the wait."""
+        while True:
+            try:
+                process.wait(POLL_S)
+            except TimeoutExpired:
+                if time.monotonic() > self._exit_deadline_s:
+                    return False
+            else:
+                return True
 
     def _start(self) -> Popen[bytes]:
         try:

@@ -282,8 +282,9 @@ def _unit(backup: str | None) -> str:
             "use s3://BUCKET/PREFIX, or an absolute path of A-Z a-z 0-9 . _ - outside"
             f" {', '.join(HIDDEN_BY_UNIT)}",
         )
-    # Without RequiresMountsFor, the agent serves while the folder's mount is missing.
-    return unit.replace("[Service]\n", f"[Service]\nReadWritePaths=-{backup}\n")
+    # Only the machine knows its mounts, so install.sh derives the sandbox's exception from this.
+    setting = f"# install.sh makes this folder writable.\nX-BackupFolder={backup}\n"
+    return unit.replace("[Service]\n", f"[Service]\n{setting}")
 
 
 def _with_seed(file: Path, config: Config, url: str) -> bytes:

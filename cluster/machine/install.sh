@@ -5,9 +5,52 @@ set -eu
 cd "$(dirname "$0")"
 etc=/etc/tallyring
 unit=/etc/systemd/system/tallyring.service
+sandbox=$unit.d/backup-folder.conf
 program=/opt/tallyring/bin/tallyring
 fail() { echo "error: $*" >&2; exit 1; }
-backup_folder_of() { [ ! -e "$1" ] || sed -n 's/^ReadWritePaths=-\{0,1\}//p' "$1"; }
+
+# Units before version 0.10 name the folder in ReadWritePaths.
+backup_folder_of() { [ ! -e "$1" ] || sed -En 's/^(X-BackupFolder=|ReadWritePaths=-?)//p' "$1" | head -n 1; }
+
+# Whether a path is a mount point, or is declared as one. It is not accessed, since that could block.
+is_mount_point() {
+  findmnt --list --noheadings --output TARGET | grep -qxF "$1" ||
+    [ "$(systemctl show --value -p LoadState -- "$(systemd-escape --path --suffix=mount "$1")")" = loaded ]
+}
+
+# The narrowest folder through which the service can write to a backup folder. systemd accesses it
+# at every start, and keeps its file system attached, so it must lie above any mount that can fail.
+writable_folder_for() {
+  # The time limit applies if a server is silent.
+  path=$(timeout --signal=KILL 5 realpath --canonicalize-missing "$1") || path=$1
+  case $path in
+    /mnt/*) writable=/mnt ;; # a file system may be mounted there later
+    *) writable=$path ;;
+  esac
+  # The service cannot run without its data anyway.
+  until case /var/lib/tallyring/ in "${path%/}"/*) true ;; *) false ;; esac do
+    parent=$(dirname "$path")
+    if is_mount_point "$path"; then writable=$parent; fi
+    path=$parent
+  done
+  echo "$writable"
+}
+
+sandbox_for() {
+  writable=$(writable_folder_for "$1")
+  echo "# Written by install.sh, so that the agent can write to $1."
+  echo "[Service]"
+  if [ "$writable" = / ]; then
+    # The root cannot be an exception, so this protects the system's folders instead.
+    echo "ProtectSystem=full"
+    echo "ReadOnlyPaths=/opt /run /var"
+  else
+    echo "ReadWritePaths=\"-$writable\""
+  fi
+  echo "# A hung mount can keep an upload from exiting, so a stop kills it without waiting."
+  echo "KillMode=process"
+  echo "ExecStopPost=-+systemctl kill --signal=KILL %n"
+}
 
 [ "$(id -u)" = 0 ] || fail "run this script as root"
 [ -d /run/systemd/system ] || fail "this machine does not run systemd"
@@ -76,6 +119,15 @@ is_first=
 [ -e $unit ] || is_first=yes
 install -m 644 tallyring.service $unit
 systemctl daemon-reload
+old_sandbox=$(cat $sandbox 2>/dev/null) || true
+new_sandbox=
+if grep -q '^X-BackupFolder=' $unit; then new_sandbox=$(sandbox_for "$backups"); fi
+if [ "$new_sandbox" != "$old_sandbox" ]; then
+  needs_restart="$needs_restart $sandbox"
+  rm -f $sandbox
+  [ -z "$new_sandbox" ] || echo "$new_sandbox" | install -D -m 644 /dev/stdin $sandbox
+  systemctl daemon-reload
+fi
 if [ -n "$is_first" ]; then
   echo "Starting the agent. To follow a restore or download: journalctl -f -u tallyring"
   started_at=@$(date +%s)

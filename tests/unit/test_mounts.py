@@ -61,3 +61,24 @@ def test_an_unavailable_store_is_neither_empty_nor_written(point):
         with pytest.raises(StoreError, match="is not mounted"):
             action()
     assert [*point.iterdir()] == []
+
+
+@pytest.mark.parametrize(
+    ("table", "is_hidden"),
+    [
+        # Each mount has its ID, its parent's ID and its place. The oldest comes first.
+        ("1 0 /, 2 1 {point}", False),
+        ("1 0 /, 2 1 {point}, 3 2 {point}", False),  # on top of an automount, or a unit's exception
+        ("1 0 /, 2 4 {point}, 3 2 {point}/ring, 4 1 {point}", True),
+        ("1 0 /, 2 4 {point}-2, 4 1 {point}-2", False),
+        ("2 1 {point}, 1 0 /, 0 9 /", False),  # the root was moved
+    ],
+)
+def test_a_new_mount_beneath_an_old_one_makes_the_folder_unavailable(
+    point, monkeypatch, table, is_hidden
+):
+    monkeypatch.setattr(mounts, "MOUNTINFO", point.with_name("mountinfo"))
+    rows = (row.split() for row in table.split(", "))
+    lines = (f"{own} {parent} 0:1 / {place} rw - nfs nas:/ rw" for own, parent, place in rows)
+    mounts.MOUNTINFO.write_text("\n".join(lines).format(point=str(point).replace(" ", r"\040")))
+    assert mounts.hidden_mount(point.with_name("link") / "ring") == (point if is_hidden else None)

@@ -242,6 +242,21 @@ async def test_a_lost_object_raises_the_alarm_until_a_new_chain_has_a_point(site
     assert len(list_files(site.folder / "restored/finals")) == 2
 
 
+@pytest.mark.parametrize("lost", ["*.json", "000002.*"])
+async def test_the_next_piece_notices_that_the_folder_was_replaced(site, lost):
+    (shard,) = site.start()
+    await shard.copy()
+    for _ in range(2):
+        await site.tick()
+    check_is_due = shard.backups._position_loop._woken.is_set
+    assert (shard.backups.pending_s(), check_is_due()) == (0, False)
+    (file,) = site.bucket.folder.rglob(lost)
+    file.unlink()
+    shard.add("ann", 1)
+    await site.tick()
+    assert (shard.backups.pending_s() > 0, check_is_due()) == (True, True)
+
+
 async def test_erasures_are_uploaded_again_to_an_emptied_store(site):
     shard = await play(site, 1)
     shard.backups._async_store.flush = lambda: asyncio.sleep(0, shard.store.flush())

@@ -175,7 +175,7 @@ async def test_add_checks_the_ring_and_extends_the_seeds(tmp_path, stack, monkey
     assert (new.backup, new.agent.data_dir) == (old.backup, old.agent.data_dir)
     assert new.redis.maxmemory == old.redis.maxmemory == "80%"
     assert "# mine" in file.read_text()
-    assert f"\nReadWritePaths=-{BACKUPS}\n" in (ring / "ap/tallyring.service").read_text()
+    assert f"\nX-BackupFolder={BACKUPS}\n" in (ring / "ap/tallyring.service").read_text()
 
 
 async def test_only_the_account_services_token_has_the_write_scope(tmp_path):

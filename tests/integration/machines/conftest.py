@@ -19,7 +19,7 @@ __all__ = ["fleet", "systems"]
 
 PACKAGES = (
     "systemd,systemd-sysv,systemd-container,dbus,python3-venv,openssh-server,openssh-client,sudo,"
-    "git,curl,procps,iproute2"
+    "git,curl,procps,iproute2,bindfs"
 )
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tallyring-tests"
 

@@ -61,7 +61,7 @@ class Machine:
             exec {libraries}/ld-linux*.so.? --library-path {libraries}:{libraries}/systemd \\
               {base}/usr/bin/systemd-nspawn --boot -D root -M {self.name} --register=no \\
               --keep-unit --console=read-only --link-journal=no --resolv-conf=off --timezone=off \\
-              --network-namespace-path=/run/netns/machine"""
+              --bind=/dev/fuse --network-namespace-path=/run/netns/machine"""
         console = self._folder / "console.log"
         with console.open("ab") as log:
             self._container = await self._power.enter_async_context(

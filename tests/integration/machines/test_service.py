@@ -195,3 +195,15 @@ async def test_a_separate_readers_start_reports_its_outcome(fleet):
     assert (await eu.run("ss -Hltn sport = :7501")).count("LISTEN") == 2
     await game.add(url_of("eu", 7501), "bob", 7)
     await game.until_exact()
+
+
+@pytest.mark.parametrize("layout", ["", "--shards 2 --readers 1"])
+async def test_the_service_survives_the_signals_of_log_rotation(fleet, layout):
+    _, eu, game = await install(fleet, layout)
+    main_pid, warnings = (await eu.service())["MainPID"], await eu.journal("-p warning")
+    async with game.playing():
+        for name in ("HUP", "USR1", "USR2"):
+            await eu.run(f"sudo systemctl kill --signal={name} tallyring")
+            await game.until_serves(game.urls[0])
+    assert (await eu.service())["MainPID"] == main_pid
+    assert await eu.journal("-p warning") == warnings
