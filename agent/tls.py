@@ -145,7 +145,10 @@ class Tls:
             if expiry_s < time.time()
         ]
         if error := self._files.error:
-            problems.append(f"{error}. Until this is fixed, the previous files stay in use")
+            problems.append(
+                f"{error}. Correct or replace the TLS files; until then the previous ones stay in"
+                " use"
+            )
         return ". ".join(problems)
 
 

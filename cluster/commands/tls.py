@@ -120,11 +120,17 @@ def _hosts_by_name(agents: tuple[str, ...], folder: Path, *, renew: bool) -> dic
 def _hosts_in(path: Path) -> list[str]:
     from cryptography.x509 import SubjectAlternativeName
 
+    from agent.errors import ConfigError
     from agent.tls import read_certificates
 
+    try:
+        certificate = read_certificates(path, "--renew")[0]
+    except ConfigError as error:
+        hint = f"to replace it, name its hosts: {path.stem}=HOST[,HOST...]"
+        raise CommandError(f"--renew: {error.detail}", hint) from None
     return [
         str(host.value)
-        for extension in read_certificates(path, "--renew")[0].extensions
+        for extension in certificate.extensions
         if isinstance(extension.value, SubjectAlternativeName)
         for host in extension.value
     ]

@@ -67,7 +67,8 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
     files = exposed((config.ring.secret_file, config.auth.tokens_file, config.tls.key_file))
     if files:
         sentences["exposed"] = (
-            f"credentials in {' and '.join(map(str, files))} are world-readable; run chmod 600"
+            f"credentials in {' and '.join(map(str, files))} are world-readable; make the agent's"
+            " user their owner, then run chmod 600"
         )
     if problem := services.tokens.file_problem():
         sentences["tokens_file"] = problem
@@ -76,7 +77,8 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
     if stalled := ", ".join(recently_stalled()):
         sentences["worker_stalled"] = (
             f"a worker process ({stalled}) made no progress and was killed. Its work is retried;"
-            " check the disk, the backup store and the machine's load"
+            " check the disk, the backup store and the machine's load. This alarm ends an hour"
+            " after the last such process has exited"
         )
     finals = services.certifier.status()
     if finals.disagreeing:
@@ -140,8 +142,9 @@ def _of_backups(services: Services, who: str) -> dict[AlarmName, str]:
         }
     if backups.is_overdue():
         return {
-            "backup": f"backups of {who} are overdue, and {last}; check the store's speed, and that"
-            " every shard of the region runs with the same backup settings"
+            "backup": f"backups of {who} are overdue, and {last}; check that the store or its mount"
+            " responds promptly, and that every shard of the region runs with the same backup"
+            " settings"
         }
     return {}
 
@@ -150,7 +153,10 @@ def _of_archive(services: Services, who: str) -> dict[AlarmName, str]:
     sentences: dict[AlarmName, str] = {}
     archiver = services.archiver
     if archiver.error:
-        sentences["archive"] = f"{who} cannot update its archive of results: {archiver.error}"
+        sentences["archive"] = (
+            f"{who} cannot update its archive of results; restore access to backup.to, and the"
+            f" agent tries again within a minute: {archiver.error}"
+        )
     elif archiver.is_expiry_late():
         sentences["archive"] = (
             f"{who} is over an hour late in expiring its archive of results; check the agents'"
@@ -164,7 +170,8 @@ def _of_archive(services: Services, who: str) -> dict[AlarmName, str]:
     elif gap := archiver.recent_gap():
         sentences["archive_gap"] = (
             f"the archive may lack results of {who} from {rfc3339(gap[0])} to {rfc3339(gap[1])};"
-            " scores are not affected, and 'tallyring archive check' lists all gaps"
+            " scores are not affected, and 'tallyring archive check' lists all gaps. This alarm"
+            " ends a day after the gap"
         )
     return sentences
 

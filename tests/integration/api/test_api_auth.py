@@ -9,6 +9,7 @@ import os
 import re
 import signal
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,12 +21,13 @@ from agent.api import live
 from agent.api.http.route import Route
 from agent.api.routes import ROUTES
 from agent.errors import ConfigError, Unavailable
-from agent.service.admin.alarms import raised
 from agent.service.tokens import CHECK_AGAIN_S, TokenStore, read_tokens
 from agent.store.manual_clock import ManualClock
 from cluster.local_ring.agent import free_port
+from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.api_rig import Answer, Api, running_api
 from tests.integration.fixtures.console_rig import CHROMIUM
+from tests.unit.test_private_files import folder  # noqa: F401
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -55,12 +57,12 @@ TOKENS = (
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def api(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
-    folder = tmp_path_factory.mktemp("auth")
-    (folder / "tokens.toml").write_text(TOKENS)
+    home = tmp_path_factory.mktemp("auth")
+    (home / "tokens.toml").write_text(TOKENS)
     clock = ManualClock(START_MS)
     origins = (PAGE, f"http://127.0.0.1:{free_port()}")
     async with running_api(
-        folder, clock=clock, origins=origins, tokens_file="tokens.toml"
+        home, clock=clock, origins=origins, tokens_file="tokens.toml"
     ) as running:
         for board, rule in (("season-1", "sum"), ("other", "sum"), ("likes", "distinct")):
             answer = await call(running, "boss", "PUT", f"/v1/boards/{board}", {"rule": rule})
@@ -461,9 +463,27 @@ async def test_the_manual_clock_rejects_unix_seconds(api):
 
 
 async def test_an_unusable_tokens_file_raises_an_alarm_until_it_is_fixed(api, tokens_file):
+    alarms = partial(alarms_of, api.services)
     for break_file in (tokens_file.unlink, lambda: tokens_file.write_text("[[token")):
         break_file()
         ring = await call(api, "boss", "GET", "/v1/ring")
         assert any("auth.tokens_file" in alarm for alarm in ring.body["alarms"])
-        tokens_file.write_text(TOKENS)
-        assert not raised(api.services)["tokens_file"]
+        async with following_advice("tokens_file", "Fix the file", alarms):
+            tokens_file.write_text(TOKENS + token("added", "read"))
+        assert (await call(api, "added", "GET", "/v1/boards")).status == 200
+
+
+async def test_a_readable_tokens_file_raises_an_alarm_until_it_is_private(folder):  # noqa: F811
+    file = folder / "tokens.toml"
+    file.write_text(TOKENS)
+    file.chmod(0o644)
+    async with running_api(folder, tokens_file=file.name) as api:
+        folder.chmod(0o755)
+        advice = "make the agent's user their owner, then run chmod 600"
+        async with following_advice("exposed", advice, partial(alarms_of, api.services)) as message:
+            named = re.findall(rf"{folder}/[\w.]+", message)
+            assert str(file) in named
+            for path in map(Path, named):
+                os.chown(path, os.geteuid(), -1)
+                path.chmod(0o600)
+        assert (await call(api, "boss", "GET", "/v1/boards")).status == 200

@@ -16,6 +16,7 @@ from agent.gossip.client import Client
 from agent.gossip.peer_connection import PeerConnection
 from agent.tls import Tls, read_certificates
 from cluster.certificate_authority import CA_DAYS, KeyPair, create_authority, issue
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.tls_rig import POLL_S, one_port_ring
 from tests.waiting import eventually
@@ -97,7 +98,12 @@ async def test_reloaded_certificates_and_their_errors(rig, tmp_path):
     _, text = await rig.request("eu", "GET", "/metrics")
     samples = dict(line.rsplit(" ", 1) for line in text.splitlines())
     assert float(samples['tallyring_tls_expiry_timestamp_seconds{file="cert_file"}']) == expiry_s
-    assert float(samples['tallyring_alarm_raised{alarm="tls"}']) == 1
+
+    alarms = partial(alarms_at, rig.session, url)
+    async with following_advice("tls", "replace the TLS files", alarms):
+        assert "eu=HOST" in await Cli().fails("tls", "init", "eu", "--dir", tmp_path, "--renew")
+        await Cli().says("tls", "init", "eu=127.0.0.1", "--dir", tmp_path, "--renew")
+    await Cli().says(*command)
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import json
+import os
 import shlex
 import socket
 import sys
@@ -19,17 +20,18 @@ import pytest
 from agent.archive.objects import HOUR_MS
 from agent.archive.search import Gap, Search
 from agent.backups.bucket import Bucket
-from agent.backups.catalog import ring_objects
-from agent.entry import time_ms
+from agent.backups.catalog import complete_backups, ring_objects
+from agent.entry import rfc3339, time_ms
 from agent.limits import TIME_MS_MAX
 from agent.store.backup import write_backup
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import all_met, ask, members
 from tests.integration.fixtures.projection_rig import valkey
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
-from tests.integration.fixtures.s3 import s3_environment, s3_server
+from tests.integration.fixtures.s3 import KEY_ID, SECRET, s3_environment, s3_server
 from tests.unit.documents import fences, page, sections
 from tests.waiting import eventually
 
@@ -62,9 +64,8 @@ class Game(Regions):
         )
         return [tuple(row[field] for field in fields) for row in found["results"]]
 
-    async def alarm(self, name, is_raised=True):
-        metric = f'tallyring_alarm_raised{{alarm="{name}"}}'
-        await eventually(lambda: self.metric("eu", metric), equals=is_raised)
+    async def alarms(self):
+        return await alarms_at(self.session, *self.ring["eu"].urls)
 
     async def backup(self):
         now_ms = time_ms(self.now, TIME_MS_MAX)
@@ -290,23 +291,21 @@ async def test_an_outage_fills_the_spool_and_leaves_a_recorded_gap(tmp_path):
     async with running(store, spool_bytes_max=1) as game:
         await game.define("xp", "eu", rule="sum")
         await game.write("eu", "xp", member="ann", add=1)
-        await game.alarm("archive")
-        await game.alarm("archive_gap", is_raised=False)
-        await game.set_clock(at(minutes=1))
-        assert (await game.write("eu", "xp", member="ann", add=2))["score"] == {"all": 3}
-        await game.alarm("archive_gap")
-        await game.set_clock(at(minutes=2))
-        store.unlink()
-        await game.alarm("archive", is_raised=False)
+        async with following_advice("archive", "restore access to backup.to", game.alarms):
+            assert "archive_gap" not in (await game.alarms()).names
+            await game.set_clock(at(minutes=1))
+            assert (await game.write("eu", "xp", member="ann", add=2))["score"] == {"all": 3}
+            assert "entries without archiving" in str((await game.alarms()).messages)
+            await game.set_clock(at(minutes=2))
+            store.unlink()
         await game.write("eu", "xp", member="ann", add=4)
         await game.uploaded(minutes=3)
         assert await game.find("xp", "ann", "add") == [(1,), (4,)]
-        assert await game.gaps(at(minutes=2)) == [
-            {"agent": "eu", "shard": 0, "from": at(), "to": at(minutes=2), "reason": "lost"}
-        ]
-        await game.alarm("archive_gap")
-        await game.set_clock(at(hours=25))
-        await game.alarm("archive_gap", is_raised=False)
+        async with following_advice("archive_gap", "ends a day after the gap", game.alarms):
+            assert await game.gaps(at(minutes=2)) == [
+                {"agent": "eu", "shard": 0, "from": at(), "to": at(minutes=2), "reason": "lost"}
+            ]
+            await game.set_clock(at(hours=25))
 
 
 async def test_a_store_that_never_responds_blocks_neither_writes_nor_a_stop():
@@ -388,6 +387,31 @@ async def test_results_in_s3_expire_and_stay_reported_as_expired(tmp_path):
             assert await game.find("counters", "visits", "add") == [(2,)]
             (gap,) = await game.gaps(at(days=first_day + 1))
             assert (gap["reason"], gap["to"]) == ("expired", at(days=first_day, hours=1))
+
+
+async def test_commands_read_the_keys_beside_the_configuration(tmp_path, monkeypatch):
+    with s3_server(tmp_path, "_journal", "_archive") as url:
+        async with running(url) as game:
+            agent = game.ring["eu"]
+            await game.define("xp", "eu", rule="sum")
+            await game.write("eu", "xp", member="ann", add=5)
+            await game.uploaded(minutes=1)
+            await eventually(lambda: complete_backups(Bucket(url).objects("local")), poll_s=0.2)
+
+            keys = f"AWS_ACCESS_KEY_ID={KEY_ID}\nAWS_SECRET_ACCESS_KEY='{SECRET}'\n"
+            agent.config.with_name("backup.env").write_text(keys)
+            monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+            monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+            # Without keys, the library must not turn to a cloud's metadata service.
+            monkeypatch.setenv("AWS_METADATA_ENDPOINT", os.environ["AWS_ENDPOINT_URL"])
+            cli, config = Cli(agent), ("--config", agent.config)
+            found = await cli.answers("archive", "find", "xp", "ann", "--from", at(), *config)
+            assert [row["add"] for row in found["results"]] == [5]
+            await cli.says("archive", "check", "--from", at(), "--to", at(seconds=1), *config)
+            backed_up_at = rfc3339(time.time_ns() // 1_000_000)  # backups use the system's clock
+            await game.set_clock(backed_up_at)
+            await cli.says("board", "rewind", "xp", "--from", backed_up_at, "--dry-run", *config)
+            assert "AWS_ACCESS_KEY_ID" not in os.environ
 
 
 async def test_an_upload_with_a_clock_that_is_ahead_does_not_cover_the_future(tmp_path):

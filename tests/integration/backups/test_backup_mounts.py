@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+from functools import partial
 
 import aiohttp
 import pytest
@@ -12,12 +13,12 @@ import pytest
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
     SUM,
     add,
     define,
-    metric,
     running_through,
     scores,
 )
@@ -27,7 +28,6 @@ pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="only root on Linux has mount namespaces"
 )
 
-ALARMS = [f'tallyring_alarm_raised{{alarm="{name}"}}' for name in ("backup", "archive")]
 # The second mount is what systemd makes of ReadWritePaths.
 BOOT = 'mount --bind "$1" /etc/fstab && mount --bind "$2" "$2" && shift 2 && exec "$@"'
 
@@ -59,8 +59,7 @@ async def test_an_agent_serves_without_its_mount_and_resumes_backups(tmp_path):
         ring.change("eu", "archive", "enabled", True)
         ring.change("eu", "archive", "every", "1s")
 
-        async def alarms_are(value):
-            return {await metric(session, agent, name) for name in ALARMS} == {value}
+        alarms = partial(alarms_at, session, agent.url)
 
         async def is_ready():
             return not await agent.why_not_ready(session)
@@ -69,11 +68,13 @@ async def test_an_agent_serves_without_its_mount_and_resumes_backups(tmp_path):
             await eventually(is_ready)
             for score in (2, 3):  # the mount is missing at the start, and then disappears
                 await add(session, agent, "ann", 1)
-                await eventually(lambda: alarms_are(1), poll_s=0.1)
-                assert await scores(session, agent) == {"ann": score}
-                assert [*point.iterdir()] == []
-                run_beside(process, "mount", point)
-                await eventually(lambda: alarms_are(0), poll_s=0.1)
+                async with (
+                    following_advice("backup", "is not mounted; mount it", alarms),
+                    following_advice("archive", "restore access to backup.to", alarms),
+                ):
+                    assert await scores(session, agent) == {"ann": score}
+                    assert [*point.iterdir()] == []
+                    run_beside(process, "mount", point)
                 assert complete_backups(Bucket(str(disk)).objects())
                 run_beside(process, "umount", "--lazy", point)
 

@@ -4,6 +4,8 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
+from functools import partial
 
 import aiohttp
 import pytest
@@ -12,17 +14,17 @@ from agent.backups.bucket import Bucket
 from agent.backups.catalog import complete_backups
 from agent.entry import rfc3339
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.backups.test_backup_folder import MINUTE, machine  # noqa: F401
 from tests.integration.fixtures.command_rig import Cli
-from tests.integration.fixtures.local_ring_rig import SETTINGS, metric, ring_of, running_through
-from tests.waiting import eventually
+from tests.integration.fixtures.local_ring_rig import SETTINGS, running_through
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="only root on Linux can change its user"
 )
 
 SERVICE = 54321, 54322
-ALARM = 'tallyring_alarm_raised{alarm="backup"}'
+
 OBEY_PERMISSIONS = "setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"
 CONFIG = """
 agent = {{name = "eu-1", region = "eu", data_dir = "{folder}/home/data"}}
@@ -107,15 +109,14 @@ async def test_a_record_that_the_service_cannot_read_raises_the_alarm(tmp_path):
         ring.change("eu", "backup", "to", str(store))
         ring.change("eu", "backup", "every", "14d")
 
-        async def alarm():
-            if not await agent.why_not_ready(session):
-                return "chown" in str(await ring_of(session, agent))
-            return False
-
+        ring.change("eu", "backup", "continuous", True)
+        ring.change("eu", "backup", "upload_every", "1s")
+        advice = f"chown -R tallyring: {store}/local"
         with running_through(OBEY_PERMISSIONS, agent):
-            await eventually(alarm, poll_s=0.1)
-            assert await metric(session, agent, ALARM) == 1
-            status = (await Cli(agent).call("status", "--json")).stdout
-            assert str(record.relative_to(store)) in status
-            assert f"chown -R tallyring: {store}/local" in status
+            async with following_advice("backup", advice, partial(alarms_at, session, agent.url)):
+                status = (await Cli(agent).call("status", "--json")).stdout
+                assert str(record.relative_to(store)) in status
+                for path in (store / "local").rglob("*"):
+                    with suppress(FileNotFoundError):  # an unfinished upload was renamed
+                        os.chown(path, os.geteuid(), os.getegid())
     assert complete_backups(Bucket(str(store)).objects())

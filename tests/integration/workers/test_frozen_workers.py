@@ -1,9 +1,12 @@
 """A real agent reports each kind of frozen worker, and then completes its work."""
 
 import json
+import signal
+from functools import partial
 
 import pytest
 
+from tests.alarms import alarms_at, following_advice
 from tests.compatibility.agent_process import ROOT, Agent, wait_for
 from tests.compatibility.finals_history import MONDAY, WEDNESDAY, noon
 
@@ -30,7 +33,12 @@ def start_frozen(worker):
         process.send_signal(signal.SIGSTOP)
     return process
 
+def let_an_hour_pass(*_):
+    for name in runner._alarm_ends_s:
+        runner._alarm_ends_s[name] -= 3_600
+
 runner.Worker._start = start_frozen
+signal.signal(signal.SIGALRM, let_an_hour_pass)
 sys.exit(main())
 """
 WORKERS = (
@@ -40,7 +48,7 @@ WORKERS = (
 
 
 @pytest.mark.timeout(300)
-def test_frozen_workers_raise_an_alarm_and_their_work_is_retried(tmp_path):
+async def test_frozen_workers_raise_an_alarm_and_their_work_is_retried(session, tmp_path):
     store, final = tmp_path / "store", f"/v1/boards/cup/windows/day:{MONDAY}/final"
     with Agent(tmp_path, "eu", noon(MONDAY), ROOT) as agent:
         agent.config.write_text(
@@ -67,4 +75,6 @@ def test_frozen_workers_raise_an_alarm_and_their_work_is_retried(tmp_path):
         assert [(it["member"], it["score"]) for it in agent.api.get(final)["entries"]] == [
             ("ann", 3)
         ]
-        assert b'tallyring_alarm_raised{alarm="worker_stalled"} 1' in agent.fetch("/metrics")[1]
+        alarms = partial(alarms_at, session, agent.api.url)
+        async with following_advice("worker_stalled", "ends an hour after", alarms):
+            agent.process.send_signal(signal.SIGALRM)
