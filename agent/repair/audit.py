@@ -434,8 +434,13 @@ class Auditor:
 
 
 def _by_kind(findings: Findings) -> dict[tuple[DifferenceKind, Key], Pair]:
-    """A page's differences, by kind and cell."""
-    return {
+    """A page's differences, by kind and cell.
+
+    A cell is reported once, under its first kind. A forked cell is also lacking on one side, so
+    the forked cells come first.
+    """
+    forked = {(DifferenceKind.FORKED, pair.key): pair for pair in findings.forked}
+    return forked | {
         (DifferenceKind(kind), pair.key): pair
         for kind, pairs in findings._asdict().items()
         for pair in pairs
