@@ -14,6 +14,7 @@ from agent.agenda import Agenda, Rotation
 from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
+from agent.crdt.space import decode_space
 from agent.errors import TallyringError, words_of
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.loop import CertifierLoop
@@ -83,12 +84,18 @@ class ReviewLoop:
         if error := self.errors.get(space):
             return f"{where} cannot be checked or released: {error}"
         if review.blocked_by == "unrevisable":
-            return f"{where} cannot be revised, so it needs 'tallyring approve --as-is'"
+            command = _approve_command(space)
+            return f"{where} cannot be revised; review its winners, then run '{command} --as-is'"
         if review.blocked_by == "revising":
             names = ", ".join(self._host.certifier.waits_for(space, due.final))
-            return f"the revision of {where} waits for {names or 'its certificate'}"
+            remedy = f"; restore or remove {names}" if names else ""
+            return f"the revision of {where} waits for {names or 'its certificate'}{remedy}"
         if review.waits_for:
-            return f"{where} waits to hear from {', '.join(review.waits_for)}"
+            names = ", ".join(review.waits_for)
+            return (
+                f"{where} waits to hear from {names}; restore or remove {names}, or run"
+                f" '{_approve_command(space)}'"
+            )
         return f"{where} is still being checked"
 
     async def current(
@@ -189,3 +196,10 @@ class ReviewLoop:
             self.errors.pop(space, None)
         self.errors |= errors
         return max(self._host.interval_s, rest_after(time.monotonic() - began_s))
+
+
+def _approve_command(space: bytes) -> str:
+    """The command that releases a window, even if its board has been reset."""
+    decoded = decode_space(space)
+    assert decoded is not None
+    return f"tallyring approve {decoded.board} {decoded.window} --generation {decoded.generation}"

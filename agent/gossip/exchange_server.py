@@ -140,7 +140,8 @@ class ExchangeServer:
         if self._callers.alternates(sender):
             self._peers.incidents.note(
                 "twin",
-                f"two running processes use the agent name {sender.agent!r}; stop one of them",
+                f"two running processes use the agent name {sender.agent!r}; stop one of them, and"
+                " restart the remaining one if it rejects writes",
                 subject=sender.agent,
             )
 

@@ -89,20 +89,32 @@ class Incidents:
         self._recorded[name, subject] = (self._now_s(), sentence)
 
     def recent(self) -> list[tuple[AlarmName, str]]:
-        """The incidents still reported, as (name, message with its age)."""
+        """The incidents still reported, as (name, message with its age and when it clears)."""
         now_s = self._now_s()
         self._recorded = {
             (name, subject): (at_s, sentence)
             for (name, subject), (at_s, sentence) in self._recorded.items()
-            if now_s - at_s < (COPY_SILENT_S if name == "twin" else REPORTED_S)
+            if now_s - at_s < _reported_s(name)
         }
         return [
-            (name, f"{sentence} ({_age(now_s - at_s)} ago)")
+            (name, f"{sentence} ({_timing(name, now_s - at_s)})")
             for (name, _), (at_s, sentence) in self._recorded.items()
         ]
 
 
-def _age(seconds: float) -> str:
+def _reported_s(name: AlarmName) -> float:
+    return COPY_SILENT_S if name == "twin" else REPORTED_S
+
+
+def _timing(name: AlarmName, age_s: float) -> str:
+    """No remedy clears an incident, so its message has to say what does."""
+    return (
+        f"{_duration(age_s)} ago; the alarm clears {_duration(_reported_s(name))} after the last"
+        " occurrence"
+    )
+
+
+def _duration(seconds: float) -> str:
     minutes = int(seconds // 60)
     return f"{minutes // 60} h" if minutes >= 60 else f"{minutes} min"
 
@@ -119,12 +131,16 @@ class Restarts:
         self._boots: dict[str, deque[tuple[float, Boot]]] = {}
 
     def heard(self, sender: Sender, now_s: float) -> None:
-        """Record which process sent a message. An agent's first process is not a restart."""
+        """Record which process sent a message.
+
+        An agent's first process is not a restart. Nor is one that was heard before, as when two
+        processes with one name call in turns.
+        """
         boots = self._boots.get(sender.agent)
         if boots is None:
             first = (float("-inf"), sender.boot)
             self._boots[sender.agent] = deque([first], maxlen=STARTS_KEPT)
-        elif boots[-1][1] != sender.boot:
+        elif all(boot != sender.boot for _, boot in boots):
             boots.append((now_s, sender.boot))
             self.check(sender.agent, [at_s for at_s, _ in boots])
 
@@ -133,7 +149,7 @@ class Restarts:
         if len(starts_s) > RESTARTS_MAX and starts_s[-1] - starts_s[0] <= HOUR_S:
             self._incidents.note(
                 "restarts",
-                f"{agent} was started more than {RESTARTS_MAX} times within an hour; check the"
-                " agent and service manager logs",
+                f"{agent} was started more than {RESTARTS_MAX} times within an hour; fix the"
+                " cause that the logs of that agent or its service manager show",
                 subject=agent,
             )

@@ -15,6 +15,7 @@ import structlog
 from agent.crdt.member_status import Status
 from agent.errors import Conflict, Indefinite, Refused, StoreError
 from agent.gossip.peers import Peers
+from agent.replica.admission import RESEED
 from agent.replica.departure import Departure, Phase, current, next_phase, removing
 from agent.replica.exchange import PeerView
 from agent.replica.membership import Ring
@@ -67,7 +68,7 @@ class Leaving:
             self.phase = Phase.DRAINING
             self._started.set()
         elif me.status == Status.REMOVED:
-            self._peers.was_removed(f"agent {state.agent!r} was removed from the ring")
+            self._peers.was_removed(f"agent {state.agent!r} was removed from the ring; {RESEED}")
 
     def _reject_writes(self) -> None:
         detail, hint = "this agent is leaving the ring", "write to another agent"
@@ -114,7 +115,7 @@ class Leaving:
         elif self.phase == Phase.DRAINING and "last_to_leave" not in self._peers.alarms:
             self._peers.alarms["last_to_leave"] = detail = (
                 "all other agents are also leaving; to avoid data loss, this agent waits until"
-                " another agent is added"
+                " another agent is added. Start a new agent with this one in its ring.seeds"
             )
             logger.warning("leaving_waits", error=detail)
         return remains

@@ -197,10 +197,14 @@ class Peers:
         )
         self.incidents.note(
             "twin",
-            f"{detail}. Stop either that agent (incarnation {inc:x}) or this one ({state.inc:x})",
+            f"{detail}. Stop either that agent (incarnation {inc:x}) or this one ({state.inc:x}),"
+            " and restart the remaining one if it rejects writes",
         )
         if yields_to_copy(state, inc):
-            hint = "stop this agent and give it a unique name and a separate data_dir"
+            hint = (
+                "once 'tallyring ring status' shows nothing to send, stop this agent and give it a"
+                " unique name and an empty data_dir"
+            )
             self.queue.refusing_clients["fork"] = partial(Conflict, "fork", detail, hint=hint)
 
     # --- what peers have -------------------------------------------------------------------

@@ -15,19 +15,24 @@ from agent.store.committer import Commit
 # The invariant violations that a commit can report (agent/replica/state.py), with their remedies.
 INCIDENTS: dict[AlarmName, str] = {
     "forked": (
-        "two processes wrote different values under the same agent identity; stop one and give it"
-        " its own name and an empty data_dir"
+        "two processes wrote different values under the same agent identity, and only the greater"
+        " is kept; run 'tallyring audit --repair' on both, then give one its own name and an empty"
+        " data_dir. Correct the scores that an audit lists as forked, or that the"
+        " write_with_two_values log events name"
     ),
     "peer_ahead": (
         "a peer has writes from this agent that are missing from the local database: data_dir was"
-        " restored from an old copy"
+        " rolled back. The agent recovers them from its peers by itself; if the rollback was not"
+        " intended, check the disk"
     ),
     "covered_changed": (
-        "an agent reported a write that it does not have; run 'tallyring audit --repair'"
+        "this agent lacked a write that it had reported as stored, and has copied it from a peer;"
+        " run 'tallyring audit --repair' to find any others, and check the disk"
     ),
     "late_facts": (
-        "entries arrived from a peer after their idempotency keys expired; a retry accepted by"
-        " another region may have been counted twice"
+        "entries were imported or replicated after their idempotency keys expired, so those that a"
+        " client also sent to another agent count twice; compare the scores with your own records,"
+        " and correct them"
     ),
 }
 DURATION_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)

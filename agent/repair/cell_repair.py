@@ -192,7 +192,7 @@ class CellRepair:
                 "tail_lost",
                 f"the last values of {self.counts.lost} corrupt cells had reached no other"
                 f" agent and are lost, most recently on board {fields['board']}:"
-                " see the log and check the disk",
+                " correct the scores named in the damaged_cell_lost log events, and check the disk",
             )
 
     def _set_alarm(self) -> None:
@@ -203,8 +203,9 @@ class CellRepair:
         (board, _, _), why = cell_name(next(iter(corrupt))), next(iter(corrupt.values()))
         self._peers.alarms["damaged"] = (
             f"{len(corrupt)} cells are corrupt, including one on board {board}:"
-            f" {why or 'not examined yet'};"
-            " 'tallyring audit --repair' repairs them from the reachable agents"
+            f" {why or 'not examined yet'}; bring any unreachable agent back, and check the disk."
+            " 'tallyring audit --repair' repairs them without waiting, but deletes the cells that"
+            " no reachable agent has"
         )
 
 

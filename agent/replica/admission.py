@@ -23,8 +23,8 @@ ALTERNATIONS_MIN = 3  # calls that identify a copy; fewer may be a dead process'
 COPY_SILENT_S = 120.0  # a copy that sends nothing for this long has stopped; well above the backoff
 HEARD_LATELY_S = 5.0
 RESEED = (
-    "reseed the agent with an empty data_dir and a new name; recover its unreplicated data with"
-    " 'tallyring import --quarantine'"
+    "stop it, recover its unreplicated data with 'tallyring import --quarantine' at another agent,"
+    " then reseed it with an empty data_dir and a new name"
 )
 
 
@@ -103,8 +103,8 @@ class Callers:
         if is_copy(state, sender):
             raise ExchangeRefused(
                 "fork",
-                f"agent name {sender.agent!r} is already in use; configure a unique name and a"
-                " separate data_dir",
+                f"agent name {sender.agent!r} is already in use; configure a unique name and an"
+                " empty data_dir",
                 about=(state.agent, state.inc, self._url),
             )
         if not confirms:
@@ -173,7 +173,7 @@ def check_process(state: State, sender: Sender) -> None:
     raise ExchangeRefused(
         "fork",
         f"two processes write as agent {sender.agent!r}, incarnation {sender.inc:x}; stop one and"
-        " give it a unique name and a separate data_dir",
+        " give it a unique name and an empty data_dir",
         about=about,
     )
 

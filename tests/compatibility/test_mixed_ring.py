@@ -3,14 +3,19 @@
 import subprocess
 from collections import Counter
 from contextlib import ExitStack
+from functools import partial
 
+import aiohttp
 import pytest
 
 from cluster.commands.terminal import CommandError
+from tests.alarms import alarms_at, following_advice
 from tests.compatibility.agent_process import ROOT, Agent, export_release, wait_for
 from tests.compatibility.history import CLOSED_DAY, FINAL, MONDAY, TUESDAY
+from tests.integration.fixtures.command_rig import Cli
 
 RELEASE = "4d0c380"
+BEFORE_CORRECTIONS = "14b558d"
 BACKLOG = 3_000  # keyed entries per side, which take several chunks
 BOARD = {"rule": "sum", "ties": "member", "windows": [{"name": "all"}, {"name": "day"}]}
 
@@ -127,6 +132,35 @@ def test_mixed_ring_converges_after_a_partition(released_tree, tmp_path):
             assert not final["conflict"]
             assert agent.scores("points") == agent.scores("points", CLOSED_DAY) == expected
             assert alarms(agent) == []
+
+
+async def test_old_agent_that_joins_after_a_correction_is_right_after_its_upgrade(tmp_path):
+    old_tree = export_release(BEFORE_CORRECTIONS, tmp_path)
+    with (
+        Agent(tmp_path, "eu", MONDAY) as eu,
+        Agent(tmp_path, "us", MONDAY, old_tree, seeds=[eu.api.url]) as us,
+    ):
+        eu.start()
+        eu.set_clock(MONDAY)
+        eu.api.send("PUT", "/v1/boards/points", BOARD)
+        eu.write("points", keyed("ann", 5), keyed("bob", 7))
+        eu.api.send("PUT", "/v1/boards/points/entries/ann", {"score": 100, "reason": "lost"})
+        us.start()
+        us.set_clock(MONDAY)
+        wait_for(partial(us.scores, "points"), {"ann": 5, "bob": 7})
+        advice = "upgrade each of these agents, then run 'tallyring audit --repair' on it"
+        async with aiohttp.ClientSession() as session:
+            read = partial(alarms_at, session, eu.api.url)
+            async with following_advice("corrections_ignored", advice, read):
+                us.stop()
+                us.tree = ROOT
+                us.start()
+                us.set_clock(MONDAY)
+                await Cli().says("audit", "--repair", "--url", us.api.url)
+        for agent in (eu, us):
+            agent.write("points", {"member": "ann", "add": 1})
+        for agent in (eu, us):
+            wait_for(partial(agent.scores, "points"), {"ann": 102, "bob": 7})
 
 
 def test_final_with_an_empty_shard_keeps_its_hash_while_the_clock_is_unconfirmed(

@@ -9,6 +9,8 @@ from agent.region.counts import INCIDENTS, Counts
 from agent.replica.state import Alarms, State
 from agent.store.committer import Commit
 
+CLEARS = "the alarm clears 24 h after the last occurrence"
+
 
 class Clock:
     """A monotonic clock that the test moves."""
@@ -26,11 +28,11 @@ def test_an_incident_is_reported_for_a_day_with_its_age() -> None:
     clock.now_s += 3 * 3600
     incidents.note("restarts", "b broke", subject="b")
     assert incidents.recent() == [
-        ("restarts", "a broke (3 h ago)"),
-        ("restarts", "b broke (0 min ago)"),
+        ("restarts", f"a broke (3 h ago; {CLEARS})"),
+        ("restarts", f"b broke (0 min ago; {CLEARS})"),
     ]
     clock.now_s += REPORTED_S - 3 * 3600
-    assert incidents.recent() == [("restarts", "b broke (21 h ago)")]
+    assert incidents.recent() == [("restarts", f"b broke (21 h ago; {CLEARS})")]
     incidents.note("restarts", "b broke", subject="b")  # again: its day begins anew
     clock.now_s += REPORTED_S - 1
     assert len(incidents.recent()) == 1
@@ -42,7 +44,8 @@ def test_the_twin_alarm_clears_two_minutes_after_the_copy_was_last_heard() -> No
     for _ in range(2):
         incidents.note("twin", "two processes")
         clock.now_s += 119
-        assert incidents.recent() == [("twin", "two processes (1 min ago)")]
+        message = "two processes (1 min ago; the alarm clears 2 min after the last occurrence)"
+        assert incidents.recent() == [("twin", message)]
     clock.now_s += 1
     assert incidents.recent() == []
 

@@ -20,6 +20,14 @@ def test_more_than_ten_restarts_within_an_hour_are_reported() -> None:
     assert [name for name, _ in incidents.recent()] == ["restarts", "restarts"]
 
 
+def test_two_processes_that_call_in_turns_are_not_restarts() -> None:
+    incidents = Incidents()
+    restarts = Restarts(incidents)
+    for call in range(100):
+        restarts.heard(Sender("us", 1, 1, Boot(1, call % 2)), call)
+    assert not incidents.recent()
+
+
 def test_an_agent_reports_its_own() -> None:
     incidents = Incidents()
     restarts = Restarts(incidents)

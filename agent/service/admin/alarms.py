@@ -48,7 +48,7 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
     if diverged:
         sentences["diverged"] = (
             f"data has diverged between this agent and {', '.join(diverged)} despite identical"
-            " writes; run 'tallyring audit' to list the differences"
+            " writes; run 'tallyring audit --repair' on each of these agents"
         )
     sentences |= _of_clock(services) | _of_ring(services)
     redis_off_ms = services.projector.server_clock.off_ms
@@ -84,13 +84,14 @@ def _conditions(services: Services) -> dict[AlarmName, str]:
     if finals.disagreeing:
         sentences["finals_differ"] = (
             f"agents disagree on the standings of {finals.disagreeing} closed windows; run"
-            " 'tallyring audit' to list the differences"
+            " 'tallyring audit --repair' on every agent"
         )
     if finals.conflicts:
         sentences["final_conflict"] = (
             f"{finals.conflicts} windows have conflicting certificates, or a certificate that"
             " omits an agent with entries; run 'tallyring certify --revise' for each window named"
-            " in a finals_conflict log event"
+            " in a finals_conflict log event. If its entries have expired, settle its prizes by"
+            " hand, then set the window option keep_finals to delete its standings"
         )
     if late := services.reviews.late_releases():
         more = f"; 'tallyring finals' lists {len(late) - 1} more" if late[1:] else ""
@@ -237,13 +238,14 @@ def _of_clock(services: Services) -> dict[AlarmName, str]:
         sentences["closed_early"] = (
             "a fast clock prematurely closed windows or idempotency keys of board"
             f" {', '.join(shown)}{more}; entries are rejected until then. 'tallyring board reset"
-            " BOARD' reopens the board but clears its scores"
+            " BOARD' reopens the board but clears its scores, so export them first"
         )
     elif missed := sorted(missed_extensions(*known)):
         shown = [f"{agent} closed {window} of board {board!r}" for agent, board, window in missed]
         sentences["closed_early"] = (
             f"{', '.join(shown[:EARLY_SHOWN])} before learning of its later end. A closed window"
-            " never reopens, so send its entries to another region"
+            " never reopens, so send its entries to another region. The alarm clears when the"
+            " season ends"
         )
     return sentences
 

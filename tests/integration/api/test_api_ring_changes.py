@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from agent.gossip.peer_connection import PeerConnection
 from agent.replica.features import FEATURES
 from agent.replica.membership import pack_agent
 from agent.replica.ring_changes import Announce, ChangeAgent
+from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.api_rig import Api, merge, row_of, running_api
 
 US = "http://10.0.0.2:7401"
@@ -123,7 +125,7 @@ async def test_removed_agent_rejects_writes_and_raises_an_alarm(api: Api) -> Non
     assert (refused.status, refused.code) == (403, "removed")
     assert "quarantine" in refused.body["hint"]
     shown = (await api.get("/v1/ring")).body
-    assert shown["alarms"]
+    assert any("quarantine" in alarm for alarm in shown["alarms"])
     assert list(shown["refuses"]) == ["removed"]
     text = (await api.get("/metrics")).body.decode()
     assert 'tallyring_alarm_raised{alarm="removed"} 1.0' in text
@@ -170,10 +172,16 @@ async def test_faulty_agents_writes_are_reported_dismissed_and_discounted(api: A
     unowned = await api.post("/v1/ring/discount", {"board": "counters", "member": "x"})
     assert unowned.body["discounted"] == {"all": 100}
     assert (await api.get("/v1/counters/x")).body["value"] == 8
-    for agent, dry, count in (("zz", False, 0), ("us-1", True, 1), ("us-1", False, 1)):
+    for agent, dry, count in (("zz", False, 0), ("us-1", True, 1)):
         body = {"agent": agent, "dry_run": dry}
         assert len((await api.post("/v1/ring/dismiss", body)).body["dismissed"]) == count
+    advice = "remove the sender, then run 'tallyring ring dismiss'"
+    async with following_advice("impossible", advice, partial(alarms_of, api.services)):
+        assert (await api.post("/v1/ring/members/us-1/remove", {})).status == 200
+        dismissal = await api.post("/v1/ring/dismiss", {"agent": "us-1"})
+        assert len(dismissal.body["dismissed"]) == 1
     assert (await api.get("/v1/ring")).body["impossible"] == []
+    assert (await api.get("/v1/counters/x")).body["value"] == 8
 
 
 @pytest.mark.parametrize(

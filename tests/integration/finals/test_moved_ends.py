@@ -1,5 +1,7 @@
 """Moving the end of a single season, with one shard and with two."""
 
+from functools import partial
+
 import pytest
 
 from agent.entry import rfc3339
@@ -11,6 +13,7 @@ from agent.service.finals.feed import list_finals
 from agent.service.finals.override import OverrideRequest, certify_window
 from agent.service.finals.standings import show_final
 from agent.shards import shard_of
+from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.deletion_rig import Regions, two_regions
 from tests.integration.fixtures.ring_rig import DAY, NOON, ring_of
 
@@ -80,9 +83,13 @@ async def test_region_that_misses_an_extension_stays_closed_and_raises_an_alarm(
     await regions.start("a")
     await regions.wait()
     assert await code_of(regions.play("xp", {"bob": 99}, at="b")) == "window_closed"
-    await regions.play("xp", {"ann": 42})
-    assert (await regions.final("xp", SEASON), alarmed(regions)) == ("not_certified", {"a", "b"})
-    await regions.wait(days=1.1)
+    advice = "send its entries to another region. The alarm clears when the season ends"
+    read = partial(alarms_of, regions.agents["b"].services)
+    async with following_advice("closed_early", advice, read):
+        await regions.play("xp", {"ann": 42})
+        assert await regions.final("xp", SEASON) == "not_certified"
+        assert alarmed(regions) == {"a", "b"}
+        await regions.wait(days=1.1)
     assert await standings(regions) == [("ann", 42), ("bob", 30), ("cy", 7)]
     assert not alarmed(regions)
 

@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 from tallyring import AsyncClient
 
+from tests.alarms import following_advice
 from tests.integration.finals.test_held_payments import (
     enter_results,
     erase,
@@ -123,11 +124,11 @@ async def test_expired_ban_blocks_a_window_that_cannot_be_revised(finals, game):
     await finals.send("eu", "POST", "/v1/boards/lost/reset")
     assert await finals.metric("eu", ALARM) == 0
     await finals.next_day()
-    await eventually(partial(finals.metric, "eu", ALARM), equals=1)
-    cli = Cli(finals.ring["eu"])
-    await alarm_says(finals, f"lost {day} cannot be revised")
-    await cli.says("approve", "lost", day, "--generation", "0", "--as-is")
-    await eventually(partial(finals.metric, "eu", ALARM), equals=0)
+    command = f"approve lost {day} --generation 0 --as-is"
+    advice = f"cannot be revised; review its winners, then run 'tallyring {command}'"
+    async with following_advice("release_late", advice, finals.alarm_reader("eu")):
+        await Cli(finals.ring["eu"]).says(*command.split())
+    await feeds_list(finals, "lost", [0])
 
 
 @pytest.mark.parametrize("pardon", ["unban", "reinstate"])
@@ -268,7 +269,7 @@ async def test_majority_revises_and_releases_after_certify_after(shards):
             assert (await has_paid("eu", "early", second, 1, ann))["without"] == ["ap"]
             await has_paid("eu", "clean", second, 0, eve)
             await eventually(partial(ring.metric, "eu", ALARM), equals=1)
-            await alarm_says(ring, f"waits {first} waits to hear from ap\n")
+            await alarm_says(ring, f"waits {first} waits to hear from ap; restore or remove ap")
             assert await payable(ring, "eu", "late") == []
 
             await ring.next_day(2)

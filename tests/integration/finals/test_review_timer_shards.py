@@ -14,8 +14,12 @@ from agent.finals.parts import part_of
 from agent.finals.shard_calls import Progress
 from agent.replica.board_changes import Define
 from agent.replica.moderation import SetBan
+from agent.service.admin.ring_changes import RemoveRequest, remove
+from agent.service.finals.review import Approval, approve_final
+from tests.alarms import following_advice
 from tests.integration.fixtures.finals_rig import CLOSED, final, scores, space_of
-from tests.integration.fixtures.ring_rig import DAY, ring_of
+from tests.integration.fixtures.operator_rig import alarm_reader, call
+from tests.integration.fixtures.ring_rig import DAY, DAY_ID, ring_of
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.virtual_time
@@ -52,13 +56,13 @@ def shard(monkeypatch):
 
 
 @asynccontextmanager
-async def held_cup(folder, shard):
+async def held_cup(folder, shard, definition=CUP):
     """Yields a ring that has certified and checked a held day, and the ring's first agent."""
     async with ring_of(folder) as ring:
         for agent in ring.agents.values():
             agent.services.reviews.changes_prizes = shard.changes_prizes
         a = ring.agents["a"]
-        await a.do(Define("cup", check(msgspec.convert(CUP, Definition))))
+        await a.do(Define("cup", check(msgspec.convert(definition, Definition))))
         await a.do(scores(eve=9, ann=5))
         await ring.idle()
         ring.clock.ms = CLOSED
@@ -91,6 +95,27 @@ async def test_timer_waits_until_every_shard_has_heard_from_every_agent(tmp_path
         shard.heard["c"] = a.peers.now_ms() - 1
         await assert_held_past_deadline(ring, a)
         shard.heard["c"] = a.peers.now_ms()
+        assert await approved_versions(a) == [0]
+
+
+@pytest.mark.parametrize("remedy", ["restore", "remove", "approve"])
+async def test_late_release_follows_each_remedy_for_an_absent_agent(tmp_path, shard, remedy):
+    without_deadline = CUP | {"windows": [{"name": "day", "keep": "9d"}]}
+    async with held_cup(tmp_path, shard, without_deadline) as (ring, a):
+        await ring.stop("c")
+        await ring.advance(1)
+        await assert_held_past_deadline(ring, a)
+        advice = f"restore or remove c, or run 'tallyring approve cup {DAY_ID} --generation 0'"
+        async with following_advice("release_late", advice, alarm_reader(a)):
+            if remedy == "restore":
+                await ring.start("c")
+            elif remedy == "remove":
+                await call(a, remove, name="c", options=RemoveRequest(force=True))
+            else:
+                approval = Approval((await final(a)).in_force.hash.hex())
+                await call(
+                    a, approve_final, board="cup", window=DAY_ID, generation=0, approval=approval
+                )
         assert await approved_versions(a) == [0]
 
 

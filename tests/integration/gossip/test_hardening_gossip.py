@@ -8,11 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from agent.gossip.incidents import RESTARTS_MAX
 from agent.replica.exchange import ChunkLimits, build_chunk
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Announce, ChangeAgent
 from cluster.local_ring.proxy import Proxy
+from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.gossip_rig import Agent, running
+from tests.integration.fixtures.operator_rig import CLEARS_IN_A_DAY, DAY_S, alarm_reader, skip_time
+from tests.virtual_time import idle
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.virtual_time
@@ -93,13 +97,55 @@ def _calls(caller: Agent, called: Agent) -> bool:
     return any(p.url == called.url and p.name == called.name and p.exchanges > 3 for p in peers)
 
 
-async def test_a_second_agent_of_my_name_is_noticed(tmp_path: Path) -> None:
-    async with AsyncExitStack() as agents:
-        first = await agents.enter_async_context(running(tmp_path, "a"))
-        second = await agents.enter_async_context(running(tmp_path, "b", [first.url]))
-        await eventually(
-            lambda: all(len(x.queue.state.ring.active()) == 2 for x in (first, second))
-        )
-        (tmp_path / "elsewhere").mkdir()
-        await agents.enter_async_context(running(tmp_path / "elsewhere", "a", [second.url]))
-        await eventually(lambda: "twin" in dict(first.peers.incidents.recent()))
+@pytest.mark.parametrize("stopped", ["original", "twin"])
+async def test_either_of_two_agents_with_one_name_can_be_stopped(tmp_path, stopped):
+    folders = {"original": tmp_path, "twin": tmp_path / "elsewhere"}
+    folders["twin"].mkdir()
+    (remaining,) = folders.keys() - {stopped}
+    async with running(tmp_path, "b") as b, AsyncExitStack() as first, AsyncExitStack() as second:
+        stacks, agents = {"original": first, "twin": second}, {}
+
+        async def start(which):
+            agent = running(folders[which], "a", [b.url])
+            agents[which] = await stacks[which].enter_async_context(agent)
+
+        for which in folders:
+            await start(which)
+            await idle()
+            await b.add("m", 1)
+
+        def read():
+            return alarms_of(agents[remaining].services)
+
+        advice = "and restart the remaining one if it rejects writes"
+        async with (
+            following_advice("twin", advice, read) as message,
+            following_advice("twin", f"stop one of them, {advice}", alarm_reader(b)),
+        ):
+            assert "the alarm clears 2 min after" in message
+            await stacks[stopped].aclose()
+            assert bool(agents[remaining].queue.refusing_clients) == (remaining == "twin")
+            if agents[remaining].queue.refusing_clients:
+                await stacks[remaining].aclose()
+                await start(remaining)
+            await skip_time(120)
+        await agents[remaining].add("m", 10)
+        await idle()
+        for agent in (agents[remaining], b):
+            assert (await agent.total("m"), alarms_of(agent.services).names) == (12, set())
+
+
+async def test_alarm_about_restarts_clears_a_day_after_they_have_ended(tmp_path):
+    async with running(tmp_path, "a") as a, AsyncExitStack() as b_running:
+        await b_running.enter_async_context(running(tmp_path, "b", [a.url]))
+        await idle()  # until then, b is not in the ring, and a ignores its start
+        for restarts in range(1, RESTARTS_MAX + 2):
+            await b_running.aclose()
+            b = await b_running.enter_async_context(running(tmp_path, "b", [a.url]))
+            await b.add("m", 1)
+            await eventually(partial(a.total, "m"), equals=restarts)
+        async with following_advice("restarts", "fix the cause", alarm_reader(a)) as message:
+            assert CLEARS_IN_A_DAY in message
+            await skip_time(DAY_S)
+        await b.add("m", 100)
+        await eventually(partial(a.total, "m"), equals=restarts + 100)

@@ -21,8 +21,10 @@ from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.page_compare import PAGE_CELLS, Findings
 from agent.replica.board_changes import Define
 from agent.replica.entries import Write
+from tests.alarms import following_advice
 from tests.integration.fixtures.file_damage import cells, edit, sums
 from tests.integration.fixtures.gossip_rig import Agent, running
+from tests.integration.fixtures.operator_rig import DAY_S, alarm_reader, correct, skip_time
 from tests.virtual_time import idle
 from tests.waiting import eventually
 
@@ -237,12 +239,16 @@ async def test_an_unreplicated_tail_that_is_lost_is_said_loudly(tmp_path: Path) 
             # It waits for us, whose address is another one now, until it knows that.
             await eventually(lambda: _mends(eu, key))
         assert eu.cell_scrubber.counts.lost == 1
-        assert any("lost" in entry["event"] for entry in logs)
-        assert "lost" in dict(eu.peers.incidents.recent())["tail_lost"]
         assert eu.queue.state.inc != inc
         await eu.add("m", 1)
         await eventually(lambda: _is(us, "m", 61))
         await eventually(lambda: _is(eu, "m", 61))
+        advice = "correct the scores named in the damaged_cell_lost log events"
+        async with following_advice("tail_lost", advice, alarm_reader(eu)):
+            (event,) = [entry for entry in logs if entry["event"] == "damaged_cell_lost"]
+            await correct(eu, event["board"], event["member"], 66)
+            await skip_time(DAY_S)
+        assert [await agent.total("m") for agent in (eu, us)] == [66, 66]
 
 
 async def _mends(agent: Agent, key: tuple[bytes, bytes, bytes]) -> bool:

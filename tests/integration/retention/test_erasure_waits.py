@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from agent.replica.moderation import Erase
 from agent.service.admin.alarms import raised
+from agent.service.admin.ring_changes import RemoveRequest, remove
 from agent.store.sqlite import SqliteStore
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.api_rig import running_api
 from tests.integration.fixtures.file_damage import bytes_of
+from tests.integration.fixtures.operator_rig import alarm_reader, call
 from tests.integration.fixtures.ring_rig import ring_of, same_state
 from tests.waiting import eventually
 
@@ -45,23 +50,18 @@ def rewrites(monkeypatch):
     return spy
 
 
-async def erase_until_blocked(api, cause):
+async def erase(api):
+    """Erase the name, and return the `read` of `following_advice`."""
     await api.queue.submit(Erase(NAME.encode(), bytes(16)))
+    return partial(alarms_at, api.session, api.url)
 
-    async def is_reported():
-        problems = (await api.get("/v1/ring")).body["problems"]
-        return any(cause in each["what"] for each in problems)
 
-    await eventually(is_reported)
-    assert raised(api.services)["erasure_waits"]
-    assert not (await api.get(f"/v1/members/{NAME}")).body["purged"]
+async def is_purged(api):
+    return (await api.get(f"/v1/members/{NAME}")).body["purged"]
 
 
 async def wait_until_purged(api):
-    async def is_purged():
-        return (await api.get(f"/v1/members/{NAME}")).body["purged"]
-
-    await eventually(is_purged)
+    await eventually(partial(is_purged, api))
     assert not raised(api.services)["erasure_waits"]
     assert NAME.encode() not in bytes_of(api.async_store.store.path.parent.glob("tallyring.db*"))
 
@@ -82,10 +82,12 @@ async def test_outside_reader_causes_no_repeated_rewrite(api, rewrites, is_readi
             await api.async_store.flush()
         else:
             rewrites.before = read
-        await erase_until_blocked(api, f"transaction open on {path}")
-        assert rewrites.count == (0 if is_reading_first else 1)
-        assert api.services.collector.status().purging == 1
-        reader.execute("ROLLBACK")
+        advice = f"transaction open on {path}; close any SQLite tool that reads this file"
+        async with following_advice("erasure_waits", advice, await erase(api)):
+            assert not await is_purged(api)
+            assert rewrites.count == (0 if is_reading_first else 1)
+            assert api.services.collector.status().purging == 1
+            reader.close()
         await wait_until_purged(api)
 
 
@@ -95,29 +97,37 @@ async def test_rewrite_keeps_the_disk_reserve(api, rewrites, monkeypatch):
     monkeypatch.setattr(
         "agent.store.disk_reserve.shutil", SimpleNamespace(disk_usage=lambda _: disk)
     )
-    await erase_until_blocked(api, "disk reserve")
-    assert rewrites.count == 0
-    disk.free += 10 * MB
+    advice = "disk reserve; free or add"
+    async with following_advice("erasure_waits", advice, await erase(api)) as message:
+        assert (await is_purged(api), rewrites.count) == (False, 0)
+        disk.free += int(re.search(r"([\d,]+) bytes", message)[1].replace(",", ""))
     await wait_until_purged(api)
 
 
 async def test_older_copy_is_reported(api):
     copy = api.async_store.store.path.with_name("tallyring.db.before-restore-1")
     copy.write_text(NAME)
-    await erase_until_blocked(api, str(copy))
-    copy.unlink()
+    advice = "delete those that a restore left"
+    async with following_advice("erasure_waits", advice, await erase(api)) as message:
+        assert str(copy) in message
+        assert not await is_purged(api)
+        copy.unlink()
     await wait_until_purged(api)
 
 
 async def test_redis_that_lags_is_reported(api, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(api.services.collector.eraser, "_shown", lambda _: False)
-        await erase_until_blocked(api, "Redis has not applied")
+        advice = "Redis has not applied them; check Redis"
+        async with following_advice("erasure_waits", advice, await erase(api)):
+            assert not await is_purged(api)
+            patch.undo()
     await wait_until_purged(api)
 
 
 @pytest.mark.virtual_time
-async def test_unreachable_peer_is_reported(tmp_path, monkeypatch):
+@pytest.mark.parametrize("remedy", ["restore", "remove"])
+async def test_unreachable_peer_is_reported(tmp_path, monkeypatch, remedy):
     monkeypatch.setattr("agent.gossip.peer_connection.DOWN_S", 0.2)
     async with ring_of(tmp_path, ("a", "b")) as ring:
         a = ring.agents["a"]
@@ -126,5 +136,12 @@ async def test_unreachable_peer_is_reported(tmp_path, monkeypatch):
         await eventually(lambda: [link.state for link in a.peers.status()] == ["down"])
         assert not any("erasures" in alarm for alarm in a.peers.region_alarms())
         await a.do(Erase(NAME.encode(), bytes(16)))
-        # An exchange that b had already answered may still complete, which resets DOWN_S.
-        await eventually(lambda: any("cannot reach b" in each for each in a.peers.region_alarms()))
+        advice = "cannot reach b; restore or remove b"
+        async with following_advice("erasure_waits", advice, alarm_reader(a)):
+            await eventually(lambda: any(advice in each for each in a.peers.region_alarms()))
+            if remedy == "restore":
+                await ring.start("b")
+            else:
+                await call(a, remove, name="b", options=RemoveRequest(force=True))
+        await eventually(lambda: not a.queue.state.erased.named)
+        assert len(a.queue.state.erased) == 1

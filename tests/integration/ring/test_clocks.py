@@ -16,8 +16,20 @@ from agent.boards.windows.series import KEYS
 from agent.entry import time_ms
 from agent.shards import shard_of
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import following_advice
 from tests.integration.fixtures.barrier import settled
-from tests.integration.fixtures.local_ring_rig import answer, send, serves
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.local_ring_rig import (
+    SETTINGS,
+    SUM,
+    add,
+    alarm_reader,
+    answer,
+    define,
+    send,
+    serves,
+    show,
+)
 from tests.waiting import eventually
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
@@ -113,7 +125,9 @@ async def test_a_clock_that_was_ahead_for_some_seconds_has_closed_nothing(three:
             status, written = await three.write(name, "days", **entry)
             assert (status, written.get("late")) == (200, None), written
         if turn == 0:
-            three.ring.set_clock_right("c")
+            read = alarm_reader(three.session, three.ring["c"])
+            async with following_advice("clock_off", "Until it is corrected", read):
+                three.ring.set_clock_right("c")
 
             async def right() -> bool:
                 return "clock" not in await three.alarms("c")
@@ -121,6 +135,24 @@ async def test_a_clock_that_was_ahead_for_some_seconds_has_closed_nothing(three:
             await eventually(right)
     for name in "abc":
         assert "ahead" not in await three.alarms(name)
+
+
+async def test_correcting_the_clock_of_one_of_two_agents_clears_the_alarms_of_both() -> None:
+    async with LocalRing(("a",), settings=SETTINGS) as ring, aiohttp.ClientSession() as session:
+        await ring.add("b", start=False)
+        ring.change("b", "agent", "clock_shift_ms", HOUR_MS)
+        await ring.start("b")
+        await define(session, ring, SUM)
+        await add(session, ring["b"], "m", 1)
+        read_a, read_b = (alarm_reader(session, ring[name]) for name in "ab")
+        async with (
+            following_advice("clock_off", "until the inaccurate clock is corrected", read_a),
+            following_advice("clock_off", "until the inaccurate clock is corrected", read_b),
+            following_advice("redis_clock", "correct the inaccurate clock", read_b),
+        ):
+            ring.set_clock_right("b")
+        await add(session, ring["b"], "m", 10)
+        await show(session, ring, {"m": 11})
 
 
 @pytest.mark.parametrize("shards", [1, 2])
@@ -142,7 +174,9 @@ async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset
         definition = {"rule": "sum", "windows": [{"name": "day", "certify": False}]}
         await send(session, ring["a"], "PUT", "/v1/boards/days", definition)
         entry = {"member": member, "add": 1, "key": "k", "at": now_ms() + 2 * DAY_MS}
-        assert (await one.write("a", "days", **entry))[0] == 200
+        status, written = await one.write("a", "days", **entry)
+        assert status == 200
+        (day,) = written["score"]
 
         def closed_series():
             """By name, because a shard sets marks for days even before it has an entry."""
@@ -164,8 +198,13 @@ async def test_what_a_lone_agent_closed_too_early_is_named_and_opened_by_a_reset
         ahead_ms = time_ms(max(named), now_ms() + 3 * DAY_MS) - now_ms()
         assert 2 * DAY_MS - 2 * HOUR_MS < ahead_ms < 2 * DAY_MS, "the end of its last closed hour"
 
-        await send(session, ring["a"], "POST", "/v1/boards/days/reset")
-        assert "'days'" not in await one.alarms("a")
+        read = alarm_reader(session, ring["a"])
+        advice = "'tallyring board reset BOARD' reopens the board but clears its scores, so export"
+        async with following_advice("closed_early", advice, read):
+            file = ring.folder / "days.csv"
+            await Cli(ring["a"]).says("board", "export", "days", "--window", day, "--output", file)
+            assert f"{member},1" in file.read_text()
+            await Cli(ring["a"]).says("board", "reset", "days")
         for _ in range(2):
             status, written = await one.write("a", "days", **entry, key="k")
             assert (status, [*written["score"].values()]) == (200, [1])

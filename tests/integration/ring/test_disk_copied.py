@@ -7,10 +7,13 @@ import aiohttp
 from cluster.chaos import disks
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
     SUM,
+    add,
+    alarm_reader,
     all_met,
     answer,
     assert_no_traceback,
@@ -19,6 +22,7 @@ from tests.integration.fixtures.local_ring_rig import (
     refused_start,
     ring_of,
     scores,
+    show,
     writing,
 )
 from tests.waiting import eventually
@@ -124,6 +128,23 @@ async def test_a_copy_that_was_cut_off_gives_way_and_what_it_took_counts(
 
             await eventually(exact)
         await shown(session, ring, copy)
+
+        async def has_nothing_to_send() -> bool:
+            members = (await ring_of(session, copy))["members"]
+            (peer,) = [member for member in members if member["name"] == "b"]
+            return bool(peer["contact"]["rows_behind"] == 0)
+
+        advice = "nothing to send, stop this agent and give it a unique name and an empty data_dir"
+        async with following_advice("fork", advice, alarm_reader(session, copy)):
+            await eventually(has_nothing_to_send)
+            await ring.stop("copy")
+            disks.empty(copy)
+            copy.name = "copy"
+            ring.change("copy", "agent", "name", copy.name)
+            await ring.start("copy")
+        for agent in everybody:
+            await add(session, agent, "m", 1)
+        await show(session, ring, {"m": total + 3})
         for agent in everybody:
             assert_no_traceback(agent.log)
 

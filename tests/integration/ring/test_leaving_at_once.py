@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import aiohttp
 
 from agent.gossip.leaving import LINGER_S
 from bench.usage import listener_of, suspended
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import Alarms, alarms_at, following_advice
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
@@ -17,7 +19,6 @@ from tests.integration.fixtures.local_ring_rig import (
     add,
     all_met,
     define,
-    ring_of,
     scores,
     show,
 )
@@ -42,18 +43,25 @@ async def test_of_agents_that_leave_together_the_last_ones_stay_until_another_is
 
         both = [process for name in "ab" if (process := ring[name].process) is not None]
 
+        async def alarms_of_both():
+            """One may leave before it learns that the other is leaving, which then stays."""
+            raised = Alarms(set(), [])
+            for name in "ab":
+                if alarms := await alarms_at(session, *ring[name].urls):
+                    raised.names.update(alarms.names)
+                    raised.messages.extend(alarms.messages)
+            return raised
+
         async def waits_or_left(name: str) -> bool:
-            """One may leave while the other's leaving is on its way to it: that one stays then."""
-            try:
-                shown = await ring_of(session, ring[name])
-            except aiohttp.ClientError:
-                return True
-            return any("waits until another agent" in alarm for alarm in shown["alarms"])
+            alarms = await alarms_at(session, *ring[name].urls)
+            return alarms is None or "last_to_leave" in alarms.names
 
         for name in "ab":
-            await eventually(lambda name=name: waits_or_left(name))  # type: ignore[misc]
-        assert None in [process.returncode for process in both]
-        await ring.add("c")
+            await eventually(partial(waits_or_left, name))
+        advice = "Start a new agent with this one in its ring.seeds"
+        async with following_advice("last_to_leave", advice, alarms_of_both):
+            assert None in [process.returncode for process in both]
+            await ring.add("c")
         for process in both:
             assert await asyncio.to_thread(process.wait, EXIT_S) == 0
         for name in "ab":

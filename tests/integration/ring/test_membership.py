@@ -11,13 +11,16 @@ import aiohttp
 from redis import Redis
 
 from agent.gossip.ring_secret import name_of_secret, read_secrets
+from cluster.chaos import disks
 from cluster.local_ring.agent import AgentProcess, LocalAgent
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
     SUM,
     add,
+    alarm_reader,
     all_met,
     answer,
     define,
@@ -227,6 +230,33 @@ async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns
         kept = await member_of(session, ring["c"], "b")
         assert kept is not None
         assert kept["status"] == "removed"
+
+
+async def test_removed_agent_is_replaced_without_losing_its_unreplicated_writes(session):
+    async with LocalRing(("a", "b"), links=True, settings=SETTINGS) as ring:
+        a, b = ring["a"], ring["b"]
+        await define(session, ring, SUM)
+        await add(session, b, "m", 1)
+        await show(session, ring, {"m": 1})
+        await all_met(session, ring)
+        ring.cut_off("b")
+        await add(session, b, "m", 20)
+        await Cli(a).says("ring", "remove", "b", "--force")
+        ring.heal()
+        advice = (
+            "stop it, recover its unreplicated data with 'tallyring import --quarantine' at another"
+            " agent, then reseed it with an empty data_dir and a new name"
+        )
+        async with following_advice("removed", advice, alarm_reader(session, b)):
+            await ring.stop("b")
+            for database in b.databases:
+                await Cli(a).says("import", "--quarantine", database)
+            disks.empty(b)
+            b.name = "b2"
+            ring.change("b", "agent", "name", b.name)
+            await ring.start("b")
+        await add(session, b, "m", 300)
+        await show(session, ring, {"m": 321})
 
 
 async def test_a_removal_waits_for_every_active_member(session: aiohttp.ClientSession) -> None:

@@ -1,6 +1,8 @@
 """Partitioned or misconfigured agents wait or raise an alarm instead of serving wrong results."""
 
-from contextlib import asynccontextmanager
+import json
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import aiohttp
 import pytest
@@ -10,6 +12,8 @@ from agent.gossip import zone_check
 from agent.gossip.seeds import OWNERS_FILE
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import SHARDS, LocalRing
+from tests.alarms import alarms_of, following_advice
+from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.gossip_rig import running
 from tests.integration.fixtures.local_ring_rig import all_met, refused_start
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
@@ -32,17 +36,6 @@ async def stopped_agents(*names, links=False):
         for name in names:
             await ring.add(name, start=False)
         yield Regions(ring, session)
-
-
-async def metric_reaches(regions, name, metric, value):
-    async def matches():
-        return await regions.metric(name, f"tallyring_{metric}") == value
-
-    await eventually(matches)
-
-
-async def alarm(regions, name, alarm_name, *, raised=True):
-    await metric_reaches(regions, name, f'alarm_raised{{alarm="{alarm_name}"}}', raised)
 
 
 async def final(regions, name, **expected):
@@ -83,29 +76,36 @@ async def test_partitioned_agent_waits_for_its_seed():
     async with stopped_agents("a", "b", links=True) as regions:
         seed = regions.ring["b"].advertise
         await restart_from_before_the_join(regions, [seed])
-        await alarm(regions, "a", "seeds_unreachable")
-        status, problem = await regions.ask("a", "GET", f"{WINDOW}/final")
-        assert (status, problem["code"]) == (404, "not_certified")
-        assert seed in problem["detail"]
-        regions.ring.heal()
+        read = regions.alarm_reader("a")
+        async with following_advice("seeds_unreachable", "restore connectivity", read):
+            status, problem = await regions.ask("a", "GET", f"{WINDOW}/final")
+            assert (status, problem["code"]) == (404, "not_certified")
+            assert seed in problem["detail"]
+            regions.ring.heal()
         for name in "ab":
             standings = await final(regions, name)
             assert (standings["total"], standings["conflict"]) == (21, False)
-        await alarm(regions, "a", "seeds_unreachable", raised=False)
 
 
-async def test_agent_with_peers_waits_for_an_unknown_seed():
+@pytest.mark.parametrize("is_obsolete", [False, True])
+async def test_agent_with_peers_waits_for_an_unknown_seed(is_obsolete):
     async with stopped_agents("a", "b", "c") as regions:
+        ring = regions.ring
         await regions.start("a")
-        regions.ring.change("b", "ring", "seeds", [regions.ring[name].url for name in "ac"])
+        ring.change("b", "ring", "seeds", [ring[name].url for name in "ac"])
         await regions.start("b")
         await regions.define("b", rule="sum", windows=DAYS)
         await regions.write("b", "b", member="ann", add=1)
         await regions.set_clock(CLOSED)
-        await alarm(regions, "b", "seeds_unreachable")
-        assert await regions.metric("b", "tallyring_finals_certified_total") == 0
-        await regions.start("c")
-        assert (await final(regions, "b"))["certificate"]["agents"] == ["a", "b", "c"]
+        advice = "restore connectivity, or remove obsolete URLs from ring.seeds and restart"
+        async with following_advice("seeds_unreachable", advice, regions.alarm_reader("b")):
+            assert await regions.metric("b", "tallyring_finals_certified_total") == 0
+            if is_obsolete:
+                ring.change("b", "ring", "seeds", [ring["a"].url])
+                await ring.stop("b")
+            await regions.start("b" if is_obsolete else "c")
+        standings = await final(regions, "b", total=1)
+        assert standings["certificate"]["agents"] == regions.running
 
 
 async def test_former_url_of_a_known_agent_blocks_nothing():
@@ -130,25 +130,43 @@ async def test_former_url_of_a_known_agent_blocks_nothing():
         assert status["alarms"] == []
 
 
-@pytest.mark.parametrize(("rule", "revise"), [("sum", True), ("best", False)])
-async def test_certificate_that_omits_a_writer_is_a_conflict_until_revised(rule, revise):
+async def certify_without_a_writer(regions, rule):
+    await restart_from_before_the_join(regions, [], rule)
+    await final(regions, "a", total=1, conflict=False)
+    regions.ring.heal()
+    for name in "ab":
+        await final(regions, name, total=1, conflict=True, late=20)
+
+
+async def test_certificate_that_omits_a_writer_is_a_conflict_until_revised():
     async with stopped_agents("a", "b", links=True) as regions:
-        await restart_from_before_the_join(regions, [], rule)
-        await final(regions, "a", total=1, conflict=False)
-        regions.ring.heal()
-        for name in "ab":
-            await final(regions, name, total=1, conflict=True, late=20)
-            await alarm(regions, name, "final_conflict")
-        if revise:
-            await regions.send("b", "POST", f"{WINDOW}/certify", {"revise": True})
-            await final(regions, "a", total=21, conflict=False)
-            await alarm(regions, "a", "final_conflict", raised=False)
-        else:  # the conflict outlives the entries that revealed it
-            await regions.set_clock(at(days=5))
-            await final(regions, "a", late=0)
-            await regions.ring.stop("a")
-            await regions.start("a")
-            assert (await final(regions, "a"))["conflict"]
+        await certify_without_a_writer(regions, "sum")
+        advice = "run 'tallyring certify --revise' for each window named in a finals_conflict log"
+        async with (
+            following_advice("final_conflict", advice, regions.alarm_reader("a")),
+            following_advice("final_conflict", advice, regions.alarm_reader("b")),
+        ):
+            lines = regions.ring["b"].log.read_text().splitlines()
+            (event,) = [json.loads(line) for line in lines if '"finals_conflict"' in line]
+            await Cli(regions.ring["b"]).says(
+                "certify", event["board"], event["window"], "--revise"
+            )
+        await final(regions, "a", total=21, conflict=False)
+
+
+async def test_conflict_outlives_the_entries_until_the_standings_are_deleted():
+    async with stopped_agents("a", "b", links=True) as regions:
+        await certify_without_a_writer(regions, "best")
+        await regions.set_clock(at(days=5))
+        await final(regions, "a", late=0)
+        await regions.ring.stop("a")
+        await regions.start("a")
+        assert (await final(regions, "a"))["conflict"]
+        advice = "set the window option keep_finals"
+        async with following_advice("final_conflict", advice, regions.alarm_reader("a")):
+            assert "expired" in await Cli(regions.ring["a"]).fails("certify", "b", DAY, "--revise")
+            await regions.define("b", rule="best", windows=[DAYS[0] | {"keep_finals": "3d"}])
+        assert (await regions.ask("a", "GET", f"{WINDOW}/final"))[0] == 410
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
@@ -161,7 +179,7 @@ async def test_agent_that_is_its_only_seed_certifies_and_expires_keys(host):
         assert await regions.records() == {"a": 1}
         await regions.set_clock(CLOSED)
         await final(regions, "a", total=1)
-        await metric_reaches(regions, "a", "facts", 0)
+        await eventually(regions.records, equals={"a": 0})
 
 
 async def test_replicated_retry_in_the_same_region_times_out_again():
@@ -215,33 +233,80 @@ async def test_wildcard_address_warns_and_raises_an_alarm_once_there_are_peers()
         ring.change("a", "ring", "advertise", "")
         await regions.start("a")
         assert "advertise_missing" in ring["a"].log.read_text()
-        await alarm(regions, "a", "advertise_missing", raised=False)
+        read = regions.alarm_reader("a")
+        assert "advertise_missing" not in (await read()).names
         await ring.stop("a")
         async with peer_in_this_process(ring, calls=False) as peer:
             ring.change("a", "ring", "seeds", [peer.url])
             await regions.start("a")
-            await alarm(regions, "a", "advertise_missing")
+            async with following_advice(
+                "advertise_missing", "set ring.advertise and restart", read
+            ):
+                ring.change("a", "ring", "advertise", ring["a"].url)
+                await ring.stop("a")
+                await regions.start("a")
+
+            def urls_known_to_peer():
+                return [agent.url for agent in peer.peers.others()]
+
+            await eventually(urls_known_to_peer, equals=[ring["a"].url])
+            assert "advertise_missing" not in (await read()).names
             await ring.stop("a")
 
 
-async def test_alarm_names_only_zones_in_use_whose_rules_differ(monkeypatch):
+@pytest.fixture
+def install_other_tzdata(monkeypatch):
+    """Gives the agents in this process other rules for two zones, or with False the right ones."""
     other_rules = {"America/Vancouver": "America/Phoenix", "Europe/Paris": "Africa/Lagos"}
-    monkeypatch.setattr(zone_check, "zone_of", lambda name: zone_of(other_rules.get(name, name)))
+
+    def install(differs=True):
+        rules = other_rules if differs else {}
+        monkeypatch.setattr(zone_check, "zone_of", lambda name: zone_of(rules.get(name, name)))
+
+    return install
+
+
+async def start_with_zones(regions):
+    await regions.start("a")
+    for board, zone in (("b", "Europe/Paris"), ("c", "Asia/Tokyo")):
+        await regions.define(board, rule="sum", windows=[{"name": "hour", "zone": zone}])
+
+
+async def test_alarm_names_only_zones_in_use_whose_rules_differ(install_other_tzdata):
+    install_other_tzdata()
     async with stopped_agents("a") as regions:
         ring = regions.ring
-        await regions.start("a")
-        for board, zone in (("b", "Europe/Paris"), ("c", "Asia/Tokyo")):
-            await regions.define(board, rule="sum", windows=[{"name": "hour", "zone": zone}])
+        raised = partial(regions.metric, "a", 'tallyring_alarm_raised{alarm="tzdata_differs"}')
+        await start_with_zones(regions)
         async with peer_in_this_process(ring, [ring["a"].url]):
-            await alarm(regions, "a", "tzdata_differs")
+            await eventually(raised, equals=1)
             await ring.stop("a")
             await regions.start("a")
-            await alarm(regions, "a", "tzdata_differs")
+            await eventually(raised, equals=1)
             alarms = (await regions.send("a", "GET", "/v1/ring"))["alarms"]
             assert any("peer (Europe/Paris)" in text for text in alarms)
             await regions.send("a", "DELETE", path("boards", "b"))
-            await alarm(regions, "a", "tzdata_differs", raised=False)
+            await eventually(raised, equals=0)
             await ring.stop("a")
+
+
+async def test_tzdata_alarm_clears_when_the_peer_restarts_with_the_same_rules(install_other_tzdata):
+    install_other_tzdata()
+    async with stopped_agents("a") as regions, AsyncExitStack() as peer_running:
+        ring, read = regions.ring, regions.alarm_reader("a")
+        await start_with_zones(regions)
+        await peer_running.enter_async_context(peer_in_this_process(ring, [ring["a"].url]))
+        advice = "install the same tzdata package on every agent and restart"
+        async with following_advice("tzdata_differs", advice, read):
+            await peer_running.aclose()
+            install_other_tzdata(differs=False)
+            peer = await peer_running.enter_async_context(
+                peer_in_this_process(ring, [ring["a"].url])
+            )
+        await regions.send("a", "POST", "/v1/counters/x", {"by": 3})
+        await eventually(partial(peer.total, "x"), equals=3)
+        assert "tzdata_differs" not in (await read()).names | alarms_of(peer.services).names
+        await ring.stop("a")
 
 
 async def test_changing_the_shard_count_without_a_split_changes_no_data():

@@ -6,6 +6,7 @@ from contextlib import suppress
 import aiohttp
 import pytest
 
+from tests.alarms import following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.sharded_finals_rig import rows
 from tests.integration.shards.test_bridge import shows, split_region, splittable, until_status
@@ -53,14 +54,17 @@ async def test_an_empty_agent_names_the_shard_count_of_its_peer(peers, is_killed
         await eventually(lambda: not any(us.data_dir.rglob("new-ring")))
         assert await readiness(regions, "us") == {503}
 
-        if is_killed:
-            ring.kill("us")
-        await ring.stop("us")
-        assert "has not joined" in await Cli().fails(
-            "ring", "split", "--config", us.config, "--to", 4
-        )
-        configure(ring, "us", peers)
-        await regions.start("us")
+        read = regions.alarm_reader("us")
+        async with following_advice("shard_count", f"set {advice} and restart this agent", read):
+            if is_killed:
+                ring.kill("us")
+            await ring.stop("us")
+            assert "has not joined" in await Cli().fails(
+                "ring", "split", "--config", us.config, "--to", 4
+            )
+            ring.change("us", "ring", "shards", peers)
+            us.shards = peers
+            await regions.start("us")
         await shows(regions, "cup", SCORES)
         await until_status(regions, "us", "Healthy")
         await Cli().says("ring", "split", "--config", us.config, "--clean")
