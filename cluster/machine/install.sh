@@ -20,20 +20,25 @@ is_mount_point() {
 
 # The narrowest folder through which the service can write to a backup folder. systemd accesses it
 # at every start, and keeps its file system attached, so it must lie above any mount that can fail.
+# This follows links one name at a time, so that it never enters such a mount itself.
 writable_folder_for() {
-  # The time limit applies if a server is silent.
-  path=$(timeout --signal=KILL 5 realpath --canonicalize-missing "$1") || path=$1
-  case $path in
-    /mnt/*) writable=/mnt ;; # a file system may be mounted there later
-    *) writable=$path ;;
-  esac
-  # The service cannot run without its data anyway.
-  until case /var/lib/tallyring/ in "${path%/}"/*) true ;; *) false ;; esac do
-    parent=$(dirname "$path")
-    if is_mount_point "$path"; then writable=$parent; fi
-    path=$parent
+  path= rest=${1#/}/ links=0
+  while [ -n "${rest#/}" ] && [ $links -lt 40 ]; do
+    parent=$path
+    path=$parent/${rest%%/*}
+    rest=${rest#*/}
+    case /var/lib/tallyring/ in "$path"/*) ;; # the service cannot run without these anyway
+      *) if is_mount_point "$path"; then echo "${parent:-/}"; return; fi
+    esac
+    if [ -L "$path" ]; then
+      target=$(cd "$parent/" && realpath --no-symlinks --canonicalize-missing "$(readlink "$path")")
+      path= rest=${target#/}/$rest links=$((links + 1))
+    fi
   done
-  echo "$writable"
+  case $path in
+    /mnt/*) echo /mnt ;; # a file system may be mounted there later
+    *) echo "$path" ;;
+  esac
 }
 
 sandbox_for() {

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.timeout(600)
 MOUNT, BACKUPS = "/mnt/nas", "/mnt/nas/tallyring"
 INSTALL = installation("eu")
 STATUS = CHECK.partition(" --url https://us")[0]
+DROP_IN = "/etc/systemd/system/tallyring.service.d/backup-folder.conf"
 RESTART = "sudo timeout 60 systemctl restart tallyring"
 # A backup is overdue after three intervals.
 SHORT_INTERVALS = """echo 'upload_every = "1s"\nfull_every = "8s"' >> ring/eu/agent.toml"""
@@ -76,7 +77,7 @@ async def writable_folders(eu):
 
 
 async def settings_of_drop_in(eu):
-    text = await eu.run("grep -v '^#' /etc/systemd/system/tallyring.service.d/backup-folder.conf")
+    text = await eu.run(f"grep -v '^#' {DROP_IN}")
     return text.replace('"', "").splitlines()
 
 
@@ -87,12 +88,13 @@ def manual_drop_in():
 
 @pytest.mark.parametrize(
     ("point", "backups", "writable"),
-    [(MOUNT, BACKUPS, {"mnt"}), ("/backups", "/backups", {"mnt", "srv"})],
+    [(MOUNT, "/srv/link/tallyring", {"mnt"}), ("/backups", "/backups", {"mnt", "srv"})],
 )
 async def test_a_region_restarts_while_its_mount_is_dead_or_silent(fleet, point, backups, writable):
     workstation, eu = await fleet.boot("workstation", "eu")
     await (storage := Storage(eu, point)).mount()
     await eu.run(f"echo '/srv/disk {point} fuse.bindfs noauto 0 0' | sudo tee /etc/fstab")
+    await eu.run(f"sudo ln -s ..{point} /srv/link")
     game = await install(workstation, eu, backups, SHORT_INTERVALS)
     assert await writable_folders(eu) == writable
 
@@ -165,4 +167,9 @@ async def test_a_local_folder_is_the_only_exception_to_the_sandbox(fleet):
     await eu.run("sudo install -d /var/backups/store; sudo ln -s /var/backups/store /srv/backups")
     game = await install(workstation, eu, "/srv/backups")
     assert await writable_folders(eu) == set()
+
+    await eu.run(f"sudo rm {DROP_IN}; sudo systemctl daemon-reload; {RESTART}")
+    await until_problem(workstation, "Read-only file system", "install this machine's folder")
+    await workstation.run(f"tallyring ring refresh --dir ~/ring\n{INSTALL}")
+    await eu.run(RESTART)
     await restore_from_backups(workstation, eu, game)
