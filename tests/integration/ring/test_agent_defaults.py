@@ -1,4 +1,4 @@
-"""The default data directory and listen backlog of a real agent process."""
+"""The defaults of a real agent process, and the variables that do not override them."""
 
 import shutil
 import subprocess
@@ -38,3 +38,12 @@ def test_the_listen_backlog_is_1024(tmp_path):
         row = subprocess.check_output([shutil.which("ss"), "-Hltn", f"sport = :{port}"])
     system_max = int(Path("/proc/sys/net/core/somaxconn").read_text())
     assert int(row.split()[2]) == min(1_024, system_max)
+
+
+def test_a_misspelled_variable_is_logged_once_and_the_agent_starts(tmp_path, monkeypatch):
+    monkeypatch.setenv("TALLYRING_API_PLAYER_READ_PER_S", "5")
+    with Agent(tmp_path, "eu", NOW, shards=2) as agent:
+        agent.start()
+        agent.write("counters", {"member": "visits", "add": 7})
+    log = agent.config.with_suffix(".log").read_text()
+    assert log.count("mean TALLYRING_API_PLAYER_READS_PER_S?") == 1

@@ -128,10 +128,3 @@ async def test_a_stop_warns_of_the_writes_that_a_silent_store_lacks(session, tmp
         assert await ring.stop("eu") == 0
         assert "last_backup_upload_failed" in agent.log.read_text()
         assert_no_traceback(agent.log)
-
-
-async def test_a_misspelled_variable_is_logged_and_stops_nothing(session, monkeypatch):
-    monkeypatch.setenv("TALLYRING_API_PLAYER_READ_PER_S", "5")
-    async with one_region(shards=2, readers=1) as ring:
-        await define(session, ring, SUM)
-        assert ring["eu"].log.read_text().count("mean TALLYRING_API_PLAYER_READS_PER_S?") == 1
