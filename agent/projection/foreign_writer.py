@@ -58,7 +58,7 @@ class ForeignWriter:
         return (
             f"{problem}, so this agent does not write to it. Give each agent a unique agent.name"
             " and set ring.seeds, or use a separate Redis. If the other agent is permanently gone,"
-            f" delete the key {self._watermark_key} and restart this agent"
+            f" delete the key {self._watermark_key} instead. Then restart this agent"
         )
 
 

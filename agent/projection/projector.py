@@ -202,7 +202,8 @@ class Projector:
             alarms["scores_clamped"] = (
                 f"{self._config.name}: scores exceed what Redis can rank on board {names}"
                 f"{f' and in {more} more windows' if more > 0 else ''}, so those members may be out"
-                " of order. Widen score.min and score.max, or use ties 'shared' or 'member'"
+                " of order. Widen score.min and score.max or, if that is rejected, use ties"
+                " 'shared' or 'member'"
             )
         if self._follower is not None and (problem := self._follower.windows.column_ranges.alarm()):
             alarms["column_range"] = f"{self._config.name}: {problem}"

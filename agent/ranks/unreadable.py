@@ -64,7 +64,8 @@ class UnreadableWindows:
         return (
             f"cannot read window {window!r} of board {board!r}{more} for over {ALARM_S:.0f} s:"
             f" {failure.detail}. Unless a rebuild is in progress, check that every shard is"
-            " running, then run 'tallyring rebuild'; if that does not help, restart the agent"
+            " running, then run 'tallyring rebuild' against this region; if that does not help,"
+            " restart the agent"
         )
 
     async def run(self, is_current: Callable[[BoardWindow], bool]) -> NoReturn:

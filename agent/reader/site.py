@@ -151,7 +151,7 @@ class ReaderSite:
     def _problem(self) -> str:
         services = self._services
         if (error := services.follower.loop.error) or services.follower.heard_ms is None:
-            return f"{error or NOT_LOADED}; check ring.machines and the TLS files"
+            return f"{error or NOT_LOADED}; check the TLS files, or fix ring.machines and restart"
         if services.ranks.sets.health.error:
             return f"cannot read ranks: {services.ranks.sets.health.error}"
         if problem := services.ranks.sets.unreadable.problem():

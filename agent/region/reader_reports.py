@@ -65,5 +65,5 @@ class ReaderReports:
 
     def failing(self) -> list[str]:
         """The problem of each process that has one."""
-        down = "not running or not responding; see process_died in the agent's log, or restart it"
+        down = "not running or not responding; see process_died in the log, or restart the agent"
         return [text or down for text in self.problems.texts().values() if text != ""]

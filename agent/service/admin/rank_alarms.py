@@ -33,7 +33,8 @@ def rank_alarms(services: Services, who: str) -> dict[AlarmName, str]:
     if overload.gives_way(Reads.FRIENDS):
         sentences["overload"] = (
             f"{who} is overloaded (queueing delay {overload.late_s * 1_000:.0f} ms) and is"
-            " shedding rank reads; entries are still accepted. Add shards or machines"
+            " shedding rank reads; entries are still accepted. Set agent.readers, restart the agent"
+            " and send clients to agent.readers_listen; or add shards or machines"
         )
     readers = services.readers
     if readers is not None and readers.are_expected and (problems := readers.failing()):
