@@ -4,16 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from agent.boards.catalog import BoardWindow
 from agent.ranks.views import View
 from agent.region.overload import SAMPLES, Overload, Reads
+from cluster.expected import BoardSpec
+from cluster.local_ring.agent import free_port
+from cluster.local_ring.proxy import Proxy
+from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.api_rig import Answer, Api, running_api
+from tests.integration.fixtures.either_client import background
+from tests.integration.fixtures.local_ring_rig import SUM, add, ask, define
+from tests.integration.fixtures.projection_rig import valkey
 from tests.waiting import eventually
 
 MEMBERS = [f"m{number:03}" for number in range(200)]
@@ -135,6 +146,50 @@ async def test_writes_are_accepted_during_overload(
         while await friends() == 503:
             pass
         measuring.cancel()
+
+
+@pytest.mark.slow
+async def test_readers_relieve_an_overloaded_agent(session, tmp_path, monkeypatch) -> None:
+    """One slow connection to Redis limits a process to 50 reads per second on any machine."""
+    monkeypatch.setenv("TALLYRING_API_LATE_MS_MAX", "2000")
+    boards = [BoardSpec(f"board-{number}", "sum") for number in range(40)]
+    async with (
+        valkey(tmp_path) as server,
+        Proxy(("127.0.0.1", server.port)) as link,
+        LocalRing(
+            ["eu"], redis_urls={"eu": f"redis://127.0.0.1:{link.address[1]}/0?max_connections=1"}
+        ) as ring,
+    ):
+        agent, readers_address = ring["eu"], f"127.0.0.1:{free_port()}"
+        await define(session, ring, SUM, *boards)
+        await add(session, agent, "ann", 7)
+        clients_url, responses = agent.url, Counter[str]()
+
+        async def client(board: BoardSpec) -> None:
+            while True:
+                url = clients_url
+                with suppress(aiohttp.ClientError):
+                    await ask(session, "GET", f"{url}/v1/boards/{board.name}/entries/ann")
+                    responses[url] += 1
+                await asyncio.sleep(0.02)
+
+        async def friends() -> list[int] | None:
+            status, body = await ask(session, "POST", agent.url + FRIENDS, {"members": ["ann"]})
+            return [each["score"] for each in body["entries"]] if status == 200 else None
+
+        link.delay(0.01)
+        alarms = partial(alarms_at, session, *agent.urls)
+        async with background(*map(client, boards)):
+            async with following_advice("overload", "Set agent.readers", alarms):
+                await eventually(friends, equals=None)
+                ring.change("eu", "agent", "readers", 2)
+                ring.change("eu", "agent", "readers_listen", readers_address)
+                clients_url = f"http://{readers_address}"
+                await ring.stop("eu")
+                await ring.start("eu")
+                # A restart clears the alarm anyway, so let the load last.
+                await eventually(lambda: responses[clients_url] > 5 * len(boards))
+            await eventually(friends, equals=[7])
 
 
 async def test_reads_are_shed_by_their_wait_while_the_event_loop_is_responsive(

@@ -1,16 +1,20 @@
 """Scores outside a board's range: headroom, the clamping alarm, and rejected redefinitions."""
 
+from functools import partial
+
 import aiohttp
 import pytest
 
-from agent.boards.definition import ScoreRange
+from agent.boards.definition import Definition, ScoreRange, check
 from agent.boards.windows.spec import WindowSpec
 from agent.projection import clamping
 from agent.ranks.reads import Cursor
 from agent.repair.redis_compare import WindowComparer, compare_keys
+from agent.replica.board_changes import Define
 from agent.service.boards import score_limits
 from agent.shards import shard_of
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.api_rig import page, running_api
 from tests.integration.fixtures.local_ring_rig import SETTINGS, ask
 from tests.integration.fixtures.projection_rig import KEYS, rig
@@ -93,6 +97,30 @@ async def test_the_alarm_lasts_while_a_score_is_clamped(agent, monkeypatch, wind
         await eventually(lambda: "scores_clamped" in agent.projector.alarms())
         agent.define("points", ties="shared", **board)
         await eventually(lambda: not agent.projector.alarms())
+
+
+@pytest.mark.parametrize(
+    ("advice", "score_max", "remedy"),
+    [
+        ("Widen score.min and score.max", 100, {"score": {"min": 0, "max": 10**6}}),
+        ("if that is rejected, use ties 'shared'", None, {"ties": "shared"}),
+    ],
+)
+async def test_a_redefinition_restores_the_order(tmp_path, advice, score_max, remedy):
+    scores = {"ann": 2 * 10**5, "bob": 3 * 10**5} if score_max else {"ann": 10**9, "bob": 2 * 10**9}
+    async with running_api(tmp_path) as api:
+        await api.define("b", rule="sum", ties="shared")
+        for member, amount in scores.items():
+            await api.post("/v1/boards/b/entries", {"member": member, "add": amount})
+        narrow = Definition(rule="sum", score=score_max and ScoreRange(0, score_max))
+        await api.queue.submit(Define("b", check(narrow)))  # as a peer without these scores can
+        async with following_advice("scores_clamped", advice, partial(alarms_of, api.services)):
+            if score_max is None:  # the default range is already the widest with timed ties
+                wider = {"rule": "sum", "score": {"min": 0, "max": scores["bob"]}}
+                assert (await api.call("PUT", "/v1/boards/b", wider)).code == "tie_budget"
+            await api.define("b", rule="sum", **remedy)
+        rows = (await page(api, "b"))["entries"]
+        assert [(row["member"], row["score"]) for row in rows] == [*scores.items()][::-1]
 
 
 @pytest.mark.parametrize("window", ["all", "day", "last:7d"])

@@ -12,7 +12,10 @@ from agent.ranks.steps import NoIndex
 from agent.replica.member_merges import Change, Pair, WriteMerge
 from agent.service.admin.alarms import region_alarms
 from agent.store.manual_clock import ManualClock
-from tests.integration.fixtures.api_rig import running_api
+from tests.alarms import alarms_of, following_advice
+from tests.integration.fixtures.api_rig import page, running_api
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.projection_rig import KEYS
 from tests.waiting import eventually
 
 START_MS = 1_764_590_400_000  # 2025-12-01T12:00:00Z
@@ -54,6 +57,19 @@ async def test_a_closed_day_with_only_merged_cells_is_empty(api):
     await credit(api, b"guest")
     response = await api.get(TOP)
     assert (response.status, response.body.get("entries")) == (200, [])
+
+
+async def test_a_rebuild_repairs_an_unreadable_window(api, monkeypatch):
+    monkeypatch.setattr(unreadable, "RETRY_S", 0.01)
+    monkeypatch.setattr(unreadable, "ALARM_S", 0.05)
+    await api.post("/v1/boards/xp/entries", {"member": "ann", "add": 7})
+    await page(api, "xp")
+    await api.redis.hset(KEYS.meta("xp", "day:2025-12-02"), "generation", "corrupt")
+    assert (await api.get("/v1/boards/xp/entries/ann")).code == "rebuilding"
+    alarms = partial(alarms_of, api.services)
+    async with following_advice("window_unreadable", "run 'tallyring rebuild'", alarms):
+        await Cli().says("rebuild", "--url", api.url)
+    assert (await api.get("/v1/boards/xp/entries/ann")).body["score"] == 7
 
 
 async def test_the_alarm_lasts_until_the_window_is_readable_or_gone(api, monkeypatch):

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 import socket
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from agent.ranks.client import RankClient
+from agent.ranks.embedded import EmbeddedValkey
 from agent.store.lock import DATABASE
 from cluster.chaos import disks
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.local_ring_rig import SUM, add, define, show
 from tests.integration.fixtures.projection_rig import valkey
 from tests.waiting import eventually
 
@@ -57,7 +61,7 @@ async def test_status_of_a_ring_whose_agents_end() -> None:
                 assert f"cannot connect to {ring[name].url}" in result.stderr
 
 
-async def test_every_agent_names_the_region_that_has_a_problem(tmp_path: Path) -> None:
+async def test_every_agent_names_the_region_that_has_a_problem(session, tmp_path: Path) -> None:
     line = Cli()
     async with (
         valkey(tmp_path / "redis") as redis,
@@ -69,23 +73,51 @@ async def test_every_agent_names_the_region_that_has_a_problem(tmp_path: Path) -
             for command in asked:
                 await until_status(command, begins, *parts, never=["has not responded"])
 
+        alarms = partial(alarms_at, session, *ring["us"].urls)
+        await define(session, ring, SUM)
         await all_say("Healthy")
         database = ring["us"].data_dir / DATABASE
         moved = database.rename(database.with_name("moved"))
         await all_say("1 problem: us rejects writes: ", "was removed")
         both = await line.call(*asked[0], *asked[1][1:])
         assert both.output.startswith("1 problem: us rejects writes: ")  # once
-        moved.rename(database)
+        async with following_advice("writes", "move the files back", alarms):
+            moved.rename(database)
+        await add(session, ring["us"], "ann", 1)
         await all_say("Healthy")
+
+        database.unlink()
+        async with following_advice("writes", "stop this agent with SIGTERM", alarms):
+            await ring.stop("us")
+            await ring.start("us")
+        await add(session, ring["us"], "ann", 2)
+        await show(session, ring, {"ann": 3})
+
         client = RankClient(redis.url, 30.0, 1)
         await client.command("CONFIG", "SET", "maxmemory", 2**30)
         await client.command("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
         await all_say("1 problem: the Redis of us can evict ranks", "'noeviction'")
-        await client.command("CONFIG", "SET", "maxmemory-policy", "noeviction")
-        await client.close()
+        async with following_advice("redis_evicts", "set it to 'noeviction'", alarms):
+            await client.command("CONFIG", "SET", "maxmemory-policy", "noeviction")
         await all_say("Healthy")
+
+        await client.command("CONFIG", "SET", "maxmemory", 1)
+        await client.command("FLUSHALL")
+        async with following_advice("redis_full", "increase maxmemory", alarms):
+            await client.command("CONFIG", "SET", "maxmemory", 2**30)
+        await show(session, ring, {"ann": 3})
+        await client.close()
+
         await redis.stop()
         await all_say("1 problem: us cannot write to Redis", "check that the server")
+        await add(session, ring["us"], "ann", 4)
+        restarted = EmbeddedValkey(tmp_path / "restarted", redis.port)
+        try:
+            async with following_advice("ranks", "the server at redis.url is running", alarms):
+                await restarted.start()
+            await show(session, ring, {"ann": 7})
+        finally:
+            await restarted.stop()
 
 
 async def test_an_agent_that_hangs_is_not_to_be_started(monkeypatch: pytest.MonkeyPatch) -> None:

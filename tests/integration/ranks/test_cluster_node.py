@@ -1,6 +1,7 @@
 """Two shards on one cluster node behind a plain URL, and rank reads that keep failing."""
 
 from contextlib import AsyncExitStack
+from functools import partial
 
 import aiohttp
 import pytest
@@ -14,7 +15,10 @@ from agent.ranks.primary import SLOTS
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.barrier import settled
+from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.local_ring_rig import SUM, add, scores, send
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
@@ -91,11 +95,15 @@ async def test_a_persistent_read_failure_is_reported_and_clears_without_reads(re
         assert (await get(f"{agent.url}/readyz?shard=all"))[0] == 200
         (alarm,) = await alarms()
         assert "cannot read ranks" in alarm
-        assert "ACL" in alarm
+        async with aiohttp.ClientSession() as session:
+            raised = partial(alarms_at, session, *agent.urls)
+            async with following_advice("ranks", "ACL", raised):
+                await server.ask("ACL", "SETUSER", USER, "+zrevrank")
     finally:
         await server.ask("ACL", "SETUSER", USER, "+zrevrank")
     await eventually(readiness, equals=200)
     await eventually(alarms, equals=[])
+    assert (await get(member))[1]["rank"] == 3
     log = agent.log.read_text()
     assert (log.count("rank_reads_failing"), log.count("rank_reads_recovered")) == (1, 1)
     assert "EVALSHA" not in log + alarm  # its arguments include member names
@@ -120,3 +128,24 @@ async def test_a_shard_that_is_missing_from_redis_fails_readiness(region):
     finally:
         await server.ask("HSET", watermark, "ring", ring)
     await eventually(reasons, equals=[])
+
+
+async def test_bans_and_erasures_reach_a_full_cluster_node(region):
+    server, agent, _ = region
+    async with aiohttp.ClientSession() as session:
+        ranked = partial(scores, session, agent)
+        await send(session, agent, "PUT", "/v1/boards/b", SUM.document())
+        for member in ("ann", "banned", "erased"):
+            await add(session, agent, member, 1)
+        await eventually(ranked, equals={"ann": 1, "banned": 1, "erased": 1})
+
+        await server.ask("CONFIG", "SET", "maxmemory", 1)
+        for member in ("ann", "banned", "erased"):
+            await add(session, agent, member, 1)
+        await Cli(agent).says("ban", "banned")
+        await send(session, agent, "DELETE", "/v1/members/erased")
+        await eventually(ranked, equals={"ann": 1})
+        alarms = partial(alarms_at, session, *agent.urls)
+        async with following_advice("ranks", "maxmemory: raise it", alarms):
+            await server.ask("CONFIG", "SET", "maxmemory", 0)
+        await eventually(ranked, equals={"ann": 2})

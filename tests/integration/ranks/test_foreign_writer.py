@@ -1,16 +1,19 @@
 """Two agents that share a Redis without replicating with each other."""
 
-import asyncio
-from contextlib import AsyncExitStack, suppress
+import re
+from contextlib import AsyncExitStack
+from functools import partial
 
-import aiohttp
 import pytest
+from redis.asyncio import Redis
 
 from agent.projection.status import Phase
+from agent.ranks.embedded import as_agent
 from agent.replica.ring_changes import Announce, CaughtUp
 from cluster.local_ring.ring import LocalRing
-from tests.integration.fixtures.local_ring_rig import SETTINGS
-from tests.integration.fixtures.projection_rig import rig
+from tests.alarms import Alarms, alarms_at, following_advice
+from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, define, scores, send
+from tests.integration.fixtures.projection_rig import rig, valkey
 from tests.waiting import eventually
 
 
@@ -28,7 +31,7 @@ async def test_an_agent_without_seeds_does_not_replace_the_ranks(server, tmp_pat
     ):
         for port, each in enumerate((first, second), 1):
             each.run(Announce("eu", f"http://127.0.0.1:{port}"), CaughtUp())
-        scores = first.fill(20)
+        filled = first.fill(20)
         second.define("points", rule="sum", ties="shared")
         second.add("points", {"stray": 1})
         await stack.enter_async_context(first.projecting())
@@ -38,32 +41,46 @@ async def test_an_agent_without_seeds_does_not_replace_the_ranks(server, tmp_pat
             assert "ring.seeds" in second.projector.alarms()["redis_shared"]
             await stack.aclose()
             await decides_again(second)
-            assert await first.scores("points") == scores
+            assert await first.scores("points") == filled
             await first.redis.flushall()
             await decides_again(second)
             assert await first.redis.dbsize() == 0
             if name != first.config.name:  # it projects once it has joined
                 second.pull(first)
-                await second.serving(scores | {"stray": 1})
+                await second.serving(filled | {"stray": 1})
                 assert second.projector.alarms() == {}
 
 
 @pytest.mark.slow
-async def test_the_ring_status_names_the_missing_setting(server, session):
+@pytest.mark.parametrize("advice", ["set ring.seeds", "use a separate Redis", "delete the key"])
+async def test_each_remedy_gives_the_second_agent_its_ranks(server, session, tmp_path, advice):
     urls = {"eu": server.url, "eu-2": server.url}
-    async with LocalRing(["eu"], settings=SETTINGS, redis_urls=urls) as ring:
+    async with (
+        LocalRing(["eu"], settings=SETTINGS, redis_urls=urls) as ring,
+        valkey(tmp_path / "separate") as separate,
+    ):
+        await define(session, ring, SUM)
+        await add(session, ring["eu"], "ann", 1)
         second = await ring.add("eu-2", start=False)
         ring.change("eu-2", "agent", "region", "eu")
         ring.change("eu-2", "ring", "seeds", [])
+        ring.launch("eu-2")  # it never becomes ready for ranks
 
-        async def alarmed():
-            with suppress(aiohttp.ClientError):
-                async with session.get(f"{second.url}/v1/ring") as response:
-                    alarms = (await response.json(content_type=None)).get("alarms", [])
-                    return any("ring.seeds" in alarm for alarm in alarms)
-            return False
+        alarms = partial(alarms_at, session, *second.urls)
+        async with following_advice("redis_shared", advice, alarms) as message:
+            if advice == "set ring.seeds":
+                ring.change("eu-2", "ring", "seeds", [ring["eu"].url])
+            elif advice == "use a separate Redis":
+                ring.change("eu-2", "redis", "url", as_agent(separate.url))
+            else:
+                await ring.stop("eu")
+                async with Redis.from_url(server.url) as redis:
+                    assert await redis.delete(re.search(r"delete the key (\S+)", message)[1])
+            await ring.stop("eu-2")
+            await ring.start("eu-2")
 
-        async with asyncio.TaskGroup() as group:
-            starting = group.create_task(ring.start("eu-2"))
-            await eventually(alarmed)
-            starting.cancel()  # it never becomes ready for ranks
+        await send(session, second, "PUT", "/v1/boards/b", SUM.document())
+        await add(session, second, "bob", 2)
+        expected = {"ann": 1, "bob": 2} if advice == "set ring.seeds" else {"bob": 2}
+        await eventually(partial(scores, session, second), equals=expected)
+        await eventually(alarms, equals=Alarms(set(), []))

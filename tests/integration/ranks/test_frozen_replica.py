@@ -3,6 +3,7 @@
 import asyncio
 import signal
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import aiohttp
 import pytest
@@ -13,6 +14,7 @@ from agent.ranks.replica_health import ReplicaHealth
 from cluster.local_ring.rank_servers import KINDS, RankServers, start_server
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.waiting import eventually
 
@@ -129,6 +131,13 @@ async def test_agent_and_reader_skip_a_frozen_replica_and_status_names_it(tmp_pa
             for url in urls * 5:
                 assert await score(url) == 10
         await eventually(status, equals=(1, True))
-        replica.process.send_signal(signal.SIGCONT)
+        alarms = partial(alarms_at, session, *agent.urls)
+        async with following_advice("redis_replica", "restore access to it", alarms):
+            replica.process.send_signal(signal.SIGCONT)
         await eventually(status, equals=(0, False))
         await eventually(all_read_the_replica)
+
+        replica.pause()
+        async with following_advice("redis_replica", "remove each replica", alarms):
+            replica.kill()
+        assert [await score(url) for url in urls] == [10] * len(urls)

@@ -16,6 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.local_ring.agent import AgentProcess, free_port
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.unit.documents import fences, page
 from tests.waiting import eventually, has_exited
@@ -57,7 +58,7 @@ class Service:
         return ring and ring["readers"]["healthy"] == 2 == len(self.listening(self.port))
 
     async def alarms(self):
-        return [alarm for alarm in (await self.status())["alarms"] if "readers" in alarm]
+        return await alarms_at(self.session, *self.agent.urls)
 
     async def samples(self, url, name):
         """A metric's values by process; the agent's are under None."""
@@ -145,18 +146,21 @@ async def test_frozen_reader_raises_an_alarm_and_does_not_block_a_stop():
         frozen = service.listening(service.port)[0]
         frozen.suspend()
         try:
-            await eventually(service.alarms, poll_s=0.2)
-            assert (await service.status())["readers"]["healthy"] == 1
-            assert (await Cli(service.agent).call("status")).exit_code == 1
-            up = await service.samples(f"{service.agent.url}/metrics", "tallyring_process_up")
-            assert sorted(value for _, value in up) == [0, 1]
-            assert await service.ring.stop("eu") == 0
-            assert has_exited(frozen)
+            async with following_advice("readers", "restart the agent", service.alarms):
+                assert (await service.status())["readers"]["healthy"] == 1
+                assert (await Cli(service.agent).call("status")).exit_code == 1
+                up = await service.samples(f"{service.agent.url}/metrics", "tallyring_process_up")
+                assert sorted(value for _, value in up) == [0, 1]
+                assert await service.ring.stop("eu") == 0
+                assert has_exited(frozen)
+                await service.ring.start("eu")
         finally:
             with suppress(psutil.Error):
                 frozen.kill()
         order = ["reader_stopped", "agent_stopped", "ranks_saved"]
         assert [each["event"] for each in service.events(*order)] == order
+        await eventually(service.is_healthy, poll_s=0.1)
+        await eventually(service.scores, equals=service.totals)
 
 
 async def test_readers_that_cannot_reach_their_agent_are_never_healthy():
@@ -164,8 +168,11 @@ async def test_readers_that_cannot_reach_their_agent_are_never_healthy():
         service.ring.change("eu", "ring", "machines", [f"http://127.0.0.1:{free_port()}"])
         await service.ring.start("eu")
         assert "waiting for the readers" in (await service.status())["pending"]
-        await eventually(service.alarms, poll_s=0.2)
-        assert "ring.machines" in (await service.alarms())[0]
+        async with following_advice("readers", "fix ring.machines and restart", service.alarms):
+            service.ring.change("eu", "ring", "machines", [service.agent.url])
+            await service.ring.stop("eu")
+            await service.ring.start("eu")
+        await eventually(service.is_healthy, poll_s=0.1)
 
 
 async def test_readers_can_be_removed_and_added_without_a_rebuild():

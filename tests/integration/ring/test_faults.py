@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -17,6 +18,7 @@ from cluster.chaos import disks
 from cluster.chaos.plan import DAY_MS
 from cluster.expected import BoardSpec, Entry, Expectation
 from cluster.local_ring.ring import LocalRing, RingError
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.file_damage import edit
 from tests.integration.fixtures.local_ring_rig import (
@@ -148,7 +150,9 @@ async def test_a_full_disk_refuses_writes_and_serves_reads(
 
                 await eventually(refused)
                 await eventually(shown)
-                filling.unlink()
+                alarms = partial(alarms_at, session, *agent.urls)
+                async with following_advice("writes", "free space on the disk", alarms):
+                    filling.unlink()
 
                 async def taken() -> bool:
                     body = {"member": "m", "add": 1}

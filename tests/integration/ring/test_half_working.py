@@ -1,7 +1,7 @@
 """A region whose processes respond, but whose work does not complete, reports that."""
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 
 import aiohttp
@@ -11,6 +11,7 @@ from redis.asyncio import Redis
 from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.either_client import background
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, ask, assert_no_traceback
 from tests.integration.fixtures.stalling_disk import allow_stalls, stalled_disk
@@ -43,6 +44,9 @@ class Regions:
         for url in (self.reader.url, self.eu):
             await until(partial(self.ann, url), equals=expected)
 
+    async def alarms(self):
+        return await alarms_at(self.session, *self.ring["eu"].urls)
+
     async def get(self, url):
         return (await ask(self.session, "GET", url))[1]
 
@@ -72,7 +76,8 @@ async def test_ranks_are_stale_while_redis_is_full(tmp_path, shards):
         await regions.add(regions.eu, 5)
         await regions.shows(10, STALE)
         assert (await redis.info("errorstats"))["errorstat_OOM"]["count"]
-        await redis.config_set("maxmemory", 0)
+        async with following_advice("ranks", "maxmemory: raise it", regions.alarms):
+            await redis.config_set("maxmemory", 0)
         await regions.shows(15, CURRENT)
 
 
@@ -86,18 +91,19 @@ async def test_agent_reports_its_stalled_disk_and_blames_no_peer(tmp_path, shard
             states = {each["contact"]["state"] for each in ring["members"] if each["contact"]}
             return states, {each["what"].partition(":")[0] for each in ring["problems"]}
 
-        with stalled_disk(regions.ring["eu"]):
+        with ExitStack() as stall:
+            stall.enter_context(stalled_disk(regions.ring["eu"]))
             await regions.add(regions.us, 5, ["ann", *"bcdefg"])
             reasons = [f"shard {shard}: writes: stalled" for shard in range(shards)]
             await until(ready, equals={"ready": False, "reasons": reasons})
             entry = {"member": "ann", "add": 100}
             status, problem = await ask(regions.session, "POST", regions.eu + TOP, entry)
             assert (status, problem["code"], problem["definite"]) == (503, "busy", True)
-            async with regions.session.get(f"{regions.eu}/metrics") as response:
-                assert 'tallyring_alarm_raised{alarm="writes"} 1' in await response.text()
             await regions.shows(10, STALE)
             for url in (regions.eu, regions.us):
                 await until(partial(problems, url), equals=({"ok"}, {"eu rejects writes"}))
+            async with following_advice("writes", "check this agent's disk", regions.alarms):
+                stall.close()
         await until(ready, equals={"ready": True, "reasons": []})
         await regions.shows(15, CURRENT)
         await until(partial(problems, regions.eu), equals=({"ok"}, set()))

@@ -2,6 +2,7 @@
 
 import json
 from datetime import datetime, timedelta
+from functools import partial
 
 import aiohttp
 import pytest
@@ -9,6 +10,7 @@ import pytest_asyncio
 
 from cluster.commands.final_export import ExportError, verify
 from cluster.local_ring.ring import SHARDS, LocalRing
+from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.api_rig import Answer, check_documented
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
@@ -140,8 +142,19 @@ async def test_concurrent_writes_beyond_a_range_stay_exact_and_raise_an_alarm(re
     await regions.start("a")
     await eventually(alarmed)
     assert await regions.refuses("b", "over", member="x", add={"cards": 1}) == (422, "out_of_range")
-    await regions.write("b", "over", member="x", add={"cards": -5})
-    await eventually(alarmed, equals=False)
+    alarms = partial(alarms_at, regions.session, *regions.ring["a"].urls)
+    async with following_advice("column_range", "Correct the score", alarms):
+        await regions.write("b", "over", member="x", add={"cards": -5})
+    assert table(await read(regions, "boards/over/entries")) == {"x": (1, team(2, 5))}
+
+    async with regions.parted("b"):
+        for region in "ab":
+            await regions.write(region, "over", member="y", add=team(1, 5))
+    async with following_advice("column_range", "reset the board with wider ranges", alarms):
+        await run(regions, f"board reset over {LEAGUE.replace('max=5', 'max=20')}")
+    await regions.write("a", "over", member="y", add=team(2, 10))
+    await settled(regions.ring)
+    assert table(await read(regions, "boards/over/entries")) == {"y": (1, team(2, 10))}
     assert "process_died" not in regions.ring["a"].log.read_text()
 
 

@@ -1,13 +1,14 @@
 """The estimate of when the disk is full, and what is rejected before."""
 
 import asyncio
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from agent.entry import rfc3339
-from agent.service.admin.alarms import raised
 from agent.store.disk_room import DiskRoom
+from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.api_rig import now_ms, running_api
 from tests.waiting import eventually
 
@@ -55,6 +56,8 @@ async def test_low_disk_space_rejects_only_new_keys_until_there_is_room(tmp_path
     disk = SimpleNamespace(total=1_000 * MB, free=500 * MB)
     monkeypatch.setattr("agent.store.disk_room.shutil", SimpleNamespace(disk_usage=lambda _: disk))
     monkeypatch.setattr("agent.store.disk_room.CHECK_S", 0.01)
+    monkeypatch.setattr("agent.store.disk_room.SAMPLE_S", 0.01)
+    monkeypatch.setattr("agent.store.disk_room.TREND_MIN_S", 0.1)
     async with running_api(tmp_path, stopped=["disk_room"]) as api, asyncio.TaskGroup() as tasks:
         room, at = api.services.disk, rfc3339(now_ms())
         watch = tasks.create_task(room.watch(api.async_store, api.queue._committer, 10 * MB, 1))
@@ -69,13 +72,26 @@ async def test_low_disk_space_rejects_only_new_keys_until_there_is_room(tmp_path
         rejected = await add(key="new", at=at)
         assert (rejected.status, rejected.code) == (503, "busy")
         assert room.low in rejected.body["detail"]
-        assert raised(api.services)["disk_low"]
         assert [(await add(key="old", at=at)).status, (await add()).status] == [200, 200]
 
-        disk.free, room._room.seconds_left = 120 * MB, lambda *_: 7_200
-        await eventually(lambda: not room.low)
+        alarms = partial(alarms_of, api.services)
+        async with following_advice("disk_low", "free or add disk space", alarms):
+            disk.free = 500 * MB
         assert (await add(key="new", at=at)).body["entries"][0]["score"] == {"all": 3}
+
+        async def fill_slowly():
+            while True:
+                disk.free -= 1_000
+                await asyncio.sleep(0.01)
+
+        filling = tasks.create_task(fill_slowly())
+        async with following_advice("disk_filling", "free or add disk space", alarms):
+            filling.cancel()
+            disk.free = 900 * MB
+        assert (await api.get("/v1/ring")).body["disk_full_in_s"] is None
+
+        room._room.seconds_left = lambda *_: 7_200
+        await eventually(lambda: room.full_in_s)
         assert (await api.get("/v1/ring")).body["disk_full_in_s"] == 7_200
         assert "tallyring_disk_full_seconds 7200" in (await api.get("/metrics")).body.decode()
-        assert raised(api.services)["disk_filling"]
         watch.cancel()
