@@ -45,6 +45,7 @@ from agent.store.split import keep_shard
 
 logger = structlog.get_logger()
 
+NOT_MERGED = "writes may be missing, because the regions' backups are not merged yet"
 REST_TIMES_MAX = 1.0  # writes are missing until the merge ends, so it yields little to requests
 STEPS_PER_REST = 10_000  # of SQLite's virtual machine
 
@@ -85,6 +86,11 @@ class BackupMerge:
         """Whether there is a merge to finish."""
         return bool(self._config.backup.to and Checkpoint.MERGE_UNTIL.of(self._queue.state))
 
+    @property
+    def needs_store(self) -> bool:
+        """Whether `finish` reads the store: also to try the skipped backups again."""
+        return bool(self._config.backup.to and self._until_ms())
+
     async def finish(self, peers_wait_s: float = 0.0) -> None:
         """Merge what can be merged, or raise StoreError.
 
@@ -92,7 +98,7 @@ class BackupMerge:
             peers_wait_s: how long to wait for the writes of running peers, whose continuous
                 backups are only seconds old, and costly to merge.
         """
-        if not (self._config.backup.to and self._until_ms()):
+        if not self.needs_store:
             return
         try:
             merge_all = partial(self._merge_all, peers_wait_s)
@@ -102,9 +108,7 @@ class BackupMerge:
                 SetCheckpoints({Checkpoint.MERGE_UNTIL: 0, Checkpoint.SKIPPED_UNTIL: skipped_ms})
             )
         except (StoreError, OSError, SqliteError, DamagedCell, Refused, Indefinite) as error:
-            raise StoreError(
-                f"writes may be missing, because the regions' backups are not merged yet: {error}"
-            ) from error
+            raise StoreError(f"{NOT_MERGED}: {error}") from error
 
     def _until_ms(self) -> int:
         state = self._queue.state

@@ -17,13 +17,13 @@ from msgspec.structs import replace
 from agent.background_loop import BackgroundLoop
 from agent.backups.catalog import Lineage, ShardBackup
 from agent.backups.erasure_list import upload_erasures
-from agent.backups.merging import BackupMerge, own_lineage, own_part
+from agent.backups.merging import NOT_MERGED, BackupMerge, own_lineage, own_part
 from agent.backups.position import Position
 from agent.backups.region_wait import wait_for_regions
 from agent.backups.shipper import OpenChain, Shipper
-from agent.backups.upload import Report, Task, check_position, upload_copy
+from agent.backups.upload import Report, Task, check_position, list_regions, upload_copy
 from agent.boards.erasures import Erasures
-from agent.config import Config
+from agent.config import S3, Config
 from agent.errors import StoreError
 from agent.job import Job
 from agent.replica.checkpoints import Checkpoint
@@ -40,6 +40,7 @@ log = structlog.get_logger("tallyring.backups")
 
 UPLOADER = "agent.backups.upload"
 RETRY_S = 60.0
+FOLDER_WAIT_S = 20.0  # after which an agent serves without its merge
 CLOCK_CHECK_S = 60.0  # the clock may be set during a pause
 OVERDUE_INTERVALS = 3  # as TallyringBackupOld in deploy/alerts.yml
 CHECK_S = 3_600.0  # between the rare full copies of continuous backups, for thinning and the age
@@ -129,7 +130,7 @@ class BackupSchedule:
                 f"'latest' selects {rival.folder}, which has writes that this agent lacks, instead"
                 " of newer backups; fix this agent's clock, or move that folder away"
             )
-        return "; ".join(filter(None, errors))
+        return "; ".join(dict.fromkeys(filter(None, errors)))  # the loops often fail alike
 
     @property
     def skipped(self) -> list[str]:
@@ -163,7 +164,8 @@ class BackupSchedule:
         """Try a pending merge now, unless the agent has yet to receive its data from a peer."""
         if self._joined.is_set() and self._merge.is_pending:
             set_status("merging the regions' backups")
-            with suppress(StoreError):  # `run` tries again, and reports the error
+            with suppress(StoreError, TimeoutError):  # `run` tries again, and reports the error
+                await asyncio.wait_for(self._wait_for_folder(), FOLDER_WAIT_S)
                 await self._merge.finish()
 
     async def run(self) -> None:
@@ -184,7 +186,20 @@ class BackupSchedule:
         if self._shipper is not None:
             await self._shipper.close()
 
+    async def _wait_for_folder(self) -> None:
+        """A merge runs in this process, where a silent mount would block even a stop.
+
+        So a worker, which can be abandoned, reads the folder first. Raises StoreError.
+        """
+        url, ring = self._config.backup.to, ring_name(self._config.ring.name)
+        if self._merge.needs_store and not url.startswith(S3):
+            try:
+                await run_task(UPLOADER, partial(list_regions, url, ring))
+            except StoreError as error:
+                raise StoreError(f"{NOT_MERGED}: {error}") from error
+
     async def _turn(self) -> float:
+        await self._wait_for_folder()
         await self._merge.finish(self._config.gossip.replicated_s)
         every_ms, now_ms = self._config.backup.copy_every_ms, self._now_ms()
         scheduled_ms = now_ms - now_ms % every_ms

@@ -14,7 +14,7 @@ from typing import Literal
 
 import msgspec
 
-from agent.backups.bucket import bucket_at
+from agent.backups.bucket import Bucket, bucket_at
 from agent.backups.catalog import (
     FORMAT,
     Lineage,
@@ -222,6 +222,11 @@ def upload_copy(task: Task, report: Callable[[Report], None]) -> None:
     """Carry out a task at the lowest priority."""
     os.nice(19)  # only now: on a busy machine, the imports would delay the copy considerably
     Upload(task, report).run()
+
+
+def list_regions(url: str, ring: str) -> list[str]:
+    """The regions that have a folder in the store. Raises StoreError."""
+    return Bucket(url).folders(ring)
 
 
 def check_position(url: str, position: Position, *, with_lists: bool, with_ring: bool) -> list[str]:

@@ -161,7 +161,7 @@ async def confirmations(
                     f"another agent named {me.agent!r} is running at {copy.url}; agent names must"
                     " be unique",
                     "to replace that agent, stop it first; otherwise configure a unique name and"
-                    " a separate data_dir",
+                    " an empty data_dir",
                 )
             await asyncio.sleep(RETRY_S)
     finally:

@@ -137,6 +137,25 @@ async def test_a_region_restarts_while_its_uploads_cannot_be_killed(fleet):
     await restore_from_backups(workstation, eu, game)
 
 
+async def test_a_restored_region_starts_while_its_mount_is_silent(fleet):
+    """Its merge of the other backups has to wait, in a way that blocks no start or stop."""
+    workstation, eu = await fleet.boot("workstation", "eu")
+    await (storage := Storage(eu, MOUNT)).mount()
+    game = await install(workstation, eu, edit=SHORT_INTERVALS)
+    await eu.run(f"""sudo systemctl stop tallyring
+        sudo tallyring restore {BACKUPS} latest --config /etc/tallyring/agent.toml""")
+
+    await storage.signal("STOP")
+    try:
+        for _ in range(2):
+            await eu.run(RESTART)
+            await game.until_serves(game.urls[0])
+        await until_problem(workstation, "backups of eu are overdue")
+    finally:
+        await storage.signal("CONT")
+    await restore_from_backups(workstation, eu, game)
+
+
 async def test_backups_follow_a_replaced_mount_after_a_refresh(fleet):
     workstation, eu = await fleet.boot("workstation", "eu")
     await eu.run(f"""sudo install -d -o root /srv/first /srv/second /srv/third {MOUNT}
