@@ -157,7 +157,8 @@ class Projector:
         self._outage = _Outage()
         self._holder_watermark: Watermark | None = None  # set while another agent projects
         self._projected_log: int | None = None  # the log that this process projected last
-        self._behind_since_s: float | None = None
+        self._behind_since_s: float | None = None  # the oldest commit that is not in Redis
+        self._unread_since_s: float | None = None  # the oldest since the last read of the log began
         self._last_commit = -1, state()  # cell count and state of the last commit
         # Asks the named agent, which projects instead of this one, to call its `wait_for_turn`.
         self.request_turn_of: Callable[[str], None] = lambda _: None
@@ -181,8 +182,10 @@ class Projector:
 
     def wake(self) -> None:
         """Request another turn after a commit. Call on the event loop."""
+        if self._unread_since_s is None:
+            self._unread_since_s = asyncio.get_running_loop().time()
         if self._behind_since_s is None:
-            self._behind_since_s = asyncio.get_running_loop().time()
+            self._behind_since_s = self._unread_since_s
         self._pace.wake()
 
     @property
@@ -549,16 +552,13 @@ class Projector:
     async def _catch_up(self, follower: Follower) -> bool:
         """Project the next part of the log; returns whether it reached the head."""
         self._pace.begin()
-        since_s, self._behind_since_s = self._behind_since_s, None
+        self._unread_since_s = None
         is_behind_peers = self._is_behind_peers()  # first, so that the read includes their writes
         self._writer.is_stale |= is_behind_peers
-        is_current = False
-        try:
-            head = await follower.catch_up()
-            is_current = head and follower.rejection is None
-        finally:
-            if not is_current:
-                self._behind_since_s = since_s or self._behind_since_s
+        head = await follower.catch_up()
+        is_current = head and follower.rejection is None
+        if is_current:
+            self._behind_since_s = self._unread_since_s
         if (
             self._writer.is_stale
             and is_current
