@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -71,6 +72,13 @@ class Endpoint:
         return self.path or f"{self.address[0]}:{self.address[1]}"
 
 
+def _parse_error(text: str) -> Exception:
+    """The exception for an error reply. Redis 6.2 wraps those of commands within a script."""
+    wrapped = re.search(r"@user_script: ?\d+: -([A-Z]+ .*)", text)
+    parse: Callable[[str], Exception] = DefaultParser.parse_error
+    return parse(wrapped[1].strip() if wrapped else text)
+
+
 class Connection(asyncio.Protocol):
     """A connection for one caller at a time.
 
@@ -80,7 +88,7 @@ class Connection(asyncio.Protocol):
     def __init__(self) -> None:
         self._endpoint: Endpoint | None = None
         self._loop = asyncio.get_running_loop()
-        self._parser = hiredis.Reader(InvalidResponse, DefaultParser.parse_error)
+        self._parser = hiredis.Reader(InvalidResponse, _parse_error)
         self._transport: asyncio.Transport | None = None
         self._replies: list[Any] = []
         self._expected = 0

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
-from redis.exceptions import NoScriptError, OutOfMemoryError, ResponseError
+from redis.exceptions import NoScriptError
 
 from agent.ranks.client import RankClient
 from agent.ranks.group_index import UPDATES_MAX, IndexUpdate, index_keys, removals_in
@@ -216,11 +216,5 @@ class Change:
             arguments += (step.command, len(step.keys), len(step.arguments), *step.arguments)
         sets = [key for name in self._sets for key in (name, name + META_SUFFIX)]
         keys = [*guards, *sets, client.keys.absent, *self._keys]
-        try:
-            done = await APPLY.call(client, keys, arguments)
-        except ResponseError as error:
-            _, is_wrapped, reason = str(error).partition("-OOM ")  # by Redis 6.2
-            if is_wrapped:
-                raise OutOfMemoryError(reason.strip()) from error
-            raise
+        done = await APPLY.call(client, keys, arguments)
         return bool(done == 1)
