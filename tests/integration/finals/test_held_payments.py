@@ -233,7 +233,7 @@ async def test_reset_names_the_window_and_does_not_release_it(finals, game):
     cli = Cli(finals.ring["eu"])
     await game.disqualify("reset", day, eve)
     for flag in "--dry-run", "--yes":
-        assert f"{day} is held" in (await cli.call("board", "reset", "reset", flag)).stderr
+        assert f"{day}: held for review" in (await cli.call("board", "reset", "reset", flag)).stderr
     await finals.next_day()
     command = "approve", "reset", day, "--generation", "0"
     assert "--as-is" in (await cli.call(*command)).stderr
@@ -299,7 +299,7 @@ async def test_retiring_a_board_names_its_held_window(finals, game):
     day, *_ = await held_day(finals, game, "retired")
     await eventually(partial(review_field, finals, "eu", "retired", "blocked_by"), equals=[None])
     outcome = await Cli(finals.ring["eu"]).call("board", "retire", "retired")
-    assert f"{day} is held" in outcome.stderr
+    assert f"{day}: held for review" in outcome.stderr
 
 
 async def test_export_warns_until_the_window_is_approved_as_it_is(finals, game, tmp_path):
