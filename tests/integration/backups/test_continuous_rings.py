@@ -20,11 +20,11 @@ from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SUM,
     add,
+    all_uploaded,
     assert_no_traceback,
     define,
     members,
     metric,
-    ring_of,
     scores,
     send,
     show,
@@ -60,13 +60,6 @@ async def uploaded(url, *regions):
 
     await eventually(lambda: len(points()), equals=len(regions), poll_s=0.1)
     return now_ms()
-
-
-async def all_uploaded(session, agent):
-    async def pending_ms():
-        return (await ring_of(session, agent))["backup"]["pending_ms"]
-
-    await eventually(pending_ms, equals=0, poll_s=0.1)
 
 
 def lose_disk(ring, name):

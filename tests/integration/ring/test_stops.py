@@ -11,11 +11,11 @@ import pytest
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
-from tests.integration.backups.test_continuous_rings import all_uploaded
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
     SUM,
     add,
+    all_uploaded,
     assert_no_traceback,
     define,
     show,
@@ -44,7 +44,11 @@ def continuous_backups(folder):
 def start_in_terminal(agent, terminal, wrapper):
     command = ["sh", "-c", IN_TERMINAL, os.ttyname(terminal), *wrapper]
     command += [sys.executable, "-m", "agent", "--config", agent.config]
-    return subprocess.Popen(command, cwd=agent.folder, start_new_session=True)
+    inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+    try:
+        return subprocess.Popen(command, cwd=agent.folder, start_new_session=True)
+    finally:
+        signal.signal(signal.SIGHUP, inherited)
 
 
 def process_tree(pid):
