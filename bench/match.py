@@ -101,7 +101,7 @@ async def _recovery(ring: LocalRing, clients: Clients, players: int, peak_bytes:
         await clients.drive(match_results(players, next(seeds)).at(agent.port, 0.25))
         full_bytes *= 0.999  # that peak may not recur
     keys = await workload.metric(agent, "tallyring_facts")
-    ring.kill("bench")
+    ring.kill("bench", wait_for_workers=False)
     began, starting = time.monotonic(), asyncio.create_task(ring.start("bench", workload.START_S))
     ready = asyncio.create_task(call(f"{agent.url}/readyz"))
     done, pending = await asyncio.wait((starting, ready), return_when=asyncio.FIRST_COMPLETED)

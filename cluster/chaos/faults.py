@@ -161,7 +161,7 @@ class Injector:
             start.cancel()
 
     async def _kill(self, step: Step) -> bool:
-        self._ring.kill(step.agent)
+        self._ring.kill(step.agent, wait_for_workers=False)
         await asyncio.sleep(step.seconds)
         await self._start(step.agent)
         return True

@@ -30,7 +30,7 @@ import aiohttp
 
 from agent.errors import StoreError
 from agent.ranks.embedded import as_agent
-from agent.store.lock import locked
+from agent.store.lock import locked, wait_for_flush
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import (
     AgentProcess,
@@ -195,8 +195,15 @@ class LocalRing:
                 f"agent {name} was not ready after {within_s:.0f} s: {why}\n{agent.end_of_log}"
             ) from None
 
-    def kill(self, name: str) -> None:
-        """Kill an agent with SIGKILL; its embedded Valkey exits with it."""
+    def kill(self, name: str, *, wait_for_workers: bool = True) -> None:
+        """Kill an agent with SIGKILL; its embedded Valkey exits with it.
+
+        Args:
+            wait_for_workers: return only when no process can write to its database. Its flush
+                process outlives it, and would corrupt a file that is restored meanwhile. Pass
+                False to test or measure a restart, which must do that waiting itself. The workers
+                of a sharded agent are always awaited.
+        """
         agent = self.agents[name]
         assert agent.process is not None, f"{name} does not run"
         agent.process.kill()
@@ -205,6 +212,8 @@ class LocalRing:
         if agent.shards > 1:  # shard processes outlive their supervisor briefly, and still write
             for database in agent.databases:
                 _wait_unlocked(database.parent)
+        elif wait_for_workers:
+            wait_for_flush(agent.data_dir, on_wait=lambda: None)
 
     def pause(self, name: str) -> None:
         """Suspend an agent with SIGSTOP; its connections stay open."""

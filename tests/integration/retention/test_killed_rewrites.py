@@ -73,7 +73,7 @@ async def test_killing_the_agent_during_a_rewrite_loses_nothing(tmp_path, monkey
                 await eventually(lambda: written.total)
                 await eventually(partial(has_written, copies * LARGE_BYTES), steady=True)
                 rewriter = rewriter_of(agent)
-                ring.kill("eu")
+                ring.kill("eu", wait_for_workers=False)
             assert rewriter is not None
             assert not written.refused
             acknowledged, uncertain = acknowledged + written.total, uncertain + written.broken

@@ -6,8 +6,11 @@ import asyncio
 from pathlib import Path
 
 import aiohttp
+import psutil
 import pytest
 
+from agent.store.async_store import FLUSH_QUIET_S
+from agent.store.lock import DATABASE
 from cluster.chaos import disks
 from cluster.local_ring.agent import LocalAgent, free_port
 from cluster.local_ring.ring import LocalRing
@@ -20,6 +23,7 @@ from tests.integration.fixtures.local_ring_rig import (
     define,
     member_of,
     scores,
+    send,
     show,
 )
 from tests.waiting import eventually
@@ -70,6 +74,44 @@ async def test_a_disk_that_is_rolled_back_again_and_again_always_starts(
             ring.kill("a")
             await asyncio.to_thread(disks.roll_back, ring["a"], tmp_path / "copy")
             await ring.start("a")
+
+
+async def _cause_flush_process(session, agent):
+    """Write more than the agent flushes by itself, until a child has opened its database."""
+    while True:
+        for batch in range(10):
+            entries = [{"board": "b", "member": f"{batch}-{n}", "add": 1} for n in range(1_000)]
+            await send(session, agent, "POST", "/v1/entries", {"entries": entries})
+        await asyncio.sleep(2.5 * FLUSH_QUIET_S)
+        for child in psutil.Process(agent.process.pid).children():
+            if "agent.store.flush" in child.cmdline() and _has_database_open(child):
+                return child
+
+
+def _has_database_open(process):
+    try:
+        return any(file.path.endswith(DATABASE) for file in process.open_files())
+    except psutil.Error:  # it is exiting
+        return False
+
+
+async def test_flush_process_of_a_killed_agent_cannot_write_to_its_rolled_back_disk(
+    session, tmp_path
+):
+    settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 1}}
+    async with LocalRing(("a",), settings=settings) as ring:
+        agent, copy = ring["a"], tmp_path / "copy"
+        await define(session, ring, SUM)
+        await add(session, agent, "m", 60)
+        await asyncio.to_thread(disks.copy_disk, agent, copy)
+        flush_process = await _cause_flush_process(session, agent)
+
+        ring.kill("a")
+        assert not _has_database_open(flush_process)
+
+        await asyncio.to_thread(disks.roll_back, agent, copy)
+        await ring.start("a")
+        await show(session, ring, {"m": 60})
 
 
 async def test_a_restored_file_that_is_put_back_to_before_its_first_start(
