@@ -184,6 +184,11 @@ class LocalAgent:
         return _config_in(self.config).served
 
     @property
+    def is_supervised(self) -> bool:
+        """Whether its process supervises others, which hold its files and ports."""
+        return self.shards > 1 or bool(self.settings.get("agent", {}).get("readers"))
+
+    @property
     def urls(self) -> list[str]:
         """The URLs for clients of all shards that it runs."""
         return [f"http://127.0.0.1:{self.port + shard}" for shard in self.served]

@@ -202,14 +202,16 @@ class LocalRing:
             wait_for_workers: return only when no process can write to its database. Its flush
                 process outlives it, and would corrupt a file that is restored meanwhile. Pass
                 False to test or measure a restart, which must do that waiting itself. The workers
-                of a sharded agent are always awaited.
+                of a supervised agent are always awaited.
         """
         agent = self.agents[name]
         assert agent.process is not None, f"{name} does not run"
+        children = self.pids(name)[1:]
         agent.process.kill()
         agent.process.wait()
         agent.process = None
-        if agent.shards > 1:  # shard processes outlive their supervisor briefly, and still write
+        if agent.is_supervised:  # its children outlive it briefly, and still write and listen
+            _wait_exited(children)
             for database in agent.databases:
                 _wait_unlocked(database.parent)
         elif wait_for_workers:
@@ -238,13 +240,13 @@ class LocalRing:
                 resource.prlimit(pid, resource.RLIMIT_FSIZE, (hard if size is None else size, hard))
 
     def pids(self, name: str) -> list[int]:
-        """The process IDs of a running agent and of any shards that it supervises (Linux only)."""
+        """The process IDs of a running agent and of those that it supervises (Linux only)."""
         agent = self.agents[name]
         assert agent.process is not None, f"{name} does not run"
         pid = agent.process.pid
         if agent.process.returncode is not None:
             return []
-        return [pid, *_children(pid)] if agent.shards > 1 else [pid]
+        return [pid, *_children(pid)] if agent.is_supervised else [pid]
 
     def use_redis(self, name: str, url: str) -> None:
         """Set the Redis of an agent that is added later, instead of an embedded Valkey."""
@@ -389,6 +391,22 @@ def _children(parent: int) -> list[int]:
             if int(stat.read_text().rpartition(")")[2].split()[1]) == parent:
                 children.append(int(stat.parent.name))
     return children
+
+
+def _wait_exited(pids: list[int]) -> None:
+    """Wait up to STOP_S for processes that are not children of this one."""
+    deadline_s = time.monotonic() + STOP_S
+    while any(map(_is_running, pids)) and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return False
+    state = stat.rpartition(")")[2].split()[0]
+    return state != "Z"
 
 
 def _wait_unlocked(folder: Path) -> None:

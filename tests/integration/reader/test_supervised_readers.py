@@ -8,6 +8,7 @@ import tomllib
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from threading import Timer
 
 import aiohttp
 import psutil
@@ -204,6 +205,22 @@ async def test_second_start_disturbs_nothing_and_leaving_stops_everything(tmp_pa
         await Cli().says("ring", "leave", "--url", service.url)
         await eventually(lambda: service.agent.process.returncode, equals=0)
         await eventually(lambda: all(map(has_exited, processes)))
+
+
+async def test_killing_a_supervisor_waits_for_its_slow_children():
+    """Until they have exited, they hold the data folder and the ports that a restart needs."""
+    async with running_service() as service:
+        await service.add(0)
+        children = psutil.Process(service.agent.process.pid).children()
+        for delay_s, child in enumerate(reversed(children), start=1):
+            child.suspend()
+            Timer(delay_s / 2, child.resume).start()
+
+        service.ring.kill("eu")
+        assert all(map(has_exited, children))
+
+        await service.ring.start("eu")
+        await eventually(service.scores, equals=service.totals, poll_s=0.1)
 
 
 @pytest.mark.parametrize("setting", ["agent.listen", "agent.readers_listen"])
