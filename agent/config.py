@@ -25,6 +25,7 @@ from agent.durations import parse_duration
 from agent.entry import time_ms
 from agent.errors import ConfigError, Malformed, Refused
 from agent.limits import AGENT_NAME_BYTES_MAX, TIME_MS_MAX
+from agent.name_record import read_record
 from agent.text_files import TextFileError, parse_toml, read_text
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -67,6 +68,7 @@ class AgentSection:
     listen_base: bool = False
     readers: int = 0
     readers_listen: str = ""
+    rejoin: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,12 +314,25 @@ def setting_variables() -> list[str]:
 
 
 def load(path: Path, environ: Mapping[str, str] = os.environ) -> Config:
-    """Read a configuration file, with the environment on top; ConfigError names the field."""
+    """Read a configuration file, with the environment on top; ConfigError names the field.
+
+    An agent that has rejoined gets the name that its data directory records.
+    """
     try:
         document = parse_toml(read_text(path), str(path))
     except TextFileError as error:
         raise ConfigError("--config", str(error)) from error
-    return parse(document, path.parent, environ)
+    config = parse(document, path.parent, environ)
+    with suppress(OSError):  # commands may run as a user who cannot read the data directory
+        record = read_record(config.agent.data_dir)
+        if record is not None and record.configured == config.name:
+            return with_name(config, record.name)
+    return config
+
+
+def with_name(config: Config, name: str) -> Config:
+    """The same configuration with another agent name."""
+    return replace(config, agent=replace(config.agent, name=name))
 
 
 def parse(document: Mapping[str, Any], folder: Path, environ: Mapping[str, str]) -> Config:

@@ -311,6 +311,15 @@ class NotAdmitted(StoreError):
         self.hint = hint
 
 
+class Rejoining(StoreError):
+    """A removed agent must exit with all of its shards, so that it starts under its next name."""
+
+    def __init__(self, removed: str, successor: str) -> None:
+        super().__init__(
+            f"agent {removed!r} was removed from the ring; its next start rejoins as {successor!r}"
+        )
+
+
 class ExchangeRefused(TallyringError):
     """A peer's message was refused. Nothing of it was stored and no cursor moved.
 

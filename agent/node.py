@@ -10,12 +10,12 @@ import socket
 import sqlite3
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import structlog
 from aiohttp import web
@@ -111,6 +111,7 @@ class Machine(NamedTuple):
     is_embedded: Redis is the embedded server, which another process may run.
     report_started: called when the agent serves, which may be before it has reached a seed.
     inherits_lock: the agent already holds its data folder's lock, together with the supervisor.
+    watch_removal: with `agent.rejoin`, a further loop of the machine's first shard.
     """
 
     shards: Sequence[int]
@@ -118,6 +119,7 @@ class Machine(NamedTuple):
     report_started: Callable[[], None]
     inherits_lock: bool = False
     readers: ReaderReports | None = None
+    watch_removal: Callable[[Services], Coroutine[Any, Any, None]] | None = None
 
 
 def run_agent(config: Config, machine: Machine) -> bool:
@@ -187,6 +189,17 @@ async def start_server(
     return server, runner
 
 
+def listening_sockets(
+    stack: AsyncExitStack, config: Config, first_shard: int
+) -> list[socket.socket]:
+    """Open a shard's own port and, with `agent.listen_base`, the machine's base port."""
+    listeners = [stack.enter_context(_listening(config))]
+    if config.agent.listen_base and 0 < first_shard == config.served[0]:
+        base = _with_port(config, config.listen[1] - first_shard)
+        listeners.append(stack.enter_context(_listening(base)))
+    return listeners
+
+
 async def _open(stack: AsyncExitStack, config: Config, machine: Machine) -> _Opened:
     """Lock the data folder, listen, and settle which identity this agent has."""
     tracing = start_tracing(config.name)
@@ -203,10 +216,7 @@ async def _open(stack: AsyncExitStack, config: Config, machine: Machine) -> _Ope
     stack.push_async_callback(rank_store.close)
     if rank_store.embedded is not None:  # after the database is closed, so that a kill is harmless
         stack.push_async_callback(save, config, rank_store.embedded.url)
-    listeners = [stack.enter_context(_listening(config))]
-    if config.agent.listen_base and 0 < first_shard == config.served[0]:
-        base = _with_port(config, config.listen[1] - first_shard)
-        listeners.append(stack.enter_context(_listening(base)))
+    listeners = listening_sockets(stack, config, first_shard)
     config = _with_port(config, listeners[0].getsockname()[1])
     settle_ms = round(config.keeping.clock_settle_s * 1000)
     clock = RingClock(_machine_clock(config), monotonic_ms, settle_ms)
@@ -266,6 +276,8 @@ async def _run(config: Config, machine: Machine, left: asyncio.Event) -> None:
         ]
         if machine.readers is not None:
             loops.append(partial(machine.readers.expect_after, services.peers.joined))
+        if machine.watch_removal is not None:
+            loops.append(partial(machine.watch_removal, services))
         await run_loops(loops)
 
 

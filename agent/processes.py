@@ -16,7 +16,7 @@ from types import FrameType
 import structlog
 
 from agent import systemd
-from agent.errors import ConfigError, StoreError
+from agent.errors import ConfigError, Rejoining, StoreError
 
 logger = structlog.get_logger("tallyring.supervisor")
 
@@ -28,6 +28,7 @@ FRONT_STOP_S = 7.0  # a little longer than a server waits for its open requests
 CANNOT_START = 2
 PID_BYTES = 4
 STOPPED = 3  # by a signal to it alone: another one begins
+REJOINING = 4  # all processes stop, and the parent exits with CANNOT_START
 
 
 class Role(IntEnum):
@@ -69,10 +70,14 @@ class Processes:
     Args:
         lock: the descriptor that holds the data folder, for this process alone: the next start must
             not wait for the others to end.
+
+    Attributes:
+        was_signalled: whether this process has received SIGTERM or SIGINT.
     """
 
     def __init__(self, lock: int | None = None) -> None:
         self._lock = lock
+        self.was_signalled = False
         self._running: dict[int, Child] = {}
         self._stop_began_s: float | None = None
         self._alive, self._held = os.pipe()
@@ -84,9 +89,13 @@ class Processes:
         signal.set_wakeup_fd(self._wakeup, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         for number in ENDS:
-            signal.signal(number, self._stop)
+            signal.signal(number, self._on_signal)
 
-    def _stop(self, _number: int = 0, _frame: FrameType | None = None) -> None:
+    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
+        self.was_signalled = True
+        self._stop()
+
+    def _stop(self) -> None:
         self._stop_began_s = self._stop_began_s or time.monotonic()
 
     def _signal_next_role(self, front_left_s: float) -> None:
@@ -132,7 +141,7 @@ class Processes:
             has_left = child.run()
         except (ConfigError, StoreError) as error:
             sys.stderr.write(f"tallyring: {child.name}: {error}\n")
-            return CANNOT_START
+            return REJOINING if isinstance(error, Rejoining) else CANNOT_START
         except Exception:  # the process ends with it, and another one begins
             logger.exception("process_failed", process=child.name)
             return 1
@@ -149,6 +158,10 @@ class Processes:
                 continue
             child, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
             if child is None or self._stop_began_s:  # PID 1 of a container also inherits orphans
+                continue
+            if code == REJOINING:
+                result = CANNOT_START
+                self._stop()
                 continue
             if not code or (child.is_sole and code == CANNOT_START):
                 result = code

@@ -12,16 +12,21 @@ import os
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from agent import systemd
 from agent.config import EMBEDDED, Config, load
 from agent.config_check import check_references
+from agent.errors import NotAdmitted
 from agent.node import Machine, log_flush_wait, prepare, run_agent, warn_of_agent_settings
 from agent.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes, Role
 from agent.ranks.embedded import EmbeddedValkey, as_agent
 from agent.ranks.saved_copy import save
 from agent.ranks.saved_files import delete_copies
 from agent.reader.main import ReaderGroup
+from agent.rejoin.after_leaving import wait_until_stopped
+from agent.rejoin.steps import exit_if_removed, exit_when_removed, settle_name
+from agent.replica.membership import Ring
 from agent.shards import config_of
 from agent.store.lock import locked
 from agent.store.migration_room import check_room
@@ -42,12 +47,27 @@ def run(path: Path) -> int:
     warn_of_agent_settings(config)
     check_shards(config)
     check_references(config)  # exit now instead of restarting every shard forever
+    config = settle_name(config, path)
+    outcome = _run_machine(config)
+    if outcome.has_left and config.agent.rejoin:
+        asyncio.run(wait_until_stopped(config))
+    return outcome.exit_code
+
+
+class _Outcome(NamedTuple):
+    """How a machine's agents ended. `has_left`: all of them exited because they left the ring."""
+
+    exit_code: int
+    has_left: bool = False
+
+
+def _run_machine(config: Config) -> _Outcome:
     is_embedded = config.redis.url == EMBEDDED
     owner = config_of(config, config.served[0]) if len(config.served) == 1 else config
     delete_copies(config.agent.data_dir, except_in=owner.agent.data_dir if is_embedded else None)
     if len(config.served) == 1 and not config.agent.readers:
-        run_agent(owner, Machine(config.served, is_embedded, systemd.report_started))
-        return 0
+        machine = Machine(config.served, is_embedded, systemd.report_started)
+        return _Outcome(0, has_left=_run_shard(config, config.served[0], machine))
     with locked(owner.agent.data_dir, on_wait=log_flush_wait) as lock:
         # The shards migrate concurrently, and each one checks only its own share.
         databases = (database_of(config, shard) for shard in config.served)
@@ -55,7 +75,7 @@ def run(path: Path) -> int:
         return _run_shards(config, owner, lock)
 
 
-def _run_shards(config: Config, owner: Config, lock: int) -> int:
+def _run_shards(config: Config, owner: Config, lock: int) -> _Outcome:
     """Supervise the processes. The lock and the embedded server are in the folder of `owner`."""
     readers = ReaderGroup.of_agent(config) if config.agent.readers else None
     processes = Processes(lock)
@@ -67,7 +87,7 @@ def _run_shards(config: Config, owner: Config, lock: int) -> int:
         with os.fdopen(reads) as told:
             url = told.read()
         if not url:
-            return CANNOT_START
+            return _Outcome(CANNOT_START)
         redis = replace(config.redis, port=int(url.rpartition(":")[2].partition("/")[0]))
         server.run = partial(_serve_ranks, replace(owner, redis=redis), None)
         config = replace(config, redis=replace(redis, url=url))
@@ -77,10 +97,23 @@ def _run_shards(config: Config, owner: Config, lock: int) -> int:
     reports = readers.reports if readers else None
     machine = Machine(config.served, is_embedded, processes.report_started, is_sole, reports)
     for shard in config.served:
-        agent = partial(run_agent, config_of(config, shard), machine)
+        agent = partial(_run_shard, config, shard, machine)
         name = f"shard {shard}" if config.ring.shards > 1 else "agent"
         processes.start(Child(name, agent, is_sole=is_sole))
-    return processes.watch()
+    exit_code = processes.watch()
+    return _Outcome(exit_code, has_left=not exit_code and not processes.was_signalled)
+
+
+def _run_shard(config: Config, shard: int, machine: Machine) -> bool:
+    """As `run_agent`. With `agent.rejoin`, the first shard acts on a removal for all of them."""
+    if not config.agent.rejoin or shard != config.served[0]:
+        return run_agent(config_of(config, shard), machine)
+    machine = machine._replace(watch_removal=partial(exit_when_removed, config))
+    try:
+        return run_agent(config_of(config, shard), machine)
+    except NotAdmitted:  # the seeds may have been unreachable when the name was settled
+        asyncio.run(exit_if_removed(config, Ring()))
+        raise
 
 
 def _serve_ranks(config: Config, told: int | None) -> None:

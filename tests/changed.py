@@ -23,6 +23,7 @@ COVERED_BY = {
     "agent/ranks": "ranks reader",
     "agent/reader": "reader",
     "agent/region": "shards",
+    "agent/rejoin": "ring",
     "agent/repair": "repair",
     "agent/replica": "property scoring",
     "agent/retention": "property retention",

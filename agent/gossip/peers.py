@@ -51,6 +51,10 @@ FIRST_NUMBER = 1_000_000  # first call number; above those of the calls made dur
 DAMAGED_MAX = 10_000  # corrupt cells tracked; a scrub finds the others again
 VIEWS_MAX = 512  # peer processes tracked; all of them are authenticated
 JOINING = "joining"  # the cause for which clients are rejected until `Peers.joined` is set
+REJOIN = (
+    "it rejoins under a new name when it restarts and reaches a seed, and restarts by itself within"
+    " minutes. Stop it to keep it out of the ring"
+)
 
 
 class Peers:
@@ -183,9 +187,13 @@ class Peers:
 
     def was_removed(self, detail: str) -> None:
         """Reject all writes, because the ring has removed this agent."""
+        hint = RESEED
+        if self.config.agent.rejoin:
+            hint = REJOIN
+            detail = f"agent {self.state.agent!r} was removed from the ring; {hint}"
         self.alarms["removed"] = detail
         self.queue.refusing_clients["removed"] = partial(
-            Forbidden, detail, code="removed", hint=RESEED
+            Forbidden, detail, code="removed", hint=hint
         )
 
     def met_copy(self, inc: int, url: str) -> None:

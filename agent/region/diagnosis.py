@@ -37,7 +37,8 @@ def problems_of(ring: dict[str, Any]) -> list[Problem]:
             " stop no other region meanwhile"
             if bridges_of(ring)
             else "start the agent or restore connectivity; it catches up automatically. If it was"
-            " stopped for a split, finish that and remove nothing. If it is permanently lost, run"
+            " stopped for a split, finish that and remove nothing. If it lost only its disk, start"
+            " it empty. If it is permanently lost, run"
             f" 'tallyring ring remove {name}'{_last_error(ring, name)}",
         )
         for name in _peers_in_state(ring, "down")

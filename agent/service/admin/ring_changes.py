@@ -281,7 +281,7 @@ def _removing(
         ),
         *_split_warnings(services, name),
         *_upload_warnings(services, services.queue.state.ring.agent(name)),
-        "it cannot rejoin, and its name cannot be reused",
+        "its name cannot be reused; with agent.rejoin, it returns under a new name if it runs",
         *_down(services, _others(services, name)),
     ]
 
