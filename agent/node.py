@@ -52,6 +52,7 @@ from agent.store.manual_clock import ManualClock
 from agent.store.private import UMASK, exposed, make_private
 from agent.store.sqlite import SqliteStore
 from agent.store.token import Token, file_id, read_token, write_token
+from agent.text_files import TextFileError, parse_toml, read_text
 from agent.tls import tls_of
 
 if TYPE_CHECKING:  # optional at run time
@@ -87,12 +88,25 @@ def prepare(config: Config, path: Path) -> None:
     ignore_stray_signals()
     os.umask(UMASK)
     configure_logging(config.agent.log_level)
-    with_password = path if "@" in config.redis.url else None
+    with_password = path if _contains_password(path) else None
     secrets = config.ring.secret_file, config.auth.tokens_file, config.tls.key_file, with_password
     for file in exposed(secrets):
         log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
     for detail in unknown_variables(os.environ):
         log.warning("unknown_variable", detail=detail)
+
+
+def _contains_password(path: Path) -> bool:
+    """Whether a configuration file's own `redis.url` has a password, whatever overrides it."""
+    if not path.is_file():  # a pipe cannot be read again
+        return False
+    try:
+        document = parse_toml(read_text(path), str(path))
+    except TextFileError:
+        return False
+    url = str(document.get("redis", {}).get("url", ""))
+    login = url.partition("://")[2].rpartition("@")[0]
+    return ":" in login or "password=" in url
 
 
 def warn_of_agent_settings(config: Config) -> None:
