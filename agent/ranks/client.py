@@ -338,10 +338,11 @@ def is_cross_slot(error: ResponseError) -> bool:
 def explain(error: Exception) -> str:
     """One line for an operator: the error and what to do. The agent retries in any case."""
     name, words = type(error).__name__, words_of(error)
-    return f"{name if words == name else f'{name}: {words}'} ({_hint(error)})"
+    return f"{name if words == name else f'{name}: {words}'} ({hint_for(error)})"
 
 
-def _hint(error: Exception) -> str:
+def hint_for(error: Exception) -> str:
+    """What to do about an error. Unlike its text, the hint never contains an address."""
     for name in (type(error).__name__, str(error).partition(" ")[0]):
         if name in _HINTS:
             return _HINTS[name]

@@ -118,9 +118,17 @@ class ReaderGroup:
                 stack.push_async_callback(asyncio.to_thread, tracing.close)
             services, port = reader_services(stack, config), self.reports.port
             frontend = Frontend(services)
+            is_supervised = self._role is Role.FRONT
             # With ring.machines, a forwarded request may reach another machine's agent.
-            is_local = self._role is Role.FRONT and not config.ring.machines
-            site = ReaderSite(services, frontend, self.reports, process, forwards_metrics=is_local)
+            is_local = is_supervised and not config.ring.machines
+            site = ReaderSite(
+                services,
+                frontend,
+                self.reports,
+                process,
+                forwards_metrics=is_local,
+                is_supervised=is_supervised,
+            )
             server, _ = await start_server(stack, config, [listener], tracing)
             server.serve(frontend, site.site)
             log.info("reader_started", region=config.agent.region, port=port, process=process)

@@ -14,7 +14,7 @@ from agent.config import Config
 from agent.errors import TallyringError
 from agent.gossip.ring_secret import Secrets
 from agent.node import physical_ms
-from agent.ranks.client import RankClient
+from agent.ranks.client import RankClient, hint_for
 from agent.ranks.keys import Watermark, watermark_in
 from agent.ranks.rank_store import RankStore
 from agent.reader.agent_search import AgentSearch
@@ -29,13 +29,18 @@ POLL_S = 0.5
 
 
 class WatermarkPoller:
-    """Follows shard 0's watermark in the primary, which shows whether a replica keeps up."""
+    """Follows shard 0's watermark in the primary, which shows whether a replica keeps up.
+
+    unreached: why no poll has succeeded yet, without addresses or credentials. It is None from the
+        first success on, even if Redis was empty or fails later.
+    """
 
     follows = False
 
     def __init__(self, client: RankClient) -> None:
         self._client = client
         self.watermark: Watermark | None = None
+        self.unreached: str | None = "connecting"
         self.moved = asyncio.Event()
         self.loop = BackgroundLoop(
             "watermark", self._turn, retry_s=POLL_S, survives=(RedisError, OSError, TallyringError)
@@ -47,7 +52,13 @@ class WatermarkPoller:
 
     async def _turn(self) -> float:
         before = self.watermark
-        (fields,) = await self._client.hashes([self._client.keys.watermark])
+        try:
+            (fields,) = await self._client.hashes([self._client.keys.watermark])
+        except (RedisError, OSError) as error:
+            if self.unreached is not None:
+                self.unreached = f"{type(error).__name__}: {hint_for(error)}"
+            raise
+        self.unreached = None
         now = self.watermark = watermark_in(fields)
         if now is not None and (before is None or before.lsn != now.lsn):
             self.moved.set()

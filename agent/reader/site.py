@@ -81,6 +81,7 @@ class ReaderSite:
 
     Args:
         forwards_metrics: the agent's metrics include this reader's, so a scrape gets those.
+        is_supervised: an agent runs this reader, which starts and stops with it.
     """
 
     def __init__(
@@ -91,9 +92,11 @@ class ReaderSite:
         process: int,
         *,
         forwards_metrics: bool,
+        is_supervised: bool,
     ) -> None:
         self._services, self._reports, self._process = services, reports, process
         self._forwards_metrics = forwards_metrics
+        self._is_supervised = is_supervised
         table: tuple[Metric[ReaderSources], ...] = *SERVER_METRICS, *READER_METRICS
         metrics = TableCollector(table, lambda: ReaderSources(frontend), services.counts)
         self.site = Site([*self._routes()], self._check, metrics)
@@ -133,9 +136,22 @@ class ReaderSite:
         watermark, own = services.poller.watermark, services.shards.count
         if watermark and (shards := ShardId.of(watermark.claim.ring).count) != own:
             reasons.append(f"ring.shards is {own}, but the region has {shards}; restart the reader")
+        elif (cause := services.poller.unreached) and self._must_reach_redis(call):
+            reasons.append(f"ranks: this reader has not reached Redis yet ({cause})")
         elif served != "writes":
             reasons += await region_rank_reasons(services, served)
         return probes.readiness_response(call, reasons)
+
+    def _must_reach_redis(self, call: RankCall) -> bool:
+        """Whether a readiness check fails until this reader has reached Redis once.
+
+        Rollouts use the check without `for`, and must not replace working readers with ones that
+        cannot read ranks. An agent's own readers are exempt: they restart with the agent, and its
+        writes pass through them even while Redis is down.
+        """
+        if "for" in call.request.query:
+            return probes.ready_for(call) != "writes"
+        return not self._is_supervised
 
     async def _metrics(self, call: RankCall) -> AnyResponse:
         self._publish()

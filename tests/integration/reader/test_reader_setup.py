@@ -15,6 +15,7 @@ from cluster.local_ring.ring import LocalRing
 from tests.integration.api.test_api_auth import TOKENS
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
 from tests.integration.fixtures.command_rig import Cli
+from tests.integration.fixtures.local_ring_rig import ask
 from tests.integration.fixtures.tls_rig import strict_context
 from tests.unit.documents import fences, page
 from tests.waiting import eventually
@@ -72,6 +73,56 @@ async def test_reader_with_tls_tokens_and_replicas(tmp_path):
             await primary.ask("CLIENT", "KILL", "TYPE", "replica")
             assert (await ask("game", "POST", ENTRIES, entry | {"score": 2}))[0] == 200
             await eventually(partial(scores, "reader"), equals=[(2, 7)], poll_s=0.1)
+
+
+async def test_new_reader_is_ready_only_after_reaching_redis(tmp_path):
+    """Otherwise a rollout with a wrong password would replace every working reader."""
+    async with AsyncExitStack() as stack:
+        redis = await rank_servers.start_server(stack, tmp_path / "redis", "--save", "")
+        readers_port = free_port()
+        settings = {
+            "ring": {"shards": 1},
+            "agent": {"readers": 1, "readers_listen": f"127.0.0.1:{readers_port}"},
+            "redis": {"url": redis.url.replace("://", "://late:hunter2@")},
+        }
+        ring = LocalRing([], settings=settings, redis_urls={"eu": redis.url})
+        await stack.enter_async_context(ring)
+        session = await stack.enter_async_context(aiohttp.ClientSession())
+        reader = LocalReader(await ring.add("eu", start=False))
+        ring.launch("eu")
+        reader.launch()
+        stack.push_async_callback(reader.stop)
+
+        async def reasons(query="", url=reader.url):
+            with suppress(aiohttp.ClientConnectionError):
+                status, readiness = await ask(session, "GET", f"{url}/readyz{query}")
+                assert status == (503 if readiness["reasons"] else 200)
+                return readiness["reasons"]
+
+        await eventually(partial(reasons, "?for=writes"), equals=[], poll_s=0.1)
+        rejected = (
+            "ranks: this reader has not reached Redis yet"
+            " (AuthenticationError: check the username and password in redis.url)"
+        )
+        await eventually(reasons, equals=[rejected], poll_s=0.1)
+        assert await reasons("?for=reads") == [rejected]
+        supervised = partial(reasons, url=f"http://127.0.0.1:{readers_port}")
+        await eventually(supervised, equals=[], poll_s=0.1)
+
+        await ring.stop("eu")  # so that Redis stays empty
+        await redis.ask("ACL", "SETUSER", "late", "on", ">hunter2", "~*", "+@all")
+        await eventually(reasons, equals=[], poll_s=0.1)
+        assert await redis.ask("DBSIZE") == 0
+
+        redis.kill()
+
+        def has_failed_poll():
+            lines = reader.log.read_text().splitlines()
+            return any("watermark" in line and f":{redis.port}" in line for line in lines)
+
+        await eventually(has_failed_poll, poll_s=0.1)
+        assert await reasons() == []
+        assert await reasons("?for=reads") == ["ranks: reads are failing"]
 
 
 async def test_commands_of_the_manual(tmp_path):
