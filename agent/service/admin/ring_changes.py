@@ -165,6 +165,11 @@ async def leave(context: Context, request: Leave) -> AgentChangeAnswer:
         ),
         ("the region's Redis keeps its ranks, but is only updated if the region has another agent"),
     ]
+    if services.config.agent.rejoin:
+        says.append(
+            "agent.rejoin is set: the process stays idle until it is stopped, and rejoins under a"
+            " new name at its next start"
+        )
     return _answer(me, options.dry_run, True, says, list(waits))
 
 

@@ -166,6 +166,23 @@ async def test_running_agent_stays_out_until_it_is_restarted(
         await show(session, ring, totals(111))
 
 
+async def test_rejected_shards_exit_together_once_a_seed_responds(
+    session: aiohttp.ClientSession,
+) -> None:
+    async with two_agents(session, 2) as ring:
+        agent = ring["b"]
+        ring.kill("b")
+        await remove(session, ring, "b")
+        seed = await ring.add("c", start=False)
+        ring.change("b", "ring", "seeds", [seed.advertise])
+        ring.launch("b")
+        await eventually(partial(logged, agent, "process_died"))  # rejected by a
+        await ring.start("c")
+        assert await exit_code(agent) == 2
+        await start_as(ring, "b_2")
+        await show(session, ring, totals(1))
+
+
 async def test_last_agent_restores_under_its_successor_name(
     session: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
