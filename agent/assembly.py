@@ -358,6 +358,7 @@ def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | N
         is_behind_peers=peers.is_behind,
         is_embedded=rank_store.is_embedded,
     )
+    projector.siblings.is_in_contact = peers.is_in_contact
     projector.request_turn_of = peers.request_turn_of
     peers.take_turn = projector.wait_for_turn
     peers.turn_taken = projector.recheck

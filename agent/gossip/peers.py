@@ -226,6 +226,11 @@ class Peers:
         """The connection to an agent."""
         return next((link for link in self.links.values() if link.name == name), None)
 
+    def is_in_contact(self, name: str) -> bool:
+        """Whether an exchange with an agent has succeeded in the last few seconds."""
+        link = self.link_of(name)
+        return link is not None and link.last_success is not None and link.state == "ok"
+
     def at_other_counts(self) -> list[str]:
         """The peers that have another shard count, because a split is in progress."""
         return sorted(link.name for link in self.links.values() if link.bridge)

@@ -41,12 +41,14 @@ from agent.projection.parts import Parts
 from agent.projection.profiles import PROFILES
 from agent.projection.rebuild_requests import RebuildRequests, progress_of
 from agent.projection.server_clock import ServerClock
+from agent.projection.siblings import Siblings
 from agent.projection.status import Counts, Phase, Status
 from agent.projection.window import Clock, WindowId
 from agent.projection.windows import ClockWentBack, MaterialisedWindows
 from agent.ranks.client import RankClient, explain
 from agent.ranks.identity_marker import write_identity_marker
 from agent.ranks.keys import Claim, Fields, Watermark, watermark_in
+from agent.ranks.staleness import POLL_S as STALENESS_POLL_S
 from agent.replica.state import State
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
@@ -56,6 +58,7 @@ logger = structlog.get_logger()
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.05, 2.0  # short, because Redis is in the same region
 RELEASE_TIMEOUT_S = 1.0  # for releasing the lease at shutdown
 TURN_WAIT_S = 0.1  # short, because it delays an exchange, or a read without `after`
+STALE_NOTICE_S = 1.5 * STALENESS_POLL_S  # until every reader has seen that ranks are stale
 CLAMPED_SHOWN = 5  # windows that the alarm names
 CAUSES_MAX = 10  # causes logged per outage; an error's text may differ on every attempt
 
@@ -124,13 +127,14 @@ class Projector:
         is_behind_peers: Callable[[], bool] = bool,
         is_embedded: bool = False,
     ) -> None:
-        self._is_behind_peers = is_behind_peers
+        self._is_catching_up = is_behind_peers
+        self.siblings = Siblings(config, client, state, now_ms)
         self._config = config
         self._client = client
         lease_s = config.projection.lease_s
         self._pace = Pace(config.projection)
         self._writer = ConditionalWriter(
-            client, lease_s, now_ms, self._on_progress, is_behind_peers
+            client, lease_s, now_ms, self._on_progress, self._is_behind_peers
         )
         self.server_clock = ServerClock(client, now_ms)
         self.memory = Memory(client, is_embedded=is_embedded)
@@ -418,6 +422,7 @@ class Projector:
             if self._phase not in (Phase.DOWN, Phase.REFUSED):
                 with suppress(RedisError, OSError):  # on failure, the lease expires by itself
                     async with asyncio.timeout(RELEASE_TIMEOUT_S):
+                        await self.siblings.write_report()
                         await self._writer.release_lease(self._claim(self._parts.state()))
 
     async def _run(self) -> NoReturn:
@@ -454,12 +459,15 @@ class Projector:
         state = self._parts.state()
         claim = self._claim(state)
         decision = self._decide(live, progress, state)
+        if not isinstance(decision, Wait | Refuse):
+            await self.siblings.read_reports()
+            self._writer.is_stale |= self._is_behind_peers()
         match decision:
             case Follow(watermark):
                 self._follower = await resume(self._parts, watermark)
             case TakeOver(watermark, reason):
                 logger.info("projection_take_over", reason=reason)
-                self._follower = await take_over(self._parts, watermark, claim)
+                self._follower = await self._take_over(watermark, claim)
             case Rebuild(reason) if self.memory.evicts and self.memory.waits(EVERYTHING):
                 self._follower = None
                 self._enter(
@@ -481,8 +489,8 @@ class Projector:
                 self._enter(Phase.REBUILDING)
                 self._follower = await rebuild(self._parts, live, progress, claim)
             case Wait(watermark, rebuilding, reason):
+                self._track_staleness_of(watermark)
                 self._follower, self._holder_watermark = None, None if rebuilding else watermark
-                self._writer.is_stale = self._is_behind_peers()
                 self._enter(Phase.WAITING, reason)
                 if self._pace.due():
                     await self._check_server()
@@ -498,6 +506,30 @@ class Projector:
         self._projected_log = claim.log
         self._enter(self._following_phase())
         await self._follow(self._follower)
+
+    def _is_behind_peers(self) -> bool:
+        return self._is_catching_up() or self.siblings.are_ahead()
+
+    def _track_staleness_of(self, holder: Watermark) -> None:
+        """Decide whether the ranks would be stale if this waiting agent took them over.
+
+        They are current only if the holder was seen to renew them. It may have stopped long before
+        this agent began to wait, and a takeover serves its windows until they are refilled.
+        """
+        previous = self._holder_watermark if self._phase == Phase.WAITING else None
+        if previous is None:
+            self._writer.is_stale = True
+        elif previous.batch != holder.batch:
+            self._writer.is_stale = holder.is_stale
+        self._writer.is_stale |= self._is_behind_peers()
+
+    async def _take_over(self, replaced: Watermark, claim: Claim) -> Follower:
+        self._writer.is_stale |= replaced.is_stale
+        follower = await take_over(self._parts, replaced, claim)
+        if self.siblings.are_ahead():
+            # The refill will remove writes from the ranks, so readers must see the mark first.
+            await self._writer.with_lease(partial(asyncio.sleep, STALE_NOTICE_S))
+        return follower
 
     def _decide(self, live: Fields, progress: Fields, state: State) -> Decision:
         claim = self._claim(state)
@@ -571,6 +603,8 @@ class Projector:
     async def _check_server(self) -> None:
         await self.server_clock.measure_offset()
         await self.memory.read_settings()
+        await self.siblings.write_report()
+        await self.siblings.read_reports()
         state, name = self._parts.state(), self._config.name
         with suppress(OutOfMemoryError):  # removals must continue
             boot = state.boot.number

@@ -85,6 +85,7 @@ class Keys:
         self.shard = shard
         self._prefix = f"lb:{tag}:"
         self._agents = f"tr:{tag}:agent:"
+        self._reports = f"tr:{tag}:report:"
         self._indexes = f"tr:{tag}:board:"
         self._samples = f"tr:{tag}:samples:"
         self.watermark = f"{self._prefix}wm"
@@ -121,6 +122,10 @@ class Keys:
     def identity_marker(self, agent: str) -> str:
         """The string with an agent's identity marker."""
         return f"{self._agents}{agent}"
+
+    def sibling_report(self, agent: str) -> str:
+        """The string in which an agent reports its writes to the region's other agents."""
+        return f"{self._reports}{agent}"
 
     def windows_in(self, key: bytes) -> list[tuple[str, str]]:
         """The possible (board, window) of a key: of a sorted set, a meta, or a set being filled."""

@@ -145,6 +145,7 @@ def redis_names(text: str) -> Problems:
                 names.progress,
                 names.window_index("BOARD").decode(),
                 names.identity_marker("NAME"),
+                names.sibling_report("NAME"),
                 *saved_keys(0),
                 names.samples("BOARD", "WINDOW", "DIGEST"),
             },

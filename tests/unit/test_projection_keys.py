@@ -58,6 +58,7 @@ def test_names_of_keys() -> None:
     assert keys.Keys().watermark == "lb:{s0}:wm"
     assert keys.Keys().progress == "lb:{s0}:wm:new"
     assert keys.Keys().identity_marker("eu-1") == "tr:{s0}:agent:eu-1"
+    assert keys.Keys().sibling_report("eu-1") == "tr:{s0}:report:eu-1"
 
 
 def test_stale_mark_lapses_when_an_older_agent_moves_the_watermark() -> None:
