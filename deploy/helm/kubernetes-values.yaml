@@ -4,6 +4,7 @@ region: eu
 image: tallyring
 regions: {eu: tallyring-peers}
 agents: {acrossZones: false, storage: 20Gi}
+settingsFromConfigMap: true # Kustomize gives each version of it a new name
 redis:
   password: false
   maxmemory: ""

@@ -17,6 +17,8 @@ secret: tallyring
 shards: 1
 # Set this for the one upgrade that increases `shards`, after stopping the agents.
 split: false
+# Set this for an upgrade that must proceed although some agent pods are not ready.
+repair: false
 
 agents:
   # Each group is a StatefulSet that runs shards / groups shards. Cannot change after installation.
@@ -69,7 +71,8 @@ backup:
   continuous: false
   every: 15m
   keep: 14d
-  # `latest` or a time: what a pod with an empty volume restores if no other agent responds.
+  # `latest` or a time: what a pod with an empty volume restores if no other agent has data.
+  # Without it, a lone region that loses every volume starts as an empty ring.
   restore: ""
   # Also keep an archive of every accepted result there.
   archive: false
@@ -84,5 +87,7 @@ tls:
 
 # Other environment variables of agents and readers, such as {TALLYRING_AGENT_LOG_LEVEL: debug}.
 settings: {}
+# For Kustomize: pods read their settings from the ConfigMap, and a change does not restart them.
+settingsFromConfigMap: false
 # For every pod: imagePullSecrets, nodeSelector, tolerations and priorityClassName.
 pod: {}

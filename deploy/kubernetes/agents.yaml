@@ -78,14 +78,16 @@ spec:
             - {name: secrets, mountPath: /run/tallyring, readOnly: true}
             - {name: tmp, mountPath: /tmp}
           ports: [{name: http, containerPort: 7401}]
-          # Checks only the process: a restart does not help with bootstrap, disk or Redis problems.
+          # Checks only the process: a restart does not help with bootstrap, disk or Redis problems. Nor does
+          # it help on a slow node, so only five minutes without any response count.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
-            periodSeconds: 10
-            failureThreshold: 6
+            timeoutSeconds: 30
+            periodSeconds: 30
+            failureThreshold: 10
           readinessProbe:
             httpGet: {path: "/readyz?shard=all", port: http}
-            timeoutSeconds: 3
+            timeoutSeconds: 10
             periodSeconds: 5
           lifecycle:
             preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain

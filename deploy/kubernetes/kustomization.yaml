@@ -10,3 +10,4 @@ configMapGenerator:
       - TALLYRING_REDIS_URL=redis://tallyring-valkey:6379/0
       - PEER_DOMAIN=tallyring-peers
       - TALLYRING_RING_SEEDS=http://tallyring-0.tallyring-peers:7401,http://tallyring-1.tallyring-peers:7401
+      - TALLYRING_AGENT_REJOIN=true

@@ -1,10 +1,5 @@
 {{/* What the pods of agents and readers have in common. */}}
 
-{{/* Restarts the pods when the ConfigMap changes. */}}
-{{- define "tallyring.checksum" -}}
-annotations: {checksum/settings: {{ include "tallyring.settings" . | sha256sum | quote }}}
-{{- end }}
-
 {{- define "tallyring.pod" -}}
 enableServiceLinks: false # otherwise a service named `tallyring-redis` would set TALLYRING_REDIS_PORT
 terminationGracePeriodSeconds: 60
@@ -46,14 +41,16 @@ securityContext:
 {{/* Takes the readiness path. Both routes accept plain HTTP even with TLS. */}}
 {{- define "tallyring.server" -}}
 ports: [{name: http, containerPort: 7401}]
-# Checks only the process: a restart does not help with bootstrap, disk or Redis problems.
+# Checks only the process: a restart does not help with bootstrap, disk or Redis problems. Nor does
+# it help on a slow node, so only five minutes without any response count.
 livenessProbe:
   httpGet: {path: /healthz, port: http}
-  periodSeconds: 10
-  failureThreshold: 6
+  timeoutSeconds: 30
+  periodSeconds: 30
+  failureThreshold: 10
 readinessProbe:
   httpGet: {path: {{ quote . }}, port: http}
-  timeoutSeconds: 3
+  timeoutSeconds: 10
   periodSeconds: 5
 lifecycle:
   preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain

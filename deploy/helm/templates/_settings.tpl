@@ -23,6 +23,9 @@ TALLYRING_RING_MACHINES: {{ include "tallyring.urls" (list . $local) | quote }}
 {{- if and (include "tallyring.isOn" (list . .Values.redis.details)) (not (hasKey (.Values.settings | default dict) "TALLYRING_REDIS_DETAILS")) }}
 TALLYRING_REDIS_DETAILS: "true"
 {{- end }}
+{{- if not (hasKey (.Values.settings | default dict) "TALLYRING_AGENT_REJOIN") }}
+TALLYRING_AGENT_REJOIN: "true"
+{{- end }}
 {{- if .Values.tls.secret }}
 TALLYRING_TLS_CERT_FILE: /run/tallyring-tls/tls.crt
 TALLYRING_TLS_KEY_FILE: /run/tallyring-tls/tls.key
@@ -32,6 +35,21 @@ TALLYRING_TLS_MUTUAL: {{ .Values.tls.mutual | default false | quote }}
 {{- range $name, $value := .Values.settings }}
 {{- /* toJson, because a template prints 50000000 as 5e+07. */}}
 {{ $name }}: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+{{- end }}
+{{- end }}
+
+{{/*
+Those settings as entries of `env`. In the pod's own spec, they stay as they are when it restarts
+during an upgrade. Kubernetes reads `$$` there as `$`.
+*/}}
+{{- define "tallyring.env" -}}
+{{- if not .Values.settingsFromConfigMap }}
+{{- range $name, $value := include "tallyring.settings" . | fromYaml }}
+- {name: {{ $name }}, value: {{ replace "$" "$$" $value | quote }}}
+{{- end }}
+{{- end }}
+{{- with include "tallyring.redisUrl" . }}
+{{ . }}
 {{- end }}
 {{- end }}
 

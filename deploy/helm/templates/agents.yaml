@@ -40,7 +40,6 @@ spec:
   template:
     metadata:
       labels: {{ toJson $group.labels }}
-      {{- include "tallyring.checksum" $ | nindent 6 }}
     spec:
       {{- include "tallyring.pod" $ | nindent 6 }}
       {{- with $.Values.backup.serviceAccount }}

@@ -67,4 +67,22 @@
 {{- if ne $storage $group.storage }}
 {{- fail (printf "agents.storage or agents.shard0Storage: must stay %s while StatefulSet %s exists; see \"Grow the volumes\" in docs/operations/kubernetes.md" $storage $group.name) }}
 {{- end }}
+{{- /*
+A rollout stops the last pod even if the others are down. Without a ready pod, nothing can be lost.
+Pods that a lower count drops do not matter: they are unready once they have left the ring.
+*/}}
+{{- $ready := dig "status" "readyReplicas" 0 $running | int }}
+{{- $replicas := dig "spec" "replicas" 0 $running | int }}
+{{- if and (gt $ready 0) (lt $ready $replicas) (not $.Values.repair) }}
+{{- range $number := min $replicas $.Values.agents.replicas | int | until }}
+{{- $pod := printf "%s-%d" $group.name $number }}
+{{- $isReady := false }}
+{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+{{- end }}
+{{- if not $isReady }}
+{{- fail (printf "pod %s is not ready, so an upgrade could stop its last replica; wait for it, or add --set repair=true if this upgrade repairs it" $pod) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -38,7 +38,7 @@ spec:
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: {{ $name }}}
+metadata: {name: {{ $name }}, labels: {app: {{ $name }}}}
 spec:
   {{- if eq $role "readers" }}
   # No `replicas`, or every upgrade would undo the autoscaler's choice.
@@ -49,7 +49,6 @@ spec:
   template:
     metadata:
       labels: {app: {{ $name }}}
-      {{- include "tallyring.checksum" . | nindent 6 }}
     spec:
       {{- include "tallyring.pod" . | nindent 6 }}
       topologySpreadConstraints:
@@ -61,9 +60,12 @@ spec:
         - name: reader
           args: [reader, --config, /etc/tallyring/agent.toml, --listen, "0.0.0.0:7401"]
           {{- include "tallyring.container" . | nindent 10 }}
-          {{- include "tallyring.server" "/readyz" | nindent 10 }}
+          {{- /* Receivers need no Redis to accept writes. */}}
+          {{- include "tallyring.server" (eq $role "readers" | ternary "/readyz" "/readyz?for=writes") | nindent 10 }}
+          {{- if .Values.settingsFromConfigMap }}
           envFrom: [{configMapRef: {name: {{ .Release.Name }}}}]
-          {{- with include "tallyring.redisUrl" . }}
+          {{- end }}
+          {{- with include "tallyring.env" . | trim }}
           env:
             {{- nindent 12 . }}
           {{- end }}

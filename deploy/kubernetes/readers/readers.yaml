@@ -15,7 +15,7 @@ spec:
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: tallyring-readers}
+metadata: {name: tallyring-readers, labels: {app: tallyring-readers}}
 spec:
   # No `replicas`, or every upgrade would undo the autoscaler's choice.
   selector: {matchLabels: {app: tallyring-readers}}
@@ -49,14 +49,16 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           ports: [{name: http, containerPort: 7401}]
-          # Checks only the process: a restart does not help with bootstrap, disk or Redis problems.
+          # Checks only the process: a restart does not help with bootstrap, disk or Redis problems. Nor does
+          # it help on a slow node, so only five minutes without any response count.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
-            periodSeconds: 10
-            failureThreshold: 6
+            timeoutSeconds: 30
+            periodSeconds: 30
+            failureThreshold: 10
           readinessProbe:
             httpGet: {path: "/readyz", port: http}
-            timeoutSeconds: 3
+            timeoutSeconds: 10
             periodSeconds: 5
           lifecycle:
             preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain

@@ -85,7 +85,9 @@ def test_secrets_are_made_once(tmp_path: Path) -> None:
     line = ["sh", str(DEPLOY / "secrets.sh"), str(tmp_path)]
     run(line, PATH=path)
     made = {file.name: file.read_text() for file in tmp_path.iterdir()}
-    assert set(made) == {"ring.secret", "tokens.toml", "operator.token", "prometheus.token"}
+    assert made["redis.password"].isalnum()  # it becomes part of a URL
+    token_files = {"tokens.toml", "operator.token", "prometheus.token"}
+    assert set(made) == {"ring.secret", "redis.password", *token_files}
     tokens = {token.sha256: token for token in read_tokens(tmp_path / "tokens.toml")}
     for name, scopes in {"operator": ["admin", "read", "write"], "prometheus": ["read"]}.items():
         token = tokens[sha256(made[f"{name}.token"].strip().encode()).hexdigest()]

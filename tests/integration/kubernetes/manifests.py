@@ -62,10 +62,7 @@ def generated_files():
         values = CHART / "kubernetes-values.yaml"
         result = template("--values", values, "--show-only", f"templates/{name}", *options)
         assert result.returncode == 0, result.stderr
-        # Kustomize restarts the pods by renaming the ConfigMap, and needs no checksum.
-        text = re.sub(
-            r"^(# Source: .*|.*checksum/settings.*|)\n", "", result.stdout, flags=re.MULTILINE
-        )
+        text = re.sub(r"^(# Source: .*|)\n", "", result.stdout, flags=re.MULTILINE)
         return text.removeprefix("---\n")
 
     def literals(*options):

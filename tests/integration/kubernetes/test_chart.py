@@ -59,7 +59,8 @@ def test_receivers_are_a_fixed_number_of_readers_with_their_own_service():
     objects = rendered("{shards: 4, receivers: 3, readers: {enabled: true}}")
     for kind in ("Service", "PodDisruptionBudget", "Deployment"):
         readers = yaml.safe_dump(objects[kind, "tallyring-readers"])
-        expected = yaml.safe_load(readers.replace("-readers", "-receivers"))
+        receivers = readers.replace("-readers", "-receivers")
+        expected = yaml.safe_load(receivers.replace("/readyz", "/readyz?for=writes"))
         expected["spec"] |= {"replicas": 3} if kind == "Deployment" else {}
         assert objects[kind, "tallyring-receivers"] == expected
     assert ("HorizontalPodAutoscaler", "tallyring-receivers") not in objects
@@ -103,6 +104,20 @@ def test_without_a_cluster_details_and_readers_must_be_requested(values, details
     assert objects["ConfigMap", "tallyring"]["data"].get("TALLYRING_REDIS_DETAILS") == details
     assert template(*REQUIRED, values=values).stdout.count("TALLYRING_REDIS_DETAILS") <= 1
     assert ("Deployment", "tallyring-readers") not in objects
+
+
+def test_pods_hold_their_settings_as_text():
+    """Kubernetes would replace `$(NAME)` with a variable."""
+    objects = rendered("{readers: {enabled: true}, settings: {TALLYRING_X: 'a: $(POD_NAME) $$'}}")
+    for key in (("StatefulSet", "tallyring"), ("Deployment", "tallyring-readers")):
+        (container,) = objects[key]["spec"]["template"]["spec"]["containers"]
+        assert {"name": "TALLYRING_X", "value": "a: $$(POD_NAME) $$$$"} in container["env"]
+        assert "envFrom" not in container
+
+
+def test_without_a_cluster_there_is_no_job_that_a_second_apply_would_fail_on():
+    result = template(*REQUIRED, "--is-upgrade")
+    assert (result.returncode, "kind: Job" in result.stdout) == (0, False)
 
 
 def test_a_changed_setting_restarts_agents_and_readers():
