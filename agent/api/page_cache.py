@@ -29,9 +29,24 @@ PAGES_MAX = 256  # about 30 KB each at the most
 PAGE_ENTRIES_MAX = 100
 BOARDS_MAX = 1_024  # boards whose last policy change is tracked
 
-PageKey: TypeAlias = tuple[str, str, int, bool, bool, str | None]
-"""The board, the window's ID, the limit, whether it has profiles and is public, and `compare`."""
 _Stamp: TypeAlias = tuple[object, object, object]
+
+
+class PageKey(NamedTuple):
+    """What distinguishes cached pages.
+
+    window: its ID.
+    is_stale: whether the ranks were stale when the request began. Such a page must not be served
+        once they are current, because the response would no longer be marked.
+    """
+
+    board: str
+    window: str
+    limit: int
+    has_profiles: bool
+    is_public: bool
+    compare: str | None
+    is_stale: bool
 
 
 class EncodedPage(NamedTuple):
@@ -117,7 +132,7 @@ class TopPages:
             kept_ms = KEPT_BRIEFLY_MS
         if kept is None or not 0 <= now_ms - kept.made_ms < kept_ms:
             return None
-        if kept.policy != _policy_of(state, key[0]):
+        if kept.policy != _policy_of(state, key.board):
             return None
         if lag_ms_max is not None:
             freshness_of(kept.as_of, now_ms).require(lag_ms_max)
@@ -141,7 +156,8 @@ class TopPages:
         if keep:
             if self._pages.pop(key, None) is None and len(self._pages) >= PAGES_MAX:
                 del self._pages[next(iter(self._pages))]
-            self._pages[key] = _Kept(now_ms, _policy_of(state, key[0]), head, tag, as_of, is_brief)
+            policy = _policy_of(state, key.board)
+            self._pages[key] = _Kept(now_ms, policy, head, tag, as_of, is_brief)
         return EncodedPage(head, page.max_lag_ms, tag)
 
 

@@ -12,7 +12,7 @@ from agent.api.call import RankCall
 from agent.api.http.bodies import JSON, answer_media, not_modified
 from agent.api.http.problem import problem_of
 from agent.api.http.response import Response
-from agent.api.page_cache import PAGE_ENTRIES_MAX, EncodedPage, tag_of
+from agent.api.page_cache import PAGE_ENTRIES_MAX, EncodedPage, PageKey, tag_of
 from agent.api.public_pages import PUBLIC
 from agent.errors import Refused, drop_frames
 from agent.region.overload import Reads
@@ -85,8 +85,9 @@ async def _top_page(call: RankCall, request: ShowTop) -> EncodedPage:
     services, cache = call.services, call.frontend.top
     board, window = request.board, request.window
     is_public = call.caller is PUBLIC
-    options = request.limit, request.profiles, is_public, request.compare
-    key = board, services.window(board, window).window.id, *options
+    is_stale = bool(call.frontend.staleness.shards)
+    options = request.limit, request.profiles, is_public, request.compare, is_stale
+    key = PageKey(board, services.window(board, window).window.id, *options)
     state, now_ms = services.state, services.now_ms()
     cached = cache.find(key, state, now_ms, request.max_lag_ms)
     if cached is None and await cache.wait_for_refill(key):
@@ -104,7 +105,7 @@ async def _top_page(call: RankCall, request: ShowTop) -> EncodedPage:
     is_current = top.lsn >= since or not follows
     is_brief = not follows and cache.is_new(state, board, now_ms)
     keep = is_current and services.config.api.cache_top_pages
-    key = board, top.window, *options
+    key = PageKey(board, top.window, *options)
     if is_public:
         top.page.origin = UNSET  # the ID of the secret would let anyone test guesses of it
         for entry in top.page.entries:

@@ -141,6 +141,7 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
     async def handle(request: web.BaseRequest) -> AnyResponse:
         began_s = perf_counter()
         counts, durations, route, caller = unknown, not_shown, None, None
+        was_stale = bool(staleness.shards)  # the ranks may recover after they were read
         server.spoke(request.protocol)
         try:
             path, _, text = request.raw_path.partition("?")
@@ -169,7 +170,7 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
             response = cors.preflight(request, error) or _error_response(request, route, error)
             _end_body(request, response)
             drop_frames(error)
-        _add_headers(response, route, caller, is_stale=bool(staleness.shards))
+        _add_headers(response, route, caller, is_stale=was_stale or bool(staleness.shards))
         if tls.mutual and has_stale_context(tls, request):
             response.force_close()
         took_s = perf_counter() - began_s

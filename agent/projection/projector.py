@@ -524,7 +524,9 @@ class Projector:
         self._writer.is_stale |= self._is_behind_peers()
 
     async def _take_over(self, replaced: Watermark, claim: Claim) -> Follower:
-        self._writer.is_stale |= replaced.is_stale
+        # A released lease is taken without waiting, so its ranks may have any age.
+        is_age_unknown = replaced.claim.agent != claim.agent and self._phase != Phase.WAITING
+        self._writer.is_stale |= replaced.is_stale or is_age_unknown
         follower = await take_over(self._parts, replaced, claim)
         if self.siblings.are_ahead():
             # The refill will remove writes from the ranks, so readers must see the mark first.

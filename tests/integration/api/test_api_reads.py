@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import pytest
 
-from agent.api.page_cache import TopPages
+from agent.api.page_cache import PageKey, TopPages
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
 from agent.region.consistency import Freshness
@@ -364,7 +364,7 @@ async def test_page_read_before_a_ban_is_not_cached(api: Api) -> None:
 
     fresh = Freshness({"eu": "2026-11-30T13:00:00Z"}, 5)
     page = PageAnswer("cup", "all", 0, 1, [], None, None, **fresh._asdict())
-    state, key = api.queue.state, ("cup", "all", 10)
+    state, key = api.queue.state, PageKey("cup", "all", 10, False, False, None, is_stale=False)
     for keep in (False, True):
         pages.answer(key, state, 1_000, page, {"eu": 995}, keep=keep)
         assert (pages.find(key, state, 1_001, None) is not None) == keep

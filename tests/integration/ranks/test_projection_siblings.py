@@ -1,6 +1,6 @@
 """When an agent marks the ranks as stale for another agent of its region, and when it stops."""
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 
 import pytest
 
@@ -105,9 +105,11 @@ async def test_report_format(pair, report, is_awaited):
     assert await is_waiting(second.projector.siblings) == is_awaited
 
 
-@pytest.mark.parametrize("saw_renewals", [True, False])
+@pytest.mark.parametrize(
+    ("saw_renewals", "holder_end"), [(True, dying), (False, dying), (False, nullcontext)]
+)
 async def test_takeover_of_abandoned_ranks_is_stale_until_the_refill(
-    pair, monkeypatch, saw_renewals
+    pair, monkeypatch, saw_renewals, holder_end
 ):
     first, second = pair
     async with AsyncExitStack() as holder, AsyncExitStack() as standby:
@@ -118,7 +120,7 @@ async def test_takeover_of_abandoned_ranks_is_stale_until_the_refill(
             await standby.enter_async_context(second.projecting())
             await second.in_phase(Phase.WAITING)
             await first.moving(4)
-        with dying():
+        with holder_end():
             await holder.aclose()
         second.add("points", {"missed": 5})
         if not saw_renewals:

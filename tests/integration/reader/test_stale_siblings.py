@@ -26,9 +26,10 @@ class Region:
     async def add(self, name, amount):
         await add(self.session, self.ring[name], "ann", amount)
 
-    async def page(self):
+    async def page(self, limit=10):
         """The sum of the reader's page and whether it is marked as stale; None after an error."""
-        async with self.session.get(f"{self.reader.url}/v1/boards/b/entries") as response:
+        url = f"{self.reader.url}/v1/boards/b/entries?limit={limit}"
+        async with self.session.get(url) as response:
             if not response.ok:
                 return None
             total = sum(row["score"] for row in (await response.json())["entries"])
@@ -109,3 +110,23 @@ async def test_failover_is_not_stale_for_the_last_writes_of_a_crashed_agent(tmp_
         await region.add("b", 100)
         await region.watch_renewals("b", 2)
         await until(region.page, equals=(101, False))
+
+
+async def test_page_that_was_cached_while_stale_is_not_served_as_current(tmp_path):
+    async with two_agents(tmp_path) as region:
+        region.ring.cut_off("b")
+        await region.add("b", 10)
+        await until(region.page, equals=(1, True))
+
+        async def read_without_pause(limit):
+            """Each limit has its own cached page. They expire at different times."""
+            await asyncio.sleep(limit / 10)
+            await until(partial(region.page, limit), equals=(11, False), steady=True)
+
+        region.seen.clear()
+        async with asyncio.TaskGroup() as readers:
+            for limit in range(1, 11):
+                readers.create_task(read_without_pause(limit))
+            await asyncio.sleep(1)
+            region.ring.heal()
+        assert not region.seen[1, False], region.seen
