@@ -102,7 +102,9 @@ def test_without_a_cluster_details_and_readers_must_be_requested(values, details
     """Tools that apply this output render a running release like a new one."""
     objects = rendered(values)
     assert objects["ConfigMap", "tallyring"]["data"].get("TALLYRING_REDIS_DETAILS") == details
-    assert template(*REQUIRED, values=values).stdout.count("TALLYRING_REDIS_DETAILS") <= 1
+    for file in ("settings.yaml", "agents.yaml"):
+        text = template(*REQUIRED, "--show-only", f"templates/{file}", values=values).stdout
+        assert text.count("TALLYRING_REDIS_DETAILS") == (details is not None)
     assert ("Deployment", "tallyring-readers") not in objects
 
 

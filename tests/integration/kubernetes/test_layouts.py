@@ -32,6 +32,9 @@ def test_two_regions_with_tls_groups_and_receivers_lose_a_pod_and_certify(cluste
         us.run("kubectl delete pod tallyring-g1-1")
         for region in (eu, us):
             region.wait_until_healthy()
+        us.set_values(settings={"TALLYRING_AGENT_LOG_LEVEL": "info"})
+        us.follow("Upgrade")
+        us.wait_until_healthy()
 
     start = f"{datetime.now(UTC):%FT%TZ}"
     eu.tallyring(f"board create cup --rule sum --window season:s,start={start},end=45s,grace=1s")
