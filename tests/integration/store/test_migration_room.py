@@ -14,7 +14,7 @@ import pytest
 from agent.errors import StoreError
 from agent.store import schema
 from agent.store.lock import DATABASE
-from agent.supervisor import run
+from agent.supervisor import _Outcome, run
 from tests.integration.fixtures.local_ring_rig import remount, small_disk
 
 CELLS = 100_000
@@ -76,7 +76,7 @@ def test_no_shard_migrates_unless_all_local_shards_fit(tmp_path, monkeypatch):
         '[ring]\nname = "game"\nshards = 2\nsecret_file = "secret"\n'
     )
     monkeypatch.setattr("agent.supervisor.prepare", lambda *_: None)  # it changes this process
-    monkeypatch.setattr("agent.supervisor._run_shards", lambda *_: 0)
+    monkeypatch.setattr("agent.supervisor._run_shards", lambda *_: _Outcome(0))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=2 * size + 2**20))
     with pytest.raises(StoreError, match="disk space"):
         run(config)
