@@ -56,7 +56,7 @@ class Game:
         self.report["writes"] += 1
 
     async def _page(self, url):
-        """The scores, and whether they are marked stale. Each read picks a pod anew."""
+        """The scores, and whether they are marked stale. Each read may reach another pod."""
         async with self._session.get(f"{url}/v1/boards/{BOARD}/entries?limit=100") as response:
             document = await response.json()
         if not response.ok:
