@@ -15,7 +15,6 @@ from threading import TIMEOUT_MAX, Thread
 from typing import Any, Generic, TypeVar
 
 from tallyring import process
-from tallyring.errors import TallyringError
 
 T = TypeVar("T")
 PAUSE_S = 10.0  # the longest that a fork waits for a busy loop, and then for name resolution
@@ -27,12 +26,16 @@ class Background:
 
     Its threads exit on `stop`, or when nothing refers to it and it has no work.
 
+    Args:
+        error_type: raised for a call after `stop`, or a blocking call on the loop itself.
+        owner: what the messages of those errors call its user.
+
     disk: runs blocking calls in order.
     callbacks: runs the application's functions, which a fork does not wait for.
     """
 
-    def __init__(self, owner: str = "client") -> None:
-        self._owner = owner
+    def __init__(self, error_type: type[Exception], owner: str = "client") -> None:
+        self._error_type, self._owner = error_type, owner
         self._is_stopped = False
         self._after_fork()
         process.reset_after_fork(self)
@@ -82,7 +85,7 @@ class Background:
         with self._lock:
             try:
                 loop = self._open_loop()
-            except TallyringError:
+            except self._error_type:
                 coroutine.close()
                 raise
             return asyncio.run_coroutine_threadsafe(coroutine, loop)
@@ -100,7 +103,8 @@ class Background:
         """
         process.notice_fork()
         if self.is_current:
-            raise TallyringError(f"a blocking call is not possible on the {self._owner}'s own loop")
+            text = f"a blocking call is not possible on the {self._owner}'s own loop"
+            raise self._error_type(text)
         call = _BlockingCall(function)
         try:
             with self._lock:
@@ -136,7 +140,7 @@ class Background:
     def _open_loop(self) -> asyncio.AbstractEventLoop:
         """The caller holds the lock until it has scheduled its work, which so precedes a stop."""
         if self._is_stopped:
-            raise TallyringError(f"this {self._owner} is closed")
+            raise self._error_type(f"this {self._owner} is closed")
         return self._loop or self._start()
 
     def _start(self) -> asyncio.AbstractEventLoop:

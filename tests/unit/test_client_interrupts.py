@@ -18,7 +18,7 @@ trace = ContextVar("trace", default="none")
 
 @pytest.fixture
 def background():
-    loop = Background()
+    loop = Background(TallyringError)
     yield loop
     loop.join()
 

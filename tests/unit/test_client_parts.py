@@ -371,7 +371,7 @@ async def test_a_sender_renews_its_claim_while_it_waits_for_a_response(tmp_path)
         await eventually(renewal_count, equals=3)
         return [Written(member="ann")]
 
-    background = Background()
+    background = Background(tallyring.TallyringError)
     sender = Delivery(background, send, path=tmp_path / "outbox", timeout_s=100)
     await sender.put([Entry("b", "ann", add=1)])
     await sender.close()
@@ -398,7 +398,7 @@ async def delivery(refused: Sequence[Refused] = ()) -> AsyncIterator[tuple[Deliv
         requests.append(list(given))
         return [left.pop(0) if left else Written(member=entry.member) for entry in given]
 
-    background = Background()
+    background = Background(tallyring.TallyringError)
     made = Delivery(background, send)
     yield made, requests
     await made.close()
@@ -439,7 +439,7 @@ async def test_close_interrupts_on_late_without_handing_back_accepted_entries():
         called.set()
         await asyncio.Event().wait()
 
-    background = Background()
+    background = Background(tallyring.TallyringError)
     sender = Delivery(
         background, send, on_late=on_late, on_refused=lambda *it: refused.append(it), timeout_s=0
     )

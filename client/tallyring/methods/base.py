@@ -64,7 +64,7 @@ class BaseClient:
             "merge": merge,
         }
         urls = [urls] if isinstance(urls, str) else list(urls)
-        self._background = Background()
+        self._background = Background(TallyringError)
         self._transport = Transport(urls, token, timeout_s, tls, self._background.submit)
         self._sender = Sender(self._transport, timeout_s, retry_rate_limited, merge=merge)
         self._ranks, self._pages = MergedRanks(self._transport, timeout_s), Pages()

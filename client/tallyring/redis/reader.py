@@ -15,7 +15,7 @@ from tallyring.arguments import to_id
 from tallyring.background import Background
 from tallyring.blocking import Blocking, iterates, waits
 from tallyring.entry import COUNTERS, Clock
-from tallyring.errors import Rebuilding, TooStale, UnknownWindow
+from tallyring.errors import Rebuilding, TallyringError, TooStale, UnknownWindow
 from tallyring.ids import Id
 from tallyring.process import reset_after_fork
 from tallyring.redis.bands import band_of
@@ -288,7 +288,7 @@ class Reader(Blocking[AsyncReader]):
         self, url: str, *, timeout_s: float = TIMEOUT_S, clock: Clock | None = None
     ) -> None:
         self._new_reader = partial(AsyncReader, url, timeout_s=timeout_s, clock=clock)
-        super().__init__(self._new_reader(), Background("reader"))
+        super().__init__(self._new_reader(), Background(TallyringError, "reader"))
         reset_after_fork(self)
 
     def _after_fork(self) -> None:
