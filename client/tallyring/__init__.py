@@ -1,5 +1,9 @@
 """Tallyring client: multi-region leaderboards, counters and likes."""
 
+import sys
+
+from tallyring._http import regions, transport
+from tallyring._outbox import delivery, outbox
 from tallyring.answers import (
     Among,
     Band,
@@ -122,6 +126,13 @@ from tallyring.moderation import (
     ScorePart,
 )
 from tallyring.tally import Tally
+
+# These modules stay importable by their former names. The README of 0.1.0 lists constants in them,
+# such as `tallyring.outbox.ENTRIES_MAX`, and a pickled `Inaccessible` error names its module.
+sys.modules["tallyring.delivery"] = delivery
+sys.modules["tallyring.outbox"] = outbox
+sys.modules["tallyring.regions"] = regions
+sys.modules["tallyring.transport"] = transport
 
 __all__ = [
     "ActiveBan",

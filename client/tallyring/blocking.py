@@ -11,8 +11,8 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
-from tallyring import process
-from tallyring.background import Background
+from tallyring._host import process
+from tallyring._host.background import Background
 from tallyring.client import AsyncClient
 from tallyring.consumer import Store, StoreCall
 from tallyring.finals import FinalResult

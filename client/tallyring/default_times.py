@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Hashable
 from typing import NamedTuple, TypeAlias
 
-from tallyring import process
+from tallyring._host import process
 
 LEAD_MAX_MS = 10_000  # ahead of the clock; it orders the largest write, and agents allow a minute
 MEMBERS_MAX = 10_000  # that are remembered, the most recent ones

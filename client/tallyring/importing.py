@@ -7,12 +7,12 @@ from datetime import datetime
 from itertools import islice
 from typing import Any, NotRequired, TypedDict
 
+from tallyring._http.transport import Query
 from tallyring.answers import Imported
 from tallyring.arguments import with_ids
 from tallyring.entry import Score
 from tallyring.errors import Unavailable, refusal
 from tallyring.ids import Id
-from tallyring.transport import Query
 
 BATCH_ROWS = 1_000
 

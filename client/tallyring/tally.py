@@ -7,7 +7,7 @@ from contextlib import suppress
 from decimal import Decimal
 from operator import index
 
-from tallyring import process
+from tallyring._host import process
 from tallyring.arguments import to_id
 from tallyring.entry import COUNTERS, Entry
 from tallyring.errors import OutboxFull, TallyringError, invalid

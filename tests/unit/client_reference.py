@@ -62,7 +62,7 @@ def _type_sources() -> dict[str, str]:
     """The source of each class and type alias at the top level of the HTTP client's modules."""
     sources = {}
     package = ROOT / "client/tallyring"
-    for path in sorted([*package.glob("*.py"), *package.glob("methods/*.py")]):
+    for path in sorted({*package.rglob("*.py")} - {*package.glob("redis/*.py")}):
         text = path.read_text()
         for node in ast.parse(text).body:
             if isinstance(node, ast.ClassDef | ast.Assign | ast.AnnAssign):

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 
 import pytest
 from tallyring import Client, TallyringError
-from tallyring.background import Background
+from tallyring._host.background import Background
 
 trace = ContextVar("trace", default="none")
 
@@ -92,7 +92,7 @@ def test_stop_releases_a_blocked_caller(background, has_begun, monkeypatch):
     if not has_begun:
         background.submit(block_loop())
         assert loop_blocked.wait(10)
-    monkeypatch.setattr("tallyring.background._waiting_for_thread", note_scheduled)
+    monkeypatch.setattr("tallyring._host.background._waiting_for_thread", note_scheduled)
     with ThreadPoolExecutor() as threads:
         call = threads.submit(background.wait, hang, 10)
         assert (begun if has_begun else scheduled).wait(10)

@@ -25,11 +25,11 @@ from tallyring import (
     Written,
     answers,
 )
-from tallyring.background import Background
-from tallyring.delivery import BATCH, Delivery
+from tallyring._host.background import Background
+from tallyring._http.regions import BACKOFF_MAX_S, Call, Region
+from tallyring._outbox.delivery import BATCH, Delivery
+from tallyring._outbox.outbox import ENTRIES_MAX, Outbox
 from tallyring.errors import error_of, refusal
-from tallyring.outbox import ENTRIES_MAX, Outbox
-from tallyring.regions import BACKOFF_MAX_S, Call, Region
 from tallyring.tally import NAMES_MAX, Tally
 
 from agent.api.http.openapi import codes_of
@@ -344,7 +344,7 @@ def test_an_outbox_keeps_its_entries_in_order_and_is_bounded(tmp_path: Path) -> 
 
 
 def test_a_sender_of_release_0_7_is_never_evicted(tmp_path, monkeypatch):
-    monkeypatch.setattr("tallyring.sender_lock.FROZEN_S", 0)
+    monkeypatch.setattr("tallyring._outbox.file_lock.FROZEN_S", 0)
     old_claim = "PRAGMA journal_mode = OFF; BEGIN IMMEDIATE"
     with (
         closing(Outbox(tmp_path / "outbox")) as new,

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from tallyring import AsyncClient, Entry, Refused, TallyringError
-from tallyring.outbox import Outbox
+from tallyring._outbox.outbox import Outbox
 
 from tests.waiting import eventually
 
@@ -109,7 +109,7 @@ async def test_an_outbox_is_a_client_error_until_its_folder_exists(tmp_path):
 
 
 async def test_another_outbox_is_reported_once_its_worker_exits(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("tallyring.delivery.SCAN_S", 0)
+    monkeypatch.setattr("tallyring._outbox.delivery.SCAN_S", 0)
     other = Outbox(tmp_path / "outbox.1")
     other.put([Entry("b", "ann", add=1)])
     async with AsyncClient("http://127.0.0.1:1", outbox=tmp_path / "outbox") as client:

@@ -12,20 +12,20 @@ from pathlib import Path
 from types import MappingProxyType, TracebackType
 from typing import Any, Self
 
-from tallyring import process
+from tallyring._batching.batched_ranks import MergedRanks
+from tallyring._batching.sender import Sender
+from tallyring._batching.shared_pages import Pages
+from tallyring._host import process
+from tallyring._host.background import Background
+from tallyring._http.request_kinds import is_write
+from tallyring._http.tls import trusting
+from tallyring._http.transport import Query, Transport, path_of
+from tallyring._outbox.delivery import Delivery, OnLate, OnRefused
 from tallyring.answers import Written
 from tallyring.arguments import with_ids
-from tallyring.background import Background
-from tallyring.delivery import Delivery, OnLate, OnRefused
 from tallyring.entry import Clock
 from tallyring.errors import TallyringError
 from tallyring.ids import Id
-from tallyring.pages import Pages
-from tallyring.ranks import MergedRanks
-from tallyring.request_kinds import is_write
-from tallyring.sender import Sender
-from tallyring.tls import trusting
-from tallyring.transport import Query, Transport, path_of
 
 PAGE = 1_000
 

@@ -7,9 +7,9 @@ from collections.abc import AsyncGenerator, Iterable
 from datetime import UTC, datetime
 from typing import Unpack
 
+from tallyring._http.transport import path_of
 from tallyring.answers import Board, BoardOptions, Definition, Window, WindowState, answer
 from tallyring.methods.base import BaseClient
-from tallyring.transport import path_of
 
 
 class BoardMethods(BaseClient):

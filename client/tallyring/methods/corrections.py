@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import partial
 
+from tallyring._http.transport import Query, path_of, sought
 from tallyring.answers import Corrected, Imported, Retracted, Written, answer
 from tallyring.arguments import to_id
 from tallyring.default_times import default_times, name_of
@@ -16,7 +17,6 @@ from tallyring.ids import AnyId, Id
 from tallyring.importing import Result, import_rows
 from tallyring.merges import Merged
 from tallyring.methods.base import BaseClient, flag, given
-from tallyring.transport import Query, path_of, sought
 
 
 class CorrectionMethods(BaseClient):

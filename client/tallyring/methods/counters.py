@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Iterable
 from datetime import date, datetime
 
+from tallyring._http.transport import path_of
 from tallyring.answers import Written, answer
 from tallyring.arguments import to_id, with_ids
 from tallyring.counters import CounterChange, ListedScore, Lookup, PeriodScore
@@ -12,7 +13,6 @@ from tallyring.entry import COUNTERS, unix_ms
 from tallyring.errors import invalid
 from tallyring.ids import Id
 from tallyring.methods.corrections import CorrectionMethods
-from tallyring.transport import path_of
 
 
 class CounterMethods(CorrectionMethods):

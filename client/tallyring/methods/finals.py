@@ -7,6 +7,7 @@ from contextlib import aclosing
 from inspect import isawaitable
 from typing import Any
 
+from tallyring._http.transport import path_of
 from tallyring.answers import answer
 from tallyring.arguments import to_id
 from tallyring.consumer import Row, Steps, Store, StoreCall, consume
@@ -23,7 +24,6 @@ from tallyring.finals import (
 )
 from tallyring.ids import Id
 from tallyring.methods.base import PAGE, BaseClient, flag
-from tallyring.transport import path_of
 
 
 class FinalMethods(BaseClient):

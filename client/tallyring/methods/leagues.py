@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from itertools import islice
 
+from tallyring._http.transport import path_of
 from tallyring.answers import Imported, Written, answer
 from tallyring.arguments import to_id
 from tallyring.ids import AnyId, Id
 from tallyring.importing import add_refused
 from tallyring.leagues import MemberTier, TierWritten
 from tallyring.methods.base import BaseClient
-from tallyring.transport import path_of
 
 BATCH_TIERS = 1_000
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from datetime import datetime
 
+from tallyring._http.transport import path_of
 from tallyring.answers import Written, answer
 from tallyring.arguments import to_id
 from tallyring.entry import unix_ms
@@ -21,7 +22,6 @@ from tallyring.moderation import (
     ListedDisqualification,
     Outliers,
 )
-from tallyring.transport import path_of
 
 
 class ModerationMethods(BaseClient):

@@ -7,6 +7,7 @@ from datetime import datetime
 from itertools import islice
 from typing import Any
 
+from tallyring._http.transport import Query, path_of
 from tallyring.answers import Imported, Profile, ProfileWritten, Written, answer
 from tallyring.arguments import to_id, with_ids
 from tallyring.entry import unix_ms
@@ -14,7 +15,6 @@ from tallyring.errors import Refused
 from tallyring.ids import AnyId, Id
 from tallyring.importing import add_refused
 from tallyring.methods.base import BaseClient
-from tallyring.transport import Query, path_of
 
 BATCH_PROFILES = 250  # stays below the limit on a request's `data`
 

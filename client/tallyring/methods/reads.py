@@ -6,6 +6,9 @@ from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
 from typing import Any
 
+from tallyring._batching.batched_ranks import is_mergeable
+from tallyring._batching.page_rows import split_page
+from tallyring._http.transport import Query, path_of
 from tallyring.answers import (
     Among,
     GroupSize,
@@ -24,9 +27,6 @@ from tallyring.entry import Score, json_score
 from tallyring.errors import invalid
 from tallyring.ids import Id
 from tallyring.methods.base import PAGE, BaseClient, flag, given
-from tallyring.page_rows import split_page
-from tallyring.ranks import is_mergeable
-from tallyring.transport import Query, path_of
 
 
 class ReadMethods(BaseClient):

@@ -8,16 +8,16 @@ from math import inf
 from time import monotonic
 from typing import Any
 
+from tallyring._batching.sender import Ack, PendingWrite
+from tallyring._batching.write_ranks import fits_in_write, with_ranks
+from tallyring._http.transport import Query, path_of, sought
 from tallyring.answers import Written, answer
 from tallyring.arguments import entry_error, to_id
 from tallyring.entry import COUNTERS, Entry, Score, apply_clock, unix_ms
 from tallyring.errors import RateLimited, TallyringError, Unavailable, Unreachable, invalid
 from tallyring.ids import Id
 from tallyring.methods.base import BaseClient, given
-from tallyring.sender import Ack, PendingWrite
 from tallyring.tally import Tally
-from tallyring.transport import Query, path_of, sought
-from tallyring.write_ranks import fits_in_write, with_ranks
 
 OUTBOX_AFTER_S = 1.0  # how long a write waits for a region to recover before it is queued
 

@@ -10,21 +10,21 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
 from typing import Any, Self, TypeVar
 
+from tallyring._host.background import Background
+from tallyring._host.process import reset_after_fork
 from tallyring.answers import Among, GroupSize, Page, Rank, RankedEntry
 from tallyring.arguments import to_id
-from tallyring.background import Background
 from tallyring.blocking import Blocking, iterates, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TallyringError, TooStale, UnknownWindow
 from tallyring.ids import Id
-from tallyring.process import reset_after_fork
 from tallyring.redis.bands import band_of
 from tallyring.redis.connection import Connection
 from tallyring.redis.discovery import BoardIndex, Discovery
 from tallyring.redis.layout import abbreviated, counter_key, error, watermark_key, window_keys
 from tallyring.redis.leagues import in_league
-from tallyring.redis.merge import MergedRead, Ranking
 from tallyring.redis.profiles import with_profiles
+from tallyring.redis.ranking import MergedRead, Ranking
 from tallyring.redis.shards import Shards, Target
 
 T = TypeVar("T")

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
-from tallyring.tls import trusting
+from tallyring._http.tls import trusting
 
 from agent import tls
 from agent.errors import ConfigError

@@ -31,8 +31,8 @@ from tallyring import (
     Unreachable,
     Written,
 )
-from tallyring.delivery import BATCH
-from tallyring.outbox import Outbox
+from tallyring._outbox.delivery import BATCH
+from tallyring._outbox.outbox import Outbox
 
 from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.api_rig import Api
@@ -153,7 +153,8 @@ async def test_a_board_that_turns_into_a_trend_gets_no_key_any_more(api: Api) ->
 
 
 async def test_a_like_waits_only_for_its_own_actor_in_any_worker(api, tmp_path, monkeypatch):
-    monkeypatch.setattr("tallyring.sender_lock.FROZEN_S", 3600)  # `slow_sender` does not renew
+    # `slow_sender` does not renew its lock.
+    monkeypatch.setattr("tallyring._outbox.file_lock.FROZEN_S", 3600)
     file = tmp_path / "outbox"
     async with AsyncClient(api.url, outbox=file) as one, AsyncClient(api.url, outbox=file) as two:
         await one.define("orderly", rule="distinct")
@@ -218,7 +219,7 @@ async def test_a_live_stream_ends_with_its_client(api):
 
 
 async def test_closing_a_client_wakes_the_reader_of_its_stream(api, monkeypatch):
-    monkeypatch.setattr("tallyring.transport.SILENCE_S", 3600)
+    monkeypatch.setattr("tallyring._http.transport.SILENCE_S", 3600)
     async with AsyncClient(api.url) as game:
         pages = game.live("counters")
         await anext(pages)

@@ -15,7 +15,7 @@ import pytest_asyncio
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from tallyring import AsyncClient, Entry, Forbidden, Malformed, Tally, TallyringError
-from tallyring.outbox import Outbox
+from tallyring._outbox.outbox import Outbox
 from tallyring.redis import AsyncReader
 
 from cluster.local_ring.ring import LocalRing

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, closing, suppress
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from tallyring.endpoints import endpoint_of
+from tallyring._http.endpoints import endpoint_of
 
 from tests.integration.fixtures.certificates import certificates
 from tests.integration.fixtures.scripted_region import scripted_region
@@ -108,8 +108,8 @@ def serving(tmp_path):
 
 
 UNRECOGNIZED = """
-import tallyring.connector, ssl
-tallyring.connector.recognizable = lambda context: context
+import tallyring._http.connector, ssl
+tallyring._http.connector.recognizable = lambda context: context
 game = Client(url, token="secret", timeout_s=60)
 ssl.SSLContext = type("Replaced", (ssl.SSLContext,), {})
 try:

@@ -235,7 +235,7 @@ async def test_a_read_asks_first_where_the_write_was_taken(links: Links) -> None
 async def test_live_stream_returns_to_the_first_region_if_none_has_ranks(monkeypatch) -> None:
     """Regions that say so at once: an agent needs seconds to see that its Redis is silent."""
     # If this process paused for ELSEWHERE_S between two attempts, eu would be tried again.
-    monkeypatch.setattr("tallyring.transport.monotonic", lambda: 0.0)
+    monkeypatch.setattr("tallyring._http.transport.monotonic", lambda: 0.0)
     opened, recovers = Counter[str](), asyncio.Event()
     stale = b'event: stale\ndata: {"code": "rank_store_down", "status": 503}\n\n'
     page = {"board": "b", "window": "all", "total": 0, "as_of": {}, "max_lag_ms": 0, "entries": []}
@@ -270,7 +270,8 @@ async def test_live_stream_returns_to_the_first_region_if_none_has_ranks(monkeyp
 
 
 async def test_a_call_ends_in_time_where_no_answer_comes(monkeypatch) -> None:
-    monkeypatch.setattr("tallyring.transport.ANSWER_S", 3_600.0)  # only timeout_s can end the call
+    # Only timeout_s can end the call.
+    monkeypatch.setattr("tallyring._http.transport.ANSWER_S", 3_600.0)
     async with LocalRing(("eu",)) as ring, AsyncClient(ring["eu"].url, timeout_s=0.5) as game:
         ring.pause("eu")
         with pytest.raises(Unreachable):

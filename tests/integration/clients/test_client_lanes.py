@@ -15,8 +15,8 @@ from tallyring import (
     Unreachable,
     Written,
 )
-from tallyring.exchange import Connections
-from tallyring.lanes import PLACES_MIN
+from tallyring._http.exchange import Connections
+from tallyring._http.lanes import PLACES_MIN
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.node_rig import needs_node, node
@@ -30,7 +30,7 @@ THREADS = 2 * PLACES_MIN
 def patient(monkeypatch):
     """Only the test ends a held request."""
     for name in ("exchange.CONNECT_S", "transport.ANSWER_S"):
-        monkeypatch.setattr(f"tallyring.{name}", 600)
+        monkeypatch.setattr(f"tallyring._http.{name}", 600)
 
 
 @needs_node
@@ -86,8 +86,8 @@ async def test_a_probe_outlives_the_event_loop_of_the_call_that_started_it(monke
     async def region_of_a_write():
         return (await asyncio.to_thread(asyncio.run, game.add("b", "m"))).region
 
-    monkeypatch.setattr("tallyring.regions.BACKOFF_MAX_S", 0.1)
-    monkeypatch.setattr("tallyring.probes.TIMEOUT_S", 600)
+    monkeypatch.setattr("tallyring._http.regions.BACKOFF_MAX_S", 0.1)
+    monkeypatch.setattr("tallyring._http.probes.TIMEOUT_S", 600)
     async with (
         scripted_region() as eu,
         scripted_region() as us,

@@ -9,19 +9,11 @@ from collections import defaultdict
 from contextvars import ContextVar
 
 import pytest
-from tallyring import (
-    AsyncClient,
-    Entry,
-    Malformed,
-    TallyringError,
-    Unreachable,
-    pages,
-    ranks,
-    sender,
-)
-from tallyring.exchange import Connections
-from tallyring.lanes import PLACES_MIN
-from tallyring.merging import CALLS_MAX, REQUESTS_MAX
+from tallyring import AsyncClient, Entry, Malformed, TallyringError, Unreachable
+from tallyring._batching import batched_ranks, sender, shared_pages
+from tallyring._batching.batcher import CALLS_MAX, REQUESTS_MAX
+from tallyring._http.exchange import Connections
+from tallyring._http.lanes import PLACES_MIN
 
 from agent.region.consistency import Position
 from agent.shards import ShardId
@@ -110,7 +102,7 @@ async def test_slow_calls_delay_others_only_briefly(game, eu):
     slow = start(game.rank("b", "slow") for _ in range(REQUESTS_MAX))
     for outcome in await asyncio.gather(*start(outcome_of(game.rank("b", n)) for n in range(5))):
         assert outcome.error is None
-        assert outcome.wait_s < ranks.HOLD_S + 3 * eu.delay_s
+        assert outcome.wait_s < batched_ranks.HOLD_S + 3 * eu.delay_s
     eu.released.set()
     await asyncio.gather(*slow)
 
@@ -250,7 +242,7 @@ async def test_max_age_keeps_a_page_but_no_error(game, eu):
 
 
 async def test_the_oldest_kept_pages_are_dropped(game, eu, monkeypatch):
-    monkeypatch.setattr(pages, "KEPT_MAX", 10)
+    monkeypatch.setattr(shared_pages, "KEPT_MAX", 10)
     for offset in (*range(11), 10, 0):
         await game.top("b", offset=offset, max_age_s=60)
     assert eu.paths.total() == 12

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 from tallyring import AsyncClient, Entry, Overloaded, TallyringError, TooStale, Unreachable
-from tallyring.merging import CALLS_MAX
+from tallyring._batching.batcher import CALLS_MAX
 
 from cluster.certificate_authority import create_authority, issue
 from tests.integration.fixtures.scripted_region import scripted_region
@@ -30,7 +30,7 @@ async def virtual_client(monkeypatch):
     loop = asyncio.get_running_loop()
     probes = []
     monkeypatch.setattr(
-        "tallyring.background.Background.submit",
+        "tallyring._host.background.Background.submit",
         lambda _self, probe: probes.append(loop.create_task(probe)),
     )
     yield
@@ -205,8 +205,8 @@ async def test_a_write_that_cannot_leave_goes_to_the_outbox(regions, tmp_path, m
     async def put(_delivery, entries):
         queued.extend(entry.member for entry in entries)
 
-    monkeypatch.setattr("tallyring.delivery.Delivery.start", lambda _delivery: None)
-    monkeypatch.setattr("tallyring.delivery.Delivery.put", put)
+    monkeypatch.setattr("tallyring._outbox.delivery.Delivery.start", lambda _delivery: None)
+    monkeypatch.setattr("tallyring._outbox.delivery.Delivery.put", put)
     async with AsyncClient(eu.url, timeout_s=2, outbox=tmp_path / "outbox") as game:
         results = await asyncio.gather(*(game.add("b", number) for number in range(400)))
     assert sum(each.queued for each in results) == len(queued) > 100

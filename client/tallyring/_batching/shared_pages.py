@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import NamedTuple, TypeAlias
 
+from tallyring._batching.page_rows import EncodedPage, PageDecoder, store
 from tallyring.answers import Page
 from tallyring.errors import TallyringError, copy_of
-from tallyring.page_rows import EncodedPage, PageDecoder, store
 
 JOIN_S = 0.1  # the age up to which a request is shared; its deadline is that much earlier
 KEPT_MAX = 1_000  # pages

@@ -14,7 +14,7 @@ from functools import partial
 from threading import TIMEOUT_MAX, Thread
 from typing import Any, Generic, TypeVar
 
-from tallyring import process
+from tallyring._host import process
 
 T = TypeVar("T")
 PAUSE_S = 10.0  # the longest that a fork waits for a busy loop, and then for name resolution

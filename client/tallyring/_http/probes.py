@@ -7,10 +7,10 @@ from collections.abc import Callable, Coroutine
 from time import monotonic
 from typing import Any
 
+from tallyring._host.timer import Timer
+from tallyring._http.exchange import Connections, Request, Response
+from tallyring._http.regions import Call, Region
 from tallyring.errors import Unreachable
-from tallyring.exchange import Connections, Request, Response
-from tallyring.regions import Call, Region
-from tallyring.timer import Timer
 
 TIMEOUT_S = 2.0
 

@@ -11,6 +11,11 @@ from math import inf
 from time import monotonic
 from typing import Any, Literal, NamedTuple, TypeAlias
 
+from tallyring._batching.batcher import Merger, Part
+from tallyring._batching.write_ranks import rank_query
+from tallyring._http.lanes import Kind
+from tallyring._http.regions import Call
+from tallyring._http.transport import Guard, Transport, path_of
 from tallyring.answers import RankedWritten, Written, answer
 from tallyring.entry import Entry
 from tallyring.errors import (
@@ -26,11 +31,6 @@ from tallyring.errors import (
     Unreachable,
     refusal,
 )
-from tallyring.lanes import Kind
-from tallyring.merging import Merger, Part
-from tallyring.regions import Call
-from tallyring.transport import Guard, Transport, path_of
-from tallyring.write_ranks import rank_query
 
 KEYLESS_S = 60.0  # how long to remember that a board rejects keys
 BOARDS_MAX = 10_000  # such boards that are remembered

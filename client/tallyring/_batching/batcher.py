@@ -19,9 +19,9 @@ from contextvars import Context
 from time import monotonic
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
+from tallyring._http.regions import Call, is_regional
+from tallyring._http.transport import Guard
 from tallyring.errors import TallyringError, Unreachable, copy_of
-from tallyring.regions import Call, is_regional
-from tallyring.transport import Guard
 
 CALLS_MAX = 16  # per batch; agents queue a larger one behind other large requests
 REQUESTS_MAX = 2  # calls gather behind this many lone ones, so a pair of calls is never delayed

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Literal, TypeAlias
 
-from tallyring.endpoints import without_credentials
+from tallyring._http.endpoints import without_credentials
 from tallyring.errors import (
     BadCertificate,
     Busy,

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple
 import aiohttp
 from yarl import URL
 
-from tallyring.connector import Connector
-from tallyring.endpoints import server_name
+from tallyring._host.process import at_loop_end
+from tallyring._http.connector import Connector
+from tallyring._http.endpoints import server_name
+from tallyring._http.tls import behind_proxy
 from tallyring.errors import TallyringError
-from tallyring.process import at_loop_end
-from tallyring.tls import behind_proxy
 
 IDLE_S = 5.0  # for how long an unused connection is kept; proxies close them soon after
 HEADER_BYTES_MAX = 100 * 1024  # gateways add long headers, and aiohttp allows only 8 KiB
@@ -103,6 +103,6 @@ def _connector(proxy: URL | None, tls: ssl.SSLContext | None, **options: Any) ->
         return Connector(tls, **options)
     if proxy.scheme == "https":
         return Connector(behind_proxy(tls, server_name(proxy)), **options)
-    from tallyring.socks import SocksConnector  # noqa: PLC0415 -- few programs need its libraries
+    from tallyring._http.socks import SocksConnector  # noqa: PLC0415 -- few programs need its libraries
 
     return SocksConnector(proxy, tls=tls, **options)

@@ -13,8 +13,8 @@ from weakref import WeakSet
 import aiohttp
 from aiohttp.connector import Connection
 
-from tallyring import process
-from tallyring.tls import recognizable
+from tallyring._host import process
+from tallyring._http.tls import recognizable
 
 on_connection: ContextVar[Callable[[], None]] = ContextVar("on_connection")
 """Called when the current task's request has a connection. It may raise to prevent sending."""

@@ -15,10 +15,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from tallyring import process
+from tallyring._host import process
+from tallyring._host.background import Background
+from tallyring._http.transport import Guard
+from tallyring._outbox.outbox import Inaccessible, Outbox
 from tallyring.answers import Written
 from tallyring.arguments import entry_error
-from tallyring.background import Background
 from tallyring.entry import Clock, Entry, apply_clock
 from tallyring.errors import (
     Refused,
@@ -27,9 +29,7 @@ from tallyring.errors import (
     UnknownBoard,
     Unreachable,
 )
-from tallyring.outbox import Inaccessible, Outbox
 from tallyring.tally import Tally
-from tallyring.transport import Guard
 
 BATCH = 1_000
 TALLY_S = 1.0

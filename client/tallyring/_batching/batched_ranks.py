@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from tallyring._batching.batcher import Merger, Part
+from tallyring._http.regions import Call
+from tallyring._http.transport import Guard, Query, Transport, path_of
 from tallyring.batch_reads import READS_PATH
 from tallyring.errors import Refused, refusal
-from tallyring.merging import Merger, Part
-from tallyring.regions import Call
-from tallyring.transport import Guard, Query, Transport, path_of
 
 HOLD_S = 0.01  # the longest that a rank waits for others to merge with
 NEIGHBORS_MAX = 10  # a rank with more would delay the others

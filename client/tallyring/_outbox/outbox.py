@@ -12,10 +12,10 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakSet
 
-from tallyring import process
+from tallyring._host import process
+from tallyring._outbox.file_lock import SenderLock, is_busy
 from tallyring.entry import Entry
 from tallyring.errors import OutboxFull, TallyringError
-from tallyring.sender_lock import SenderLock, is_busy
 
 ENTRIES_MAX = 100_000
 LOCKED_S = 10.0  # the longest wait for other processes' transactions

@@ -18,10 +18,18 @@ from urllib.parse import quote
 import aiohttp
 import msgspec
 
+from tallyring._host.timer import Timer
+from tallyring._http.endpoints import without_credentials
+from tallyring._http.events import events_in
+from tallyring._http.exchange import Connections, Decode, OutOfTime, Request, Response, escaped
+from tallyring._http.lanes import Kind, Lane, Lanes
+from tallyring._http.probes import Probes, Submit
+from tallyring._http.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
+from tallyring._http.request_kinds import is_write, kind_of, redis_read_of
+from tallyring._http.tls import default_context
 from tallyring.answers import Written
 from tallyring.arguments import to_id
 from tallyring.batch_reads import region_failure, with_fallback
-from tallyring.endpoints import without_credentials
 from tallyring.errors import (
     NotRanked,
     Overloaded,
@@ -36,15 +44,7 @@ from tallyring.errors import (
     error_of,
     refusal,
 )
-from tallyring.events import events_in
-from tallyring.exchange import Connections, Decode, OutOfTime, Request, Response, escaped
 from tallyring.ids import Id
-from tallyring.lanes import Kind, Lane, Lanes
-from tallyring.probes import Probes, Submit
-from tallyring.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
-from tallyring.request_kinds import is_write, kind_of, redis_read_of
-from tallyring.timer import Timer
-from tallyring.tls import default_context
 
 ANSWER_S = 5.0  # per attempt; an agent lets a read wait 2 s for a write
 REPLICATED_S = 7.0  # per attempt with `ack=replicated`, for which an agent waits 5 s by default

@@ -17,12 +17,12 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from tallyring.connector import on_connection
-from tallyring.endpoints import endpoint_of, without_credentials
+from tallyring._host.timer import Timer
+from tallyring._http.connector import on_connection
+from tallyring._http.endpoints import endpoint_of, without_credentials
+from tallyring._http.sessions import Sessions
+from tallyring._http.tls import handshake_error
 from tallyring.errors import Unreachable
-from tallyring.sessions import Sessions
-from tallyring.timer import Timer
-from tallyring.tls import handshake_error
 
 CONNECT_S = 2.0  # for the TCP connection
 HANDSHAKE_S = 1.0  # in addition, with TLS

@@ -9,7 +9,7 @@ from aiohttp.connector import Connection
 from aiohttp_socks import ProxyConnectionError, ProxyConnector, ProxyError, ProxyTimeoutError
 from yarl import URL
 
-from tallyring.connector import Connector
+from tallyring._http.connector import Connector
 
 DEFAULT_PORT = 1080
 

@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any
 
+from tallyring._http.transport import Query, Transport
 from tallyring.answers import RankedWritten, Written
 from tallyring.batch_reads import READS_PATH
 from tallyring.entry import Entry
 from tallyring.errors import TallyringError
-from tallyring.transport import Query, Transport
 
 READS_MAX = 100  # per request; an agent also ranks at most so many members of a write
 # An agent delays its acknowledgement for up to 0.5 s while it waits for ranks. With a shorter

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
-from tallyring.exchange import Request
-from tallyring.lanes import WITH_AFTER, Kind
-from tallyring.regions import RedisRead
+from tallyring._http.exchange import Request
+from tallyring._http.lanes import WITH_AFTER, Kind
+from tallyring._http.regions import RedisRead
 
 POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
 _needs_redis = re.compile(

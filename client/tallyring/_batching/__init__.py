@@ -1,0 +1,1 @@
+"""Lets concurrent calls share requests."""

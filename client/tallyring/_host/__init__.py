@@ -1,0 +1,1 @@
+"""Adapts the client to the process that hosts it."""

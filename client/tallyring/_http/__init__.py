@@ -1,0 +1,1 @@
+"""Sends requests to agents, with retries and failover between regions."""

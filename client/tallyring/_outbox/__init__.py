@@ -1,0 +1,1 @@
+"""Queues writes, and delivers them in the background."""
