@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import inf
-from types import TracebackType
 from typing import Self
 
 STEP_S = 0.1
@@ -25,6 +24,7 @@ class Timer:
         left_s: the real time until the call's deadline.
         share_s: how much of the region's own time the attempt may take.
         on_step: called with the region's own time so far, while the attempt continues.
+        step_s: the interval between two steps.
 
     is_overdue: the limit of `expect` was reached, so the region is at fault.
     """
@@ -34,14 +34,16 @@ class Timer:
         left_s: float = inf,
         share_s: float = inf,
         on_step: Callable[[float], None] | None = None,
+        step_s: float = STEP_S,
     ) -> None:
-        self._on_step = on_step
+        self._on_step, self._step_s = on_step, step_s
         self._loop = asyncio.get_running_loop()
         self._stepped_at = self._loop.time()
         self._began_at, self._late_s = self._stepped_at, 0.0
         self._deadline = self._stepped_at + left_s
         self._share_s, self._expected_s = share_s, inf
-        self._counted_s, self._step_max_s = 0.0, STEP_S
+        self._counted_s, self._step_max_s = 0.0, step_s
+        self._longest_step_s = 0.0
         self._has_cancelled = False
         self.is_overdue = False
 
@@ -56,13 +58,18 @@ class Timer:
         now = self._loop.time()
         return self._late_s + self._overdue_s(now) > (now - self._began_at) * BEHIND_SHARE
 
+    @property
+    def longest_step_s(self) -> float:
+        """The longest step, including the current one. A stall of the process prolongs a step."""
+        return max(self._longest_step_s, self._loop.time() - self._stepped_at)
+
     def _overdue_s(self, now: float) -> float:
-        return max(now - self._stepped_at - STEP_S, 0.0)
+        return max(now - self._stepped_at - self._step_s, 0.0)
 
     def expect(self, within_s: float) -> None:
         """Require progress within this much more of the region's own time."""
         self._expected_s = self.own_s + within_s
-        self._step_max_s = max(within_s / STEPS_MIN, STEP_S)
+        self._step_max_s = max(within_s / STEPS_MIN, self._step_s)
 
     def __enter__(self) -> Self:
         task = asyncio.current_task()
@@ -71,12 +78,7 @@ class Timer:
         self._schedule()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         self._handle.cancel()
         if not self._has_cancelled:
             return
@@ -89,9 +91,10 @@ class Timer:
         return min(own_s, self._deadline - self._stepped_at)
 
     def _schedule(self) -> None:
-        self._handle = self._loop.call_later(min(self._remaining_s(), STEP_S), self._step)
+        self._handle = self._loop.call_later(min(self._remaining_s(), self._step_s), self._step)
 
     def _step(self) -> None:
+        self._longest_step_s = self.longest_step_s
         self._late_s += self._overdue_s(self._loop.time())
         self._counted_s, self._stepped_at = self.own_s, self._loop.time()
         if self._remaining_s() > 0:

@@ -15,10 +15,10 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import NoScriptError, RedisClusterException, RedisError, ResponseError
 
+from tallyring._host.timer import Timer
 from tallyring.errors import Refused, TallyringError
 from tallyring.redis.layout import error
 from tallyring.redis.sentinel import RememberingSentinel
-from tallyring.redis.stalls import StallWatch
 from tallyring.redis.url import RedisUrl
 
 COMMANDS_MAX = 16  # in flight
@@ -81,12 +81,13 @@ class Connection:
         self, script: str, keys: Sequence[str], arguments: Sequence[str]
     ) -> Any:
         """Repeat an attempt that failed during a stall, which can expire its timers by itself."""
+        stall_s = self._timeout_s / 4  # less than the socket's timeout
         for _ in range(ATTEMPTS_MAX - 1):
-            with StallWatch(self._timeout_s / 4) as watch:  # less than the socket's timeout
+            with Timer(step_s=stall_s / 4) as timer:
                 try:
                     return await self._attempt(script, keys, arguments)
                 except _FAILURES:
-                    if not watch.has_stalled() or self._is_closed:
+                    if timer.longest_step_s <= stall_s or self._is_closed:
                         raise
         return await self._attempt(script, keys, arguments)
 
