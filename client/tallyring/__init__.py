@@ -1,4 +1,18 @@
-"""Tallyring client: multi-region leaderboards, counters and likes."""
+"""Tallyring client: multi-region leaderboards, counters and likes.
+
+Use `Client`, or `AsyncClient` with asyncio. `Client.add("trophies", "ann", 3)` takes these steps:
+
+1. blocking.py runs the method of `AsyncClient` (client.py) on a thread of _host/background.py.
+2. methods/writes.py builds an `Entry` (entry.py), whose time and key stay the same in every retry.
+3. _batching/sender.py sends it, in one request with concurrent writes if there are any.
+4. _http/transport.py makes attempts in one region after another, until an agent responds.
+5. answers.py decodes the response as `Written`, or errors.py converts it to an exception.
+
+If no region accepts the entry and the client has an outbox file, _outbox/delivery.py stores it and
+sends it later. redis/ is a separate reader that bypasses the agents.
+
+Results and errors must stay in their modules, because pickles refer to them by module name.
+"""
 
 import sys
 

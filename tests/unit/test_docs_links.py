@@ -49,6 +49,15 @@ def test_links_and_files_are_there(path: Path) -> None:
     assert [*broken_links(text, path.parent), *missing_files(text, path.parent)] == []
 
 
+@pytest.mark.parametrize("package", ["", "_batching", "_host", "_http", "_outbox"])
+def test_overview_of_the_client_names_real_files(package: str) -> None:
+    folder = ROOT / "client/tallyring" / package
+    overview = ast.get_docstring(ast.parse((folder / "__init__.py").read_text())) or ""
+    names = re.findall(r"[\w/]+\.py\b", overview)
+    assert names, "name the file to read first"
+    assert [name for name in names if not (folder / name).is_file()] == []
+
+
 @pytest.mark.parametrize(
     "path", sorted(ROOT.glob("agent/*/__init__.py")), ids=lambda path: path.parent.name
 )

@@ -1,1 +1,8 @@
-"""Sends requests to agents, with retries and failover between regions."""
+"""Sends requests to agents, with retries and failover between regions.
+
+A *call* is one request and all its attempts, which share a deadline. For each attempt, regions.py
+chooses the region, lanes.py waits until fewer attempts than its limit are in flight there, and
+exchange.py sends the request. The caller says whether a request is safe to repeat.
+
+Start with `Transport.answer` in transport.py, which runs that loop.
+"""
