@@ -13,7 +13,7 @@ from tallyring.entry import COUNTERS, Entry
 from tallyring.errors import OutboxFull, TallyringError, invalid
 from tallyring.ids import Id
 
-NAMES_MAX = 10_000  # tallied at a time, as in typescript/src/delivery.ts
+NAMES_MAX = 10_000  # tallied at a time, as in typescript/src/outbox/delivery.ts
 TOTAL_MIN, TOTAL_MAX, DECIMALS_MAX = 1 - 2**53, 2**53 - 1, 6  # of any board
 
 

@@ -21,11 +21,13 @@ from agent.api.http.openapi import document
 from agent.api.routes import ROUTES
 
 FOLDER = Path(__file__).resolve().parents[2] / "client/typescript"
-SOURCES = sorted((FOLDER / "src").glob("*.ts"))
-BUILT = (
-    FOLDER / "api.d.ts",
-    *(FOLDER / "dist" / f"{its.stem}{kind}" for its in SOURCES for kind in (".js", ".d.ts")),
-)
+SOURCES = sorted((FOLDER / "src").rglob("*.ts"))
+SOURCE_OF = {
+    FOLDER / "dist" / source.relative_to(FOLDER / "src").with_suffix(suffix): source
+    for source in SOURCES
+    for suffix in (".js", ".d.ts")
+}
+BUILT = (FOLDER / "api.d.ts", *SOURCE_OF)
 
 
 def with_unions(schema: Any) -> Any:
@@ -56,10 +58,7 @@ def schemas() -> dict[str, Any]:
 
 def first_line(built: Path) -> str:
     """The header of a built file, with the digest of the schemas or of its TypeScript source."""
-    if built.parent == FOLDER:
-        source = json.dumps(schemas())
-    else:
-        source = (FOLDER / "src" / f"{built.name.partition('.')[0]}.ts").read_text()
+    source = json.dumps(schemas()) if built.parent == FOLDER else SOURCE_OF[built].read_text()
     digest = hashlib.sha256(source.encode()).hexdigest()[:16]
     return f"// Made by `make typescript` from {digest}\n"
 
@@ -78,6 +77,7 @@ def build() -> None:
             subprocess.run(command.split(), cwd=copy, check=True)
         for file in BUILT:
             built = copy / file.relative_to(FOLDER)
+            file.parent.mkdir(exist_ok=True)
             file.write_text(first_line(file) + built.read_text())
 
 

@@ -8,7 +8,7 @@ import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-FROZEN_S = 5.0  # without a renewal, as in typescript/src/file-lock.ts
+FROZEN_S = 5.0  # without a renewal, as in typescript/src/outbox/file-lock.ts
 
 
 class SenderLock:

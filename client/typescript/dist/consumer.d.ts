@@ -1,5 +1,5 @@
-// Made by `make typescript` from 0d2836f3ea50793e
-import type { Final, FinalMethods } from "./finals.js";
+// Made by `make typescript` from d8d7546ffeac1654
+import type { Final, FinalMethods } from "./methods/finals.js";
 import type { Schemas, Scored } from "./types.js";
 type Row<S> = Scored<Schemas["FinalEntry"], S>;
 type Text = string | null | undefined;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0d2836f3ea50793e
+// Made by `make typescript` from d8d7546ffeac1654
 /** Turns the feed into each member's results, in the format of client/tallyring/consumer.py. */
 import { Refused, TallyringError, refusal } from "./errors.js";
 const whereOf = (final) => `${final.board}/${final.generation}/${final.window}`;

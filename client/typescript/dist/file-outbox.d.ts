@@ -1,5 +1,5 @@
-// Made by `make typescript` from ee4365c9d648cc4c
-import { MemoryOutbox } from "./delivery.js";
+// Made by `make typescript` from a581d24239474a37
+import { MemoryOutbox } from "./outbox/delivery.js";
 import { type Entry } from "./errors.js";
 /**
  * A durable outbox in an append-only file. Each process mirrors it in memory, and reads what others

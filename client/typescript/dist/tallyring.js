@@ -1,12 +1,12 @@
-// Made by `make typescript` from 964150209b7872b3
+// Made by `make typescript` from 47247ad7c39d8a64
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
  *
  * Each group of methods has its own file. A class can have only one parent, so the groups form a
- * chain from base.ts to boards.ts; each uses only `BaseClient`.
+ * chain from methods/base.ts to methods/boards.ts; each uses only `BaseClient`.
  */
-import { BoardMethods } from "./boards.js";
+import { BoardMethods } from "./methods/boards.js";
 export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
 /**
  * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and

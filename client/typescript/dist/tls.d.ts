@@ -1,5 +1,5 @@
-// Made by `make typescript` from bb9dfa16e531a6d2
-import type { Fetch } from "./fetch-http.js";
+// Made by `make typescript` from 17565ff45c0b66b7
+import type { Fetch } from "./http/fetch-http.js";
 /**
  * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.
  * The file is read for each request, so the CA can be replaced.

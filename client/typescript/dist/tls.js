@@ -1,4 +1,4 @@
-// Made by `make typescript` from bb9dfa16e531a6d2
+// Made by `make typescript` from 17565ff45c0b66b7
 /// <reference types="node" />
 /** A private certificate authority for Node, whose built-in `fetch` has no option for one. */
 import { readFileSync } from "node:fs";
@@ -7,9 +7,9 @@ import https from "node:https";
 import { resolve as absolute } from "node:path";
 import { Readable } from "node:stream";
 import zlib from "node:zlib";
-import { Abort } from "./abort.js";
-import { chooseHttp, wrappedHttp } from "./http-choice.js";
-import { nodeHttp } from "./node-http.js";
+import { Abort } from "./host/abort.js";
+import { chooseHttp, wrappedHttp } from "./http/http-choice.js";
+import { nodeHttp } from "./http/node-http.js";
 const BODYLESS_STATUSES = [204, 205, 304];
 /**
  * Trust only the certificates in a PEM file: `new Client(urls, { fetch: withCaFile("ca.pem") })`.

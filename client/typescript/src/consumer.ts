@@ -1,6 +1,6 @@
 /** Turns the feed into each member's results, in the format of client/tallyring/consumer.py. */
 import { Refused, TallyringError, refusal } from "./errors.js";
-import type { Final, FinalMethods } from "./finals.js";
+import type { Final, FinalMethods } from "./methods/finals.js";
 import type { Schemas, Scored } from "./types.js";
 
 type Row<S> = Scored<Schemas["FinalEntry"], S>;

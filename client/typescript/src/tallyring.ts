@@ -3,25 +3,25 @@
  * Response types are generated from the OpenAPI document (api.d.ts).
  *
  * Each group of methods has its own file. A class can have only one parent, so the groups form a
- * chain from base.ts to boards.ts; each uses only `BaseClient`.
+ * chain from methods/base.ts to methods/boards.ts; each uses only `BaseClient`.
  */
-import { BoardMethods } from "./boards.js";
+import { BoardMethods } from "./methods/boards.js";
 
-export type { Settings } from "./base.js";
-export type { Board, BoardChanges, Definition, WindowState } from "./boards.js";
+export type { Settings } from "./methods/base.js";
+export type { Board, BoardChanges, Definition, WindowState } from "./methods/boards.js";
 export type { FinalResult, Store } from "./consumer.js";
-export type { Corrected, Correction, Merged, Retracted } from "./corrections.js";
-export type { CounterChange, CounterValue, ListedScore, Lookup } from "./counters.js";
-export type { PeriodScore, Periods } from "./counters.js";
-export type { OnLate, OnRefused, Outbox, Tally } from "./delivery.js";
+export type { Corrected, Correction, Merged, Retracted } from "./methods/corrections.js";
+export type { CounterChange, CounterValue, ListedScore, Lookup } from "./methods/counters.js";
+export type { PeriodScore, Periods } from "./methods/counters.js";
+export type { OnLate, OnRefused, Outbox, Tally } from "./outbox/delivery.js";
 export type { Entry } from "./errors.js";
 export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
-export type { Fetch } from "./fetch-http.js";
-export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./finals.js";
-export type { Review, Revision } from "./finals.js";
+export type { Fetch } from "./http/fetch-http.js";
+export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./methods/finals.js";
+export type { Review, Revision } from "./methods/finals.js";
 export type { Id, WithIds } from "./ids.js";
 export type { Imported } from "./importing.js";
-export type { MemberTier, TierWritten, TiersWritten } from "./leagues.js";
+export type { MemberTier, TierWritten, TiersWritten } from "./methods/leagues.js";
 export type {
   Ban,
   BanWritten,
@@ -31,10 +31,10 @@ export type {
   Jumps,
   ListedDisqualification,
   Outliers,
-} from "./moderation.js";
-export type { ListedProfile, MemberProfile, Profile } from "./profiles.js";
-export type { ProfileWritten, ProfilesWritten } from "./profiles.js";
-export type { Among, GroupSize, LiveUrl, MemberRanks, Page, Rank, ScoreRank, StoredResult } from "./reads.js";
+} from "./methods/moderation.js";
+export type { ListedProfile, MemberProfile, Profile } from "./methods/profiles.js";
+export type { ProfileWritten, ProfilesWritten } from "./methods/profiles.js";
+export type { Among, GroupSize, LiveUrl, MemberRanks, Page, Rank, ScoreRank, StoredResult } from "./methods/reads.js";
 export type {
   Comparing,
   RankReading,
@@ -43,11 +43,11 @@ export type {
   ReadResults,
   ReadingGroup,
   ReadingRows,
-} from "./reads.js";
-export type { WrittenEntries } from "./sender.js";
+} from "./methods/reads.js";
+export type { WrittenEntries } from "./batching/sender.js";
 export type { Reading, Score, Written } from "./types.js";
-export type { Ranking } from "./write-ranks.js";
-export type { Writing } from "./writes.js";
+export type { Ranking } from "./batching/write-ranks.js";
+export type { Writing } from "./methods/writes.js";
 
 /**
  * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and

@@ -6,10 +6,10 @@ import https from "node:https";
 import { resolve as absolute } from "node:path";
 import { Readable } from "node:stream";
 import zlib from "node:zlib";
-import { Abort } from "./abort.js";
-import type { Fetch } from "./fetch-http.js";
-import { chooseHttp, wrappedHttp } from "./http-choice.js";
-import { type NodeHttp, nodeHttp } from "./node-http.js";
+import { Abort } from "./host/abort.js";
+import type { Fetch } from "./http/fetch-http.js";
+import { chooseHttp, wrappedHttp } from "./http/http-choice.js";
+import { type NodeHttp, nodeHttp } from "./http/node-http.js";
 
 const BODYLESS_STATUSES = [204, 205, 304];
 

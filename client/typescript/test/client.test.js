@@ -12,7 +12,7 @@ import { test } from "node:test";
 import { Worker } from "node:worker_threads";
 import { Client, Refused, TallyringError, Unreachable } from "tallyring-client";
 import { DefaultTimes } from "../dist/default-times.js";
-import { MemoryOutbox, made } from "../dist/delivery.js";
+import { MemoryOutbox, made } from "../dist/outbox/delivery.js";
 import { FileOutbox } from "tallyring-client/file-outbox";
 
 const [eu, us, lossy, closed] = process.argv.slice(2);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 import { Client, Refused, TallyringError, Unreachable } from "tallyring-client";
-import { shardCount } from "../dist/shards.js";
+import { shardCount } from "../dist/batching/shards.js";
 
 const settle = () => new Promise(setImmediate);
 const range = (length) => Array.from({ length }, (_, number) => number);

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, Overloaded, Unreachable } from "tallyring-client";
-import { MemoryOutbox } from "../dist/delivery.js";
-import { Lane } from "../dist/lanes.js";
+import { MemoryOutbox } from "../dist/outbox/delivery.js";
+import { Lane } from "../dist/http/lanes.js";
 
 const COST_MS = 10; // of the client's CPU time per request
 const CAPACITY_PER_S = 100;

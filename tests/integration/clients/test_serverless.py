@@ -164,9 +164,10 @@ async def running_worker(folder, source, variables, ca_file=None):
     """Run a Worker whose `env` has the variables. `ca_file` must be in the folder."""
     (folder / "worker.mjs").write_text(source)
     files = {"worker.mjs": "worker.mjs", "tallyring-client": "tallyring.js"}
-    for built in (FOLDER / "dist").glob("*.js"):
-        shutil.copy(built, folder)
-        files[built.name] = built.name
+    shutil.copytree(FOLDER / "dist", folder, dirs_exist_ok=True)
+    for built in (FOLDER / "dist").rglob("*.js"):
+        name = built.relative_to(FOLDER / "dist").as_posix()
+        files[name] = name
     modules = ", ".join(f'(name = "{name}", esModule = embed "{files[name]}")' for name in files)
     port, log_file = free_port(), folder / "log"
     config = WORKERD_CONFIG.format(

@@ -1,0 +1,211 @@
+// Made by `make typescript` from 6fc314af05d49c97
+/** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
+import { Refused, Unreachable, passes, refusal } from "../errors.js";
+import { Merger } from "./batcher.js";
+import { nowMs } from "../http/regions.js";
+import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
+import { path } from "../http/transport.js";
+import { rankQuery } from "./write-ranks.js";
+const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
+const BOARDS_MAX = 10_000; // the most keyless boards to remember
+const HOLD_MS = 20; // the longest that a write waits to be merged with others
+const ENTRIES_PATH = "/v1/entries";
+/** The progress of one write. With shards, an agent can accept only some of its entries. */
+export class PendingWrite {
+    rank;
+    #entries;
+    #accepted = new Map();
+    #positions = [];
+    #region = "";
+    /** Each entry must be a distinct object. With `rank`, its requests return ranks, and all have one board. */
+    constructor(entries, rank = false) {
+        this.rank = rank;
+        this.#entries = entries;
+    }
+    get isSingle() {
+        return this.#entries.length === 1;
+    }
+    /** The entries that no region has acknowledged. */
+    get pending() {
+        return this.#entries.filter((entry) => !this.#accepted.has(entry));
+    }
+    /** Record the response to a request with the pending entries. */
+    accept({ response: { entries, position }, region }) {
+        for (const [index, entry] of this.pending.entries()) {
+            const outcome = entries[index];
+            if (outcome !== null)
+                this.#accepted.set(entry, Object.assign({}, outcome, { position, region }));
+        }
+        this.#positions.push(position);
+        this.#region = region;
+    }
+    /** The outcome, in which pending entries are reported as queued. */
+    result() {
+        const entries = this.#entries.map((entry) => this.#accepted.get(entry) ?? { member: entry.member, score: {}, queued: true });
+        if (this.pending.length)
+            return { entries, queued: true };
+        // Each response covers different shards.
+        return { entries, position: this.#positions.join(), region: this.#region };
+    }
+}
+/** Sends entries, without their keys on `trend` boards, which reject them. */
+export class Sender {
+    mayMerge;
+    retryRateLimited;
+    #transport;
+    #keylessUntil = new Map(); // by board
+    #mergers = new Map(); // by shard
+    #shardCount = SHARDS_MAX;
+    constructor(transport, mayMerge, retryRateLimited = true) {
+        this.mayMerge = mayMerge;
+        this.retryRateLimited = retryRateLimited;
+        this.#transport = transport;
+    }
+    /** Send the pending entries until none is left, or throw why that failed. */
+    async send(write, waitMaxMs, ack) {
+        const options = { waitMaxMs, writes: true, retryRateLimited: this.retryRateLimited };
+        let call = this.#transport.call(options);
+        let isDefinite = true; // no attempt has stored anything
+        for (let entries = write.pending; entries.length; entries = write.pending) {
+            const documents = entries.map((entry) => this.#document(entry));
+            // After `not_replicated`, a retry without a key would certainly count twice.
+            call.repeatable = ack === "local" || documents.every((document) => "key" in document);
+            try {
+                const isPlain = ack === "local" && write.isSingle && !write.rank;
+                const isMerged = isPlain && this.mayMerge() && isMergeable(documents[0]);
+                const receipt = await (isMerged ? this.#merge(call, documents[0]) : this.#post(call, documents, ack, write.rank));
+                const { position, refused } = receipt.response;
+                this.#shardCount = shardCount(position);
+                write.accept(receipt);
+                isDefinite = false;
+                if (refused?.length)
+                    call.failed(call.region, decisive(refused));
+            }
+            catch (error) {
+                if (error instanceof Unreachable)
+                    error.definite &&= isDefinite;
+                if (!(error instanceof Refused))
+                    throw error;
+                error.problem.definite = isDefinite &&= error.problem.definite === true;
+                if (write.rank && error.code === "unknown_window")
+                    write.rank = false; // only the rank needs that window
+                else if (!this.#dropsKeys(entries, error))
+                    throw error;
+                // The old call would throw this error again at its deadline.
+                call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
+            }
+        }
+    }
+    /** Send the writes that are waiting for others. */
+    release() {
+        for (const merger of this.#mergers.values())
+            merger.release();
+    }
+    /** Send entries from the outbox. Each is accepted or rejected independently. */
+    async sendQueued(entries, guard) {
+        const documents = entries.map((entry) => this.#document(entry));
+        const options = { body: { entries: documents }, query: { partial: "true" }, kind: "outbox" };
+        try {
+            const call = this.#transport.call({ writes: true });
+            const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);
+            const refused = new Map(answer.refused?.map((its) => [its.index, its]));
+            return entries.map((entry, index) => {
+                const problem = refused.get(index);
+                if (!problem)
+                    return answer.entries[index];
+                const isResent = problem.code === "no_keys" && this.#dropsKey(entry); // by the next pass
+                return refusal(isResent ? { code: "not_counted" } : problem);
+            });
+        }
+        catch (error) {
+            if (!(error instanceof Refused) || !["malformed", "too_large"].includes(error.code))
+                throw error;
+            if (entries.length === 1)
+                return [error]; // one entry can invalidate the whole request
+            const half = entries.length >> 1;
+            return [
+                ...(await this.sendQueued(entries.slice(0, half), guard)),
+                ...(await this.sendQueued(entries.slice(half), guard)),
+            ];
+        }
+    }
+    /** Only members of one shard are merged, so each gets that shard's position and waits for no other. */
+    #merge(call, document) {
+        const shard = shardOf(document.member, this.#shardCount);
+        let merger = this.#mergers.get(shard);
+        if (!merger) {
+            merger = new Merger({
+                holdMs: HOLD_MS,
+                sendAlone: (alone, entry) => this.#post(alone, [entry], "local", false),
+                sendBatch: (batch, entries) => this.#postBatch(batch, entries),
+            });
+            this.#mergers.set(shard, merger);
+        }
+        return merger.run(call, document);
+    }
+    async #post(call, entries, ack, rank) {
+        const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank) };
+        let where = ENTRIES_PATH;
+        let body = { entries };
+        // Only a board's own route returns ranks.
+        if (entries.length === 1 || rank) {
+            const rows = entries.map(({ board, ...row }) => row);
+            where = path("boards", entries[0].board, "entries");
+            body = rows.length === 1 ? rows[0] : { entries: rows };
+        }
+        const response = await this.#transport.answer(call, "POST", where, { body, query });
+        return { response, region: call.region.url };
+    }
+    /** Send the entries of several calls. Each is accepted or rejected independently. */
+    async #postBatch(call, entries) {
+        const options = { body: { entries }, query: { partial: "true" } };
+        const response = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
+        for (const problem of response.refused ?? []) {
+            const isDefinite = problem.definite ?? impliesNotStored(refusal(problem));
+            if (!isDefinite)
+                call.note(new Unreachable(problem.detail));
+        }
+        const { position } = response;
+        return response.entries.map((outcome) => outcome ? { response: { position, entries: [outcome] }, region: call.region.url } : undefined);
+    }
+    #document(entry) {
+        const isKeyless = nowMs() < (this.#keylessUntil.get(entry.board) ?? -Infinity);
+        if (entry.add === undefined || !isKeyless)
+            return entry;
+        const { key, ...rest } = entry;
+        return rest;
+    }
+    /** Apply `#dropsKey` to the entries that a `no_keys` error names. */
+    #dropsKeys(entries, { code, problem }) {
+        if (code !== "no_keys")
+            return false;
+        const rejected = (problem.errors ?? [{ index: 0, code }]).filter((each) => each.code === code);
+        return rejected.map(({ index }) => this.#dropsKey(entries[index])).includes(true);
+    }
+    /** Remember that an entry's board rejects keys. False if resending the entry cannot help. */
+    #dropsKey(entry) {
+        if (entry.add === undefined)
+            return false;
+        if (this.#keylessUntil.size >= BOARDS_MAX)
+            this.#keylessUntil.clear();
+        this.#keylessUntil.set(entry.board, nowMs() + KEYLESS_MS);
+        return true;
+    }
+}
+/** A batch can be sent again only if it has keys, and likes must keep their order. */
+function isMergeable(document) {
+    return "key" in document && document.actor == null;
+}
+/** The error that decides what follows a partial write: permanent first, then unknown outcomes. */
+function decisive(errors) {
+    const priority = (error) => ["rate_limited", "no_keys", "not_counted"].indexOf(error.code) * 2 + Number(passes(error));
+    const error = errors
+        .map((problem) => refusal({ ...problem, errors }))
+        .reduce((first, each) => (priority(each) < priority(first) ? each : first));
+    error.problem.definite = errors.every((each) => each.definite ?? impliesNotStored(error));
+    return error;
+}
+/** Older agents omit `definite` from an entry's error, so it is inferred from the code. */
+function impliesNotStored(error) {
+    return error.code === "rate_limited" || !passes(error);
+}

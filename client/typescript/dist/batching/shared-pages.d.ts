@@ -1,0 +1,7 @@
+// Made by `make typescript` from ff90ec695b5da8e4
+/** A client's top pages, by URL. Callers get copies of whatever another one can see. */
+export declare class SharedPages {
+    #private;
+    /** A page that was requested less than `maxAgeMs` ago, or else a current one from `read`. */
+    get(url: string, read: () => Promise<any>, maxAgeMs: number, mayShare: boolean): Promise<any>;
+}

@@ -1,0 +1,34 @@
+// Made by `make typescript` from a42924d39163ec58
+/** Definitions of boards, and their windows. Changes require the admin scope. */
+import { ModerationMethods } from "./moderation.js";
+import type { Schemas, Scored } from "../types.js";
+export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
+export type Definition = Omit<Schemas["Definition"], "windows"> & {
+    windows?: (string | Schemas["WindowSpec"])[];
+};
+/** Fields to change in a definition. `null` restores a default; `windows` replaces the list. */
+export type BoardChanges = {
+    [K in keyof Definition]?: Definition[K] | null;
+};
+export type WindowState = Schemas["WindowState"];
+export declare class BoardMethods extends ModerationMethods {
+    /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+    create<S = number>(board: string, definition: Definition): Promise<Board<S>>;
+    /**
+     * Create a board or replace its definition. Logs a warning if that removes anything or moves a
+     * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
+     */
+    define<S = number>(board: string, definition: Definition): Promise<Board<S>>;
+    /** Change only the named fields of a board's definition. */
+    update<S = number>(board: string, changes: BoardChanges): Promise<Board<S>>;
+    /** A board's definition and current windows. */
+    board<S = number>(board: string): Promise<Board<S>>;
+    /** Yield the boards that the token can access in name order, optionally by name prefix. */
+    boards<S = number>(given?: {
+        prefix?: string;
+    }): AsyncGenerator<Board<S>>;
+    /** Yield a board's open and past windows, in definition order and then newest first. */
+    windows(board: string, query?: {
+        generation?: number;
+    }): AsyncGenerator<WindowState>;
+}

@@ -1,0 +1,47 @@
+// Made by `make typescript` from a42924d39163ec58
+/** Definitions of boards, and their windows. Changes require the admin scope. */
+import { ModerationMethods } from "./moderation.js";
+import { path } from "../http/transport.js";
+export class BoardMethods extends ModerationMethods {
+    /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+    async create(board, definition) {
+        return this.request("POST", path("boards", board), { body: expanded(definition) });
+    }
+    /**
+     * Create a board or replace its definition. Logs a warning if that removes anything or moves a
+     * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
+     */
+    async define(board, definition) {
+        const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
+        if (defined.removed)
+            console.warn(`tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
+                "create() keeps an existing board unchanged");
+        if (defined.shortened)
+            console.warn(`tallyring: define moved the end of ${defined.shortened.join(", ")} on board "${board}" earlier; ` +
+                "create() keeps an existing board unchanged");
+        return defined;
+    }
+    /** Change only the named fields of a board's definition. */
+    async update(board, changes) {
+        return this.request("PATCH", path("boards", board), { body: expanded(changes) });
+    }
+    /** A board's definition and current windows. */
+    async board(board) {
+        return this.request("GET", path("boards", board));
+    }
+    /** Yield the boards that the token can access in name order, optionally by name prefix. */
+    boards(given = {}) {
+        return this.itemsByOffset("/v1/boards", "boards", { prefix: given.prefix });
+    }
+    /** Yield a board's open and past windows, in definition order and then newest first. */
+    async *windows(board, query = {}) {
+        yield* this.itemsByOffset(path("boards", board, "windows"), "windows", query);
+    }
+}
+/** Expand windows that are given by name alone. */
+function expanded(definition) {
+    if (!definition.windows)
+        return definition;
+    const windows = definition.windows.map((name) => (typeof name === "string" ? { name } : name));
+    return { ...definition, windows };
+}

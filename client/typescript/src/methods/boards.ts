@@ -1,0 +1,65 @@
+/** Definitions of boards, and their windows. Changes require the admin scope. */
+import { ModerationMethods } from "./moderation.js";
+import { path } from "../http/transport.js";
+import type { Schemas, Scored } from "../types.js";
+
+export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
+export type Definition = Omit<Schemas["Definition"], "windows"> & {
+  windows?: (string | Schemas["WindowSpec"])[];
+};
+/** Fields to change in a definition. `null` restores a default; `windows` replaces the list. */
+export type BoardChanges = { [K in keyof Definition]?: Definition[K] | null };
+export type WindowState = Schemas["WindowState"];
+
+export class BoardMethods extends ModerationMethods {
+  /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+  async create<S = number>(board: string, definition: Definition): Promise<Board<S>> {
+    return this.request("POST", path("boards", board), { body: expanded(definition) });
+  }
+
+  /**
+   * Create a board or replace its definition. Logs a warning if that removes anything or moves a
+   * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
+   */
+  async define<S = number>(board: string, definition: Definition): Promise<Board<S>> {
+    const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
+    if (defined.removed)
+      console.warn(
+        `tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
+          "create() keeps an existing board unchanged",
+      );
+    if (defined.shortened)
+      console.warn(
+        `tallyring: define moved the end of ${defined.shortened.join(", ")} on board "${board}" earlier; ` +
+          "create() keeps an existing board unchanged",
+      );
+    return defined;
+  }
+
+  /** Change only the named fields of a board's definition. */
+  async update<S = number>(board: string, changes: BoardChanges): Promise<Board<S>> {
+    return this.request("PATCH", path("boards", board), { body: expanded(changes) });
+  }
+
+  /** A board's definition and current windows. */
+  async board<S = number>(board: string): Promise<Board<S>> {
+    return this.request("GET", path("boards", board));
+  }
+
+  /** Yield the boards that the token can access in name order, optionally by name prefix. */
+  boards<S = number>(given: { prefix?: string } = {}): AsyncGenerator<Board<S>> {
+    return this.itemsByOffset("/v1/boards", "boards", { prefix: given.prefix });
+  }
+
+  /** Yield a board's open and past windows, in definition order and then newest first. */
+  async *windows(board: string, query: { generation?: number } = {}): AsyncGenerator<WindowState> {
+    yield* this.itemsByOffset(path("boards", board, "windows"), "windows", query);
+  }
+}
+
+/** Expand windows that are given by name alone. */
+function expanded(definition: BoardChanges): object {
+  if (!definition.windows) return definition;
+  const windows = definition.windows.map((name) => (typeof name === "string" ? { name } : name));
+  return { ...definition, windows };
+}

@@ -1,0 +1,158 @@
+/** Writes of entries: immediate, queued and tallied. */
+import { BaseClient } from "./base.js";
+import { type Tally, made } from "../outbox/delivery.js";
+import { type Entry, Refused, TallyringError, Unreachable, passes } from "../errors.js";
+import { type Id, type WithIds, toId } from "../ids.js";
+import { nowMs } from "../http/regions.js";
+import { PendingWrite, type WrittenEntries } from "../batching/sender.js";
+import { path, sought } from "../http/transport.js";
+import type { After, Score, Written } from "../types.js";
+import { type Ranking, addRanks, fitsInWrite, rankOf } from "../batching/write-ranks.js";
+
+/** With `ack: "replicated"`, a write waits for a second region and is never queued. */
+export type Writing = { ack?: "local" | "replicated" | undefined };
+type Timed = Writing & Pick<Entry, "at">;
+type Liking = Timed & Ranking & { after?: After["after"] | null };
+
+const OUTBOX_AFTER_MS = 1_000; // the longest wait for a region before a write is queued in the outbox
+
+export class WriteMethods extends BaseClient {
+  /** Add to a member's score on a `sum`, `mean` or `trend` board. */
+  add<S = number>(
+    board: string,
+    member: Id,
+    amount: Score = 1,
+    { ack, rank, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
+  ): Promise<Written<S>> {
+    return this.write<S>({ board, member, add: amount, ...given }, { ack, rank });
+  }
+
+  /** Report a member's result on a `best` or `latest` board. */
+  score<S = number>(
+    board: string,
+    member: Id,
+    score: Score,
+    { ack, rank, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
+  ): Promise<Written<S>> {
+    return this.write<S>({ board, member, score, ...given }, { ack, rank });
+  }
+
+  /** Set a member's groups without giving it a score. */
+  setGroups(
+    board: string,
+    member: Id,
+    groups: Record<string, Id | null>,
+    options: Timed = {},
+  ): Promise<Written> {
+    return this.write({ board, member, groups, at: options.at ?? null }, options);
+  }
+
+  /** Record a like on a `distinct` board, or a visit on a `unique` board. See `unlike`. */
+  async like(board: string, member: Id, actor: Id, options: Liking = {}): Promise<Written> {
+    actor = toId("actor", actor);
+    return this.writeAfter({ board, member, actor, at: options.at ?? null }, options);
+  }
+
+  /**
+   * Remove a like. Pass its result or position as `after`, since it may be from another region. The
+   * write then waits for it and is never queued. It throws `too_stale` if no region has the like.
+   */
+  async unlike(board: string, member: Id, actor: Id, options: Liking = {}): Promise<Written> {
+    actor = toId("actor", actor);
+    return this.writeAfter({ board, member, actor, present: false, at: options.at ?? null }, options);
+  }
+
+  private async writeAfter(given: WithIds<Entry>, options: Liking): Promise<Written> {
+    const { position, region } = sought(options.after ?? undefined);
+    if (!position) return this.write(given, options); // the outbox keeps a queued one's order
+    const rank = rankOf(options);
+    const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
+    const where = path("boards", board, "actors", member, actor);
+    const query = { at, ack: options.ack, after: position };
+    const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
+    const method = present === false ? "DELETE" : "PUT";
+    return this.transport.activeCalls.track(async () => {
+      const written = { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
+      if (rank) await this.readRanks({ ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
+      return written;
+    });
+  }
+
+  /** Add to a counter. */
+  async count(counter: Id, amount = 1, options?: Timed & Ranking & { key?: Id | null }): Promise<Written> {
+    return this.add("counters", toId("counter", counter), amount, options);
+  }
+
+  /**
+   * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
+   * `key`, pass the event time as `at` too. A like or unlike is queued behind any for the same
+   * member and actor, to keep their order.
+   */
+  write<S = number>(entry: WithIds<Entry>, options?: Writing & Ranking): Promise<Written<S>>;
+  /**
+   * Write entries to any boards in one request. One member's entries are accepted or rejected
+   * together, unless they are queued. Retry a failed write with `write(error.entries)`.
+   */
+  write<S = number>(entries: WithIds<Entry>[], options?: Writing & Ranking): Promise<WrittenEntries<S>>;
+  async write(given: WithIds<Entry> | WithIds<Entry>[], options: Writing & Ranking = {}): Promise<unknown> {
+    const entries = Array.isArray(given) ? given.map(made) : [made(given)];
+    if (!entries.length) throw new TypeError("at least one entry is required");
+    const { ack = "local" } = options;
+    const rank = rankOf(options);
+    const endsAt = nowMs() + this.timeoutMs;
+    const needsRead = rank && !fitsInWrite(entries, this.timeoutMs);
+    const write = new PendingWrite(entries, needsRead ? false : rank);
+    try {
+      return await this.transport.activeCalls.track(async () => {
+        await this.sendOrQueue(write, ack);
+        const result = write.result();
+        if (needsRead) await this.readRanks(result, entries, rank, endsAt);
+        return Array.isArray(given) ? result : result.entries[0];
+      });
+    } catch (error) {
+      const { pending } = write;
+      if (error instanceof TallyringError) Object.assign(error, { entries: pending, entry: pending[0] });
+      throw error;
+    }
+  }
+
+  private readRanks(
+    written: WrittenEntries<unknown>,
+    entries: Pick<Entry, "board" | "member">[],
+    rank: boolean | string,
+    endsAt: number,
+  ): Promise<void> {
+    return addRanks(this.transport, written, entries, rank, Math.min(this.afterMs, endsAt - nowMs()));
+  }
+
+  private async sendOrQueue(write: PendingWrite, ack: string): Promise<void> {
+    if (!this.hasOutbox) return this.sender.send(write, Infinity, ack);
+    const delivery = this.started(); // an earlier process may have left work
+    const mayOvertake = !(await delivery.wouldOvertake(write.pending));
+    if (ack !== "local") {
+      if (mayOvertake) return this.sender.send(write, Infinity, ack);
+      throw new Unreachable(
+        "a replicated like or unlike cannot overtake queued entries; call flush() first",
+      );
+    }
+    if (mayOvertake) {
+      try {
+        return await this.sender.send(write, OUTBOX_AFTER_MS, ack);
+      } catch (error) {
+        const isLimited = error instanceof Refused && error.code === "rate_limited";
+        if (!passes(error) || (isLimited && !this.sender.retryRateLimited)) throw error;
+      }
+    }
+    await this.sendLater(...write.pending);
+  }
+
+  /** Queue entries in the outbox. They are sent in batches in the background. */
+  async sendLater(...entries: WithIds<Entry>[]): Promise<void> {
+    await this.transport.activeCalls.track(() => this.started().put(entries.map(made)));
+  }
+
+  /** Aggregates frequent increments in memory and sends them once per second. */
+  get tally(): Tally {
+    return this.started().tally;
+  }
+}
