@@ -1,23 +1,24 @@
-"""Turns the feed of final standings into each member's results, once.
+"""Turns the feed of final standings into one result per member and version, without repeats.
 
-The caller's store has JSON under keys that start with the consumer's name. WINDOW stands for board,
-generation and window ID. The TypeScript client uses the same format.
+The consumer keeps its progress in the caller's store, as JSON under keys that start with its name.
+WINDOW stands for board, generation and window ID. The TypeScript client uses the same format.
 
     cursor/BOARD            the feed's cursor
-    pending/BOARD           the result that the caller may not have finished, or false
+    pending/BOARD           the result that the caller may not have finished processing, or false
     missed/BOARD            each unfinished WINDOW whose rows were deleted, until it is reported
-    window/WINDOW           the first, newest and finished version, and the roster's pages; it
-                            outlives the two below, so that a repeated item is never replayed
+    window/WINDOW           the `first`, `newest` and finished (`done`) version, and the number of
+                            roster `pages`. It outlives the two keys below, so that a window is
+                            never replayed if the feed lists it again
     roster/WINDOW/NUMBER    members that have had a row, to find those that a revision removes
-    member/WINDOW/MEMBER    the last finished version and row
+    member/WINDOW/MEMBER    the last version and row that the caller has processed
 
-A member's key always describes what the caller has done, apart from the one pending result. To keep
-that true, a result is stored as pending, then yielded, then stored in the member's key; and a run
-finishes the pending result before it compares any version.
+A member's key always describes what the caller has processed, apart from the one pending result. To
+keep that true, a result is stored as pending, then yielded, then stored in the member's key; and a
+run finishes the pending result before it compares any version.
 
-After a restore, another list can reuse a version number. The window's key therefore also has the
-newest list's hash and time, and a `shift` that is added to the versions in members' keys, so that
-those always rise.
+After a restore from a backup, different standings can reuse a version number. To detect that, the
+window's key has the `hash` and certification time (`at`) of the newest version. Its `shift` is then
+increased, and added to the versions in members' keys, so that those always rise.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ Store: TypeAlias = KeyValueStore | MutableMapping[Any, Any]
 
 @dataclass(slots=True)
 class StoreCall:
-    """A read, or a write of `value`. The caller's own thread runs it and sets `result`."""
+    """A read, or a write of `value`. The caller runs it on its own thread, and sets `result`."""
 
     key: str
     value: object = None
@@ -65,7 +66,7 @@ class StoreCall:
         return write(self.key, json.dumps(self.value, separators=(",", ":")))
 
     def loaded(self, default: Any = None) -> Any:
-        """The value that was read."""
+        """The decoded value that was read, or `default` if the key is missing."""
         return default if self.result is None else json.loads(self.result)
 
 
@@ -81,36 +82,39 @@ async def consume(
     """Yield the results up to the end of the feed, and the store calls between them."""
     yield (pending := StoreCall(f"{name}/pending/{board or ''}"))
     if interrupted := pending.loaded():
-        item, member, row, previous, shift = (*interrupted, 0)[:5]
+        item, member, row, previous, shift = (*interrupted, 0)[:5]  # a shift of 0 is omitted
         final = answer(Final, item)
-        yield (last := StoreCall(f"{name}/member/{_where(final)}/{member}"))
-        if last.loaded(_UNSEEN)[0] < final.version + shift:
+        yield (member_read := StoreCall(f"{name}/member/{_window_path(final)}/{member}"))
+        last_version, _ = member_read.loaded(_UNSEEN)
+        if last_version < final.version + shift:
             yield _result(final, member, row, previous, shift)
-            yield StoreCall(last.key, (final.version + shift, row))
+            yield StoreCall(member_read.key, (final.version + shift, row))
         yield StoreCall(pending.key, False)
 
-    yield (stored := StoreCall(f"{name}/cursor/{board or ''}"))
-    yield (unreported := StoreCall(f"{name}/missed/{board or ''}"))
-    missed: list[str] = unreported.loaded([])
-    feed: Finals = await feed_after(stored.loaded(), board=board)
+    yield (cursor := StoreCall(f"{name}/cursor/{board or ''}"))
+    yield (missed_read := StoreCall(f"{name}/missed/{board or ''}"))
+    missed: list[str] = missed_read.loaded([])
+    feed: Finals = await feed_after(cursor.loaded(), board=board)
     while feed.finals:
-        skipped: dict[str, int] = {}
+        skipped: dict[str, int] = {}  # the versions of deleted standings, by window
         for final in feed:
             if final.current and not final.conflict:
                 try:
-                    async for step in _version(name, pending.key, final, rows_of(final)):
+                    async for step in _version_steps(name, pending.key, final, rows_of(final)):
                         yield step
                 except FinalDeleted:
-                    skipped[_where(final)] = final.version
+                    skipped[_window_path(final)] = final.version
         if skipped:
-            yield StoreCall(unreported.key, missed := [*dict.fromkeys([*missed, *skipped])])
-        for where, version in skipped.items():  # a restore must not replay what was settled
-            yield (window := StoreCall(f"{name}/window/{where}"))
+            missed = [*dict.fromkeys([*missed, *skipped])]
+            yield StoreCall(missed_read.key, missed)
+        # The caller settles these manually, so they must not be yielded if a restore revives them.
+        for path, version in skipped.items():
+            yield (window := StoreCall(f"{name}/window/{path}"))
             yield StoreCall(window.key, {**window.loaded(), "done": version})
-        yield StoreCall(stored.key, feed.next)
+        yield StoreCall(cursor.key, feed.next)
         feed = await feed_after(feed.next, board=board)
     if missed:
-        yield StoreCall(unreported.key, [])
+        yield StoreCall(missed_read.key, [])
         more = f" and {len(missed) - 1} more" if missed[1:] else ""
         problem = {
             "code": "final_deleted",
@@ -121,7 +125,7 @@ async def consume(
         raise refusal(problem, 410)
 
 
-def _where(final: Final) -> str:
+def _window_path(final: Final) -> str:
     return f"{final.board}/{final.generation}/{final.window}"
 
 
@@ -134,58 +138,62 @@ def _result(
         member=member,
         row=answer(FinalEntry, row) if row else None,
         previous=answer(FinalEntry, previous) if previous else None,
-        key=f"{_where(final)}/{version}/{member}",
+        key=f"{_window_path(final)}/{version}/{member}",
     )
 
 
-async def _version(
+async def _version_steps(
     name: str, pending_key: str, final: Final, pages: AsyncGenerator[list[Row]]
 ) -> Steps:
-    where, version = _where(final), final.version
-    yield (stored := StoreCall(f"{name}/window/{where}"))
-    window = stored.loaded({"first": version, "newest": version, "done": -1, "pages": 0})
-    hash_, at_ms = final.hash[:_HASH_DIGITS], round(final.certified_at.timestamp() * 1000)
+    """Yield the results of one version that the caller has not processed yet."""
+    path, version = _window_path(final), final.version
+    yield (window_read := StoreCall(f"{name}/window/{path}"))
+    window = window_read.loaded({"first": version, "newest": version, "done": -1, "pages": 0})
+    short_hash, at_ms = final.hash[:_HASH_DIGITS], round(final.certified_at.timestamp() * 1000)
     behind, shift = window["newest"] - version, window.get("shift", 0)
-    # A lagging region also lists a lower version, but one that was certified earlier.
+    # A lower version number is reused only if it was certified later than the newest one.
+    # Otherwise it merely comes from a lagging region.
     is_reused = behind == 0 or (behind > 0 and at_ms > window.get("at", at_ms))
-    if is_reused and window.get("hash", hash_) != hash_:
+    if is_reused and window.get("hash", short_hash) != short_hash:
         shift += behind + 1
         window |= {"first": -1, "done": -1, "shift": shift}
     elif behind > 0 or version == window["done"]:
         return
-    window |= {"newest": version, "hash": hash_, "at": at_ms}
-    yield (roster := StoreCall(f"{name}/roster/{where}/0"))
+    window |= {"newest": version, "hash": short_hash, "at": at_ms}
+    yield (roster := StoreCall(f"{name}/roster/{path}/0"))
     if window["pages"] and roster.result is None:
-        yield StoreCall(stored.key, {**window, "done": version})
+        yield StoreCall(window_read.key, {**window, "done": version})
         raise TallyringError(
-            f"skipped version {version} of {where}: its earlier results were deleted from the"
+            f"skipped version {version} of {path}: its earlier results were deleted from the"
             " store, so settle the differences manually; the next run continues"
         )
-    yield StoreCall(stored.key, window)
+    yield StoreCall(window_read.key, window)
     item = {**asdict(final), "certified_at": final.certified_at.isoformat()}
 
     async def results(rows: Mapping[str, Row | None]) -> Steps:
-        lasts = {member: StoreCall(f"{name}/member/{where}/{member}") for member in rows}
-        for last in lasts.values():
-            yield last
-        if unknown := [each for each, row in rows.items() if row and lasts[each].result is None]:
-            yield StoreCall(f"{name}/roster/{where}/{window['pages']}", unknown)
+        reads = {member: StoreCall(f"{name}/member/{path}/{member}") for member in rows}
+        for read in reads.values():
+            yield read
+        new_members = [each for each, row in rows.items() if row and reads[each].result is None]
+        if new_members:
+            yield StoreCall(f"{name}/roster/{path}/{window['pages']}", new_members)
             window["pages"] += 1
-            yield StoreCall(stored.key, window)
+            yield StoreCall(window_read.key, window)
         for member, row in rows.items():
-            last_version, previous = lasts[member].loaded(_UNSEEN)
+            last_version, previous = reads[member].loaded(_UNSEEN)
             if last_version < version + shift and (row or previous):
                 pending = item, member, row, previous
                 yield StoreCall(pending_key, (*pending, shift) if shift else pending)
                 yield _result(final, member, row, previous, shift)
-                yield StoreCall(lasts[member].key, (version + shift, row))
+                yield StoreCall(reads[member].key, (version + shift, row))
         yield StoreCall(pending_key, False)
 
     async for page in pages:
         async for step in results({row["member"]: row for row in page if row["member"]}):
             yield step
+    # In a revision, roster members that had no row above get a result without one.
     for number in range(window["pages"] if window["first"] != version else 0):
-        yield (roster := StoreCall(f"{name}/roster/{where}/{number}"))
+        yield (roster := StoreCall(f"{name}/roster/{path}/{number}"))
         async for step in results(dict.fromkeys(roster.loaded([]))):
             yield step
-    yield StoreCall(stored.key, {**window, "done": version})
+    yield StoreCall(window_read.key, {**window, "done": version})

@@ -236,7 +236,7 @@ class Transport:
                 await asyncio.sleep(pause_s)
             lane, queued_at = self._lanes.of(region.url, kind), monotonic()
             if await lane.enter(call.left_s(queued_at) - call.reserve_s):
-                if not region.was_held_off(queued_at, monotonic()):
+                if not region.backed_off_since(queued_at, monotonic()):
                     call.begin(monotonic())
                     return lane
                 lane.leave()

@@ -31,18 +31,18 @@ from tallyring.errors import (
 )
 from tallyring.tally import Tally
 
-BATCH = 1_000
-TALLY_S = 1.0
-AGAIN_S = 1.0  # before a temporary rejection is retried, and between checks of an idle file
+BATCH = 1_000  # entries per request
+TALLY_S = 1.0  # for how long tallies accumulate before they are queued
+RETRY_S = 1.0  # before a temporary rejection is retried, and between checks of an idle file
 POLL_S = 0.1  # between checks for other processes' progress while entries are queued
 SCAN_S = 60.0  # between searches for abandoned outbox files
-BOARD_ARRIVES_MS = 60_000  # a new board may not have reached a region yet
-EXIT_GRACE_S = 30.0  # beyond `timeout_s`, for `on_refused`, which must not prevent the exit
+NEW_BOARD_MS = 60_000  # an entry this recent is retried if its board is unknown
+EXIT_GRACE_S = 30.0  # added to `timeout_s` at exit; a slower `on_refused` is abandoned
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Name = tuple[str, str, str | None]
-Row = tuple[int, Entry]
+Name = tuple[str, str, str | None]  # an entry's board, member and actor
+Row = tuple[int, Entry]  # an entry with its sequence number in the outbox
 OnRefused = Callable[[Entry, TallyringError], Awaitable[None] | None]
 OnLate = Callable[[Entry, Written], Awaitable[None] | None]
 Send = Callable[[Sequence[Entry], Guard], Coroutine[Any, Any, Sequence[Written | Refused]]]
@@ -54,7 +54,8 @@ class Delivery:
     """Sends entries on the client's own loop, oldest first. Any thread or loop may call it.
 
     An entry leaves the outbox when a region has accepted it, or when `on_refused` has returned.
-    If the disk is full it stays there, and this process keeps its claim so that nobody resends it.
+    Of the processes that share an outbox file, only the one with the *claim* sends. If a full disk
+    prevents the removal of a sent entry, this process keeps the claim so that no other resends it.
     """
 
     def __init__(
@@ -81,14 +82,14 @@ class Delivery:
         """Start with empty state in a child process. The parent sends the entries in its memory."""
         self._lock = process.new_lock()
         self._outbox: Outbox
-        self._is_started = self._is_finished = self._has_timed_out = False
+        self._is_started = self._is_exiting = self._flush_timed_out = False
         self._application_loop: asyncio.AbstractEventLoop | None = None
         self._main_loop: asyncio.AbstractEventLoop | None = None
-        self._loop_end: object = None
-        self._done: set[int] = set()  # numbers of entries that are to be removed
+        self._loop_hook: object = None
+        self._completed: set[int] = set()  # numbers of entries that only await their removal
         self._sending: asyncio.Task[None] | None = None
-        self._filled, self._progressed = asyncio.Event(), asyncio.Event()
-        self._queueing, self._ending = asyncio.Lock(), asyncio.Lock()
+        self._has_work, self._progressed = asyncio.Event(), asyncio.Event()
+        self._tally_lock, self._shutdown_lock = asyncio.Lock(), asyncio.Lock()
 
     def start(self) -> None:
         """Open the outbox on first use in this process, and note the caller's event loop."""
@@ -101,14 +102,15 @@ class Delivery:
             process.finish_at_exit(self)
         loop = process.running_loop()
         self._application_loop = loop or self._application_loop
-        # Loops in other threads may last for one request, which must not wait for a flush.
+        # Flush when the main thread's loop ends. A loop in another thread may exist for only one
+        # web request, which must not wait for a flush.
         if (
             loop not in (None, self._main_loop)
             and not self._background.is_current
-            and _is_main_thread()
+            and threading.current_thread() is threading.main_thread()
         ):
             self._main_loop = loop
-            self._loop_end = process.at_loop_end(partial(_settle, weakref.ref(self)))
+            self._loop_hook = process.at_loop_end(partial(_flush_at_loop_end, weakref.ref(self)))
 
     def open(self) -> None:
         """Like `start`, but raise also if the file is inaccessible."""
@@ -120,10 +122,10 @@ class Delivery:
         with_actors = [entry for entry in entries if entry.actor is not None]
         if not with_actors:
             return False
-        done = {*self._done}
-        return await self._on_disk(
-            any, (self._outbox.numbers(len(done) + 1, entry) - done for entry in with_actors)
-        )
+        completed = {*self._completed}
+        limit = len(completed) + 1  # enough to find one entry that is not completed
+        unsent = (self._outbox.numbers(limit, entry) - completed for entry in with_actors)
+        return await self._on_disk(any, unsent)
 
     async def put(self, entries: Sequence[Entry]) -> None:
         """Queue entries. They are stored and sent even if the caller is cancelled.
@@ -150,7 +152,7 @@ class Delivery:
             await self._background.run(self._flush())
 
     async def close(self) -> None:
-        """Flush for at most `timeout_s`, close the outbox, and report what it does not keep."""
+        """Flush for at most `timeout_s`, report unsent entries that no file stores, and close."""
         if self._is_started and self._background.is_running:
             await asyncio.shield(asyncio.wrap_future(self._background.submit(self._close())))
         self.is_closed = True
@@ -180,66 +182,66 @@ class Delivery:
 
     async def _flush(self) -> None:
         await asyncio.shield(self._queue_tallies())
-        last = await self._on_disk(self._outbox.last_number)
-        while not self.is_closed and await self._first_unsent() <= last:
+        last_number = await self._on_disk(self._outbox.last_number)
+        while not self.is_closed and await self._first_unsent() <= last_number:
             self._progressed.clear()
             await self._wake()
             await self._progressed.wait()
 
     async def _first_unsent(self) -> float:
-        done = {*self._done}
-        numbers = await self._on_disk(self._outbox.numbers, len(done) + 1)
-        return min(numbers - done, default=float("inf"))
+        completed = {*self._completed}
+        numbers = await self._on_disk(self._outbox.numbers, len(completed) + 1)
+        return min(numbers - completed, default=float("inf"))
 
     async def _try_flush(self) -> None:
-        """Flush for at most `timeout_s`. After a timeout, do not wait again until a send works."""
+        """Flush for at most `timeout_s`. After a timeout, skip the wait until a send succeeds."""
         try:
-            async with asyncio.timeout(0 if self._has_timed_out else self._timeout_s):
+            async with asyncio.timeout(0 if self._flush_timed_out else self._timeout_s):
                 await self._flush()
         except TimeoutError:
-            self._has_timed_out = True
+            self._flush_timed_out = True
         except TallyringError as error:
             _log.warning("cannot flush: %s", error)
 
     async def _close(self) -> None:
-        async with self._ending:
+        async with self._shutdown_lock:
             if not self.is_closed:
-                self._has_timed_out = False
+                self._flush_timed_out = False
                 await self._try_flush()
-                self.is_closed = True  # also to `on_refused`, which may still be called
-                await self._give_up()
+                self.is_closed = True  # first, so that `on_refused` cannot queue more entries
+                await self._stop_sending()
                 await self._on_disk(self._outbox.close)
 
     async def _finish(self) -> None:
-        self._is_finished = True
-        async with self._ending:
+        self._is_exiting = True
+        async with self._shutdown_lock:
             if not self.is_closed:
                 await self._try_flush()
-                await self._give_up()
+                await self._stop_sending()
 
     async def _end_loop(self) -> None:
         """Flush, and call `on_refused` while the resources of the application's loop exist."""
-        async with self._ending:
+        async with self._shutdown_lock:
             if not self.is_closed:
                 await self._try_flush()
-                if self._has_timed_out and self._on_refused and not self._path:
-                    await self._give_up("event loop ended")
-                    self._has_timed_out = False  # the next loop's entries get their own attempt
+                if self._flush_timed_out and self._on_refused and not self._path:
+                    await self._stop_sending("event loop ended")
+                    self._flush_timed_out = False  # the next loop's entries get their own attempt
 
-    async def _give_up(self, reason: str = "client closed") -> None:
-        """Stop sending, and report the entries that exist only in memory."""
+    async def _stop_sending(self, reason: str = "client closed") -> None:
+        """Stop sending, and pass the entries that exist only in memory to `on_refused`."""
         with suppress(TallyringError):
             await self._queue_tallies()
         while self._sending is not None and not self._sending.done():
-            self._sending.cancel()  # again if a callback swallows the cancellation
-            await asyncio.wait([self._sending], timeout=AGAIN_S)
-        # Take them in one step, before another thread's write can restart the sending.
+            self._sending.cancel()  # repeated, because a callback may swallow the cancellation
+            await asyncio.wait([self._sending], timeout=RETRY_S)
+        # Remove the entries in one step, before another thread's write can restart the sending.
         rows = [] if self._path else await self._on_disk(self._outbox.take)
-        unsent = [entry for number, entry in rows if number not in self._done]
-        await self._remove_done()
+        unsent = [entry for number, entry in rows if number not in self._completed]
+        await self._remove_completed()
         self._progressed.set()
         for entry in unsent + self.tally.take(closing=self.is_closed):
-            await self._hand_back(entry, Unreachable(f"{reason} before the entry was sent"))
+            await self._report_refused(entry, Unreachable(f"{reason} before the entry was sent"))
 
     async def _queue_tallies_soon(self) -> None:
         await asyncio.sleep(TALLY_S)
@@ -248,7 +250,7 @@ class Delivery:
 
     async def _queue_tallies(self) -> None:
         """Move the tallies into the outbox. If that fails they stay in memory, and are retried."""
-        async with self._queueing:
+        async with self._tally_lock:
             if not (entries := self.tally.take()):
                 return
             for entry in entries:
@@ -263,13 +265,13 @@ class Delivery:
         await self._wake()
 
     async def _wake(self) -> None:
-        self._filled.set()
+        self._has_work.set()
         if not self.is_closed and (self._sending is None or self._sending.done()):
-            self._sending = asyncio.create_task(self._empty_outbox())
+            self._sending = asyncio.create_task(self._drain_outbox())
 
-    async def _empty_outbox(self) -> None:
-        while self._filled.is_set():
-            self._filled.clear()
+    async def _drain_outbox(self) -> None:
+        while self._has_work.is_set():
+            self._has_work.clear()
             try:
                 pause_s = await self._send_if_claimed()
             except Inaccessible as error:
@@ -277,127 +279,137 @@ class Delivery:
                 pause_s = None  # `_watch` tries again
             except Exception as error:  # noqa: BLE001 -- delivery must continue after any error
                 _log.warning("delivery failed; entries stay queued: %r", error)
-                pause_s = AGAIN_S
+                pause_s = RETRY_S
             self._progressed.set()
             if pause_s is not None:
                 await asyncio.sleep(pause_s)
-                self._filled.set()
+                self._has_work.set()
 
     async def _send_if_claimed(self) -> float | None:
-        """Send unless another process does. Returns the pause before another pass, if needed."""
+        """Make one pass over the outbox. Returns the pause before the next, or None if done."""
         if not await self._on_disk(self._outbox.last_number):
             return None
         try:
             if not await self._on_disk(self._outbox.claim):
-                return POLL_S
-            await self._remove_done()
-            again, retry_at = set[Name](), time.monotonic() + AGAIN_S
-            number = await self._send_after(0, again)
-            while (again or self._done) and time.monotonic() < retry_at:
-                # New entries do not wait for those that were rejected temporarily.
+                return POLL_S  # another process is sending
+            await self._remove_completed()
+            to_retry = set[Name]()
+            retry_at = time.monotonic() + RETRY_S
+            number = await self._send_after(0, to_retry)
+            while (to_retry or self._completed) and time.monotonic() < retry_at:
+                # Until the retry is due, send new entries, which must not wait for it.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(POLL_S):
-                        await self._filled.wait()
-                self._filled.clear()
-                number = await self._send_after(number, again)
-            return 0 if again or self._done else None
+                        await self._has_work.wait()
+                self._has_work.clear()
+                number = await self._send_after(number, to_retry)
+            return 0 if to_retry or self._completed else None
         finally:
-            if not self._done:
+            if not self._completed:
                 self._background.disk.submit(self._outbox.release)
 
-    async def _send_after(self, number: int, again: set[Name]) -> int:
-        """Send the entries after a sequence number once, and return the last number."""
-        while rows := await self._on_disk(self._outbox.after, number, BATCH):
-            number = rows[-1][0]
+    async def _send_after(self, last_number: int, to_retry: set[Name]) -> int:
+        """Try each entry after a sequence number once, and return the last number that was read."""
+        while rows := await self._on_disk(self._outbox.after, last_number, BATCH):
+            last_number, _ = rows[-1]
             valid = []
-            for place, entry in (row for row in rows if row[0] not in self._done):
-                if (error := entry_error(entry)) is None:
-                    valid.append((place, entry))
-                elif await self._hand_back(entry, error):  # an older client stored it
-                    self._done.add(place)
+            for number, entry in rows:
+                if number in self._completed:
+                    continue
+                error = entry_error(entry)  # older clients stored entries without validating them
+                if error is None:
+                    valid.append((number, entry))
+                elif await self._report_refused(entry, error):
+                    self._completed.add(number)
                 else:
-                    again.add(("", "", None))  # its own name may not be hashable
+                    to_retry.add(("", "", None))  # a placeholder: its fields may not be hashable
             if len(valid) < len(rows):
-                await self._remove_done()
-            for part in _parts(valid):
-                await self._send_part(part, again)
+                await self._remove_completed()
+            for batch in _batches(valid):
+                await self._send_batch(batch, to_retry)
             self._progressed.set()
             if len(rows) < BATCH:
                 break
-        return number
+        return last_number
 
-    async def _send_part(self, part: Sequence[Row], again: set[Name]) -> None:
-        """Send entries in one request, and add the names of those that are to be sent again.
+    async def _send_batch(self, batch: Sequence[Row], to_retry: set[Name]) -> None:
+        """Send entries in one request, and add the names of those that need a retry to `to_retry`.
 
         An actor's like or unlike waits while its previous one is unsent. Otherwise the previous one
         would arrive last, and win.
         """
-        ready = [row for row in part if row[1].actor is None or _name(row[1]) not in again]
+        ready = {
+            number: entry
+            for number, entry in batch
+            if entry.actor is None or _name(entry) not in to_retry
+        }
         if not ready:
             return
-        sending = self._send([entry for _, entry in ready], self._require_claim)
-        # This task has the trace and the baggage of whichever caller happened to start it.
-        answers = await asyncio.create_task(sending, context=Context())
-        outcomes = [(*row, answer) for row, answer in zip(ready, answers, strict=True)]
-        done = {place for place, _, answer in outcomes if isinstance(answer, Written)}
-        for _, entry, answer in outcomes:
-            if isinstance(answer, Written) and answer.late:
-                _log.warning("entry arrived too late for %s: %s", ", ".join(answer.late), entry)
+        sending = self._send([*ready.values()], self._require_claim)
+        # Use an empty context: this task has the tracing context of whichever caller started it.
+        results = await asyncio.create_task(sending, context=Context())
+        outcomes = [*zip(ready.items(), results, strict=True)]
+        completed = {number for (number, _), result in outcomes if isinstance(result, Written)}
+        for (_, entry), result in outcomes:
+            if isinstance(result, Written) and result.late:
+                _log.warning("entry arrived too late for %s: %s", ", ".join(result.late), entry)
         try:
-            for place, entry, answer in outcomes:
-                if isinstance(answer, Written):
-                    if answer.late and self._on_late:
-                        await self._call("on_late", self._on_late, entry, answer)
-                elif await self._is_refused(entry, answer):
-                    done.add(place)
+            for (number, entry), result in outcomes:
+                if isinstance(result, Written):
+                    if result.late and self._on_late:
+                        await self._run_callback("on_late", self._on_late, entry, result)
+                elif await self._handle_rejection(entry, result):
+                    completed.add(number)
                 else:
-                    again.add(_name(entry))
-        finally:  # accepted entries are done even if `close` interrupts a callback
-            self._done |= done
-            self._has_timed_out &= not done
-        await self._remove_done()
+                    to_retry.add(_name(entry))
+        finally:  # accepted entries are completed even if `close` interrupts a callback
+            self._completed |= completed
+            if completed:
+                self._flush_timed_out = False
+        await self._remove_completed()
 
     async def _require_claim(self) -> None:
-        """The next sender may have delivered these entries, and later ones that they would undo."""
+        """Raise if another process has the claim: a resent like could undo its later unlike."""
         if not await self._on_disk(self._outbox.renew):
             raise TallyringError("this process stalled, and another took over the outbox")
 
-    async def _remove_done(self) -> None:
-        """Remove finished entries from the outbox. If that fails, they are remembered as done."""
-        if not (done := {*self._done}):
+    async def _remove_completed(self) -> None:
+        """Remove completed entries from the outbox. If that fails, later passes skip them."""
+        if not (completed := {*self._completed}):
             return
         try:
-            await self._on_disk(self._outbox.remove, list(done))
+            await self._on_disk(self._outbox.remove, list(completed))
         except TallyringError as error:
             _log.warning(
-                "cannot remove %s sent entries from the outbox: %s", len(self._done), error
+                "cannot remove %s sent entries from the outbox: %s", len(self._completed), error
             )
         else:
-            self._done -= done
+            self._completed -= completed
 
-    async def _is_refused(self, entry: Entry, error: Refused) -> bool:
-        """Pass a permanent rejection to `on_refused`. Returns whether the entry is finished."""
+    async def _handle_rejection(self, entry: Entry, error: Refused) -> bool:
+        """Pass a permanent rejection to `on_refused`. Returns False if a retry is needed."""
         assert isinstance(entry.at, int)
-        arrives = entry.at > (self._clock or time.time)() * 1000 - BOARD_ARRIVES_MS
+        is_recent = entry.at > (self._clock or time.time)() * 1000 - NEW_BOARD_MS
         if isinstance(error, Unavailable):
             return False
-        if isinstance(error, UnknownBoard) and arrives:
+        if isinstance(error, UnknownBoard) and is_recent:
             self._warn_once(f"retrying for one minute in case the board is new: {error}")
             return False
-        return await self._hand_back(entry, error)
+        return await self._report_refused(entry, error)
 
     def _warn_once(self, message: str) -> None:
         if message != self._last_warning:
             self._last_warning = message
             _log.warning("%s", message)
 
-    async def _hand_back(self, entry: Entry, error: TallyringError) -> bool:
+    async def _report_refused(self, entry: Entry, error: TallyringError) -> bool:
+        """Call `on_refused`, or log the entry. Returns False if the callback failed."""
         if self._on_refused is None:
             _log.error("entry dropped: %s: %s", error, entry)
             return True
-        return await self._call("on_refused", self._on_refused, entry, error)
+        return await self._run_callback("on_refused", self._on_refused, entry, error)
 
-    async def _call(
+    async def _run_callback(
         self, name: str, callback: Callable[[Entry, T], object], entry: Entry, outcome: T
     ) -> bool:
         """Run one of the application's callbacks, and return whether it succeeded."""
@@ -414,20 +426,20 @@ class Delivery:
 
 
 async def _watch(reference: weakref.ref[Delivery], is_shared: bool) -> None:
-    """Send what other processes leave in the file, without keeping an unused client alive."""
+    """Send what other processes leave in the file. The weak reference lets a client be freed."""
     scan_at = time.monotonic()
     while is_shared and (delivery := reference()) and not delivery.is_closed:
         delivery._background.disk.submit(delivery._outbox.renew)
         if time.monotonic() >= scan_at:
             scan_at = time.monotonic() + SCAN_S
             delivery._background.disk.submit(delivery._outbox.report_abandoned)
-        if not delivery._is_finished:
+        if not delivery._is_exiting:
             await delivery._wake()
         del delivery
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
 
 
-async def _settle(reference: weakref.ref[Delivery]) -> None:
+async def _flush_at_loop_end(reference: weakref.ref[Delivery]) -> None:
     """Flush without closing, because the program may use the client in another loop."""
     if (delivery := reference()) and delivery._is_started and not delivery.is_closed:
         delivery._application_loop = asyncio.get_running_loop()
@@ -435,7 +447,7 @@ async def _settle(reference: weakref.ref[Delivery]) -> None:
 
 
 async def _run_on(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, T]) -> T:
-    """Run a callback on the application's loop, whose resources it may use, while that runs."""
+    """Run a callback on the application's loop if possible, because it may use its resources."""
     if loop is None or not loop.is_running():
         return await call
     future = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call, loop))
@@ -449,22 +461,23 @@ async def _run_on(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, A
     return future.result()
 
 
-def _is_main_thread() -> bool:
-    return threading.current_thread() is threading.main_thread()
-
-
 def _name(entry: Entry) -> Name:
     return entry.board, entry.member, entry.actor
 
 
-def _parts(rows: Iterable[Row]) -> Iterator[list[Row]]:
-    """Split rows between an actor's like and unlike, since one request could reject only one."""
-    part, words = list[Row](), dict[Name, bool | None]()
-    for row in rows:
-        _, entry = row
-        if words.setdefault(_name(entry), entry.present) != entry.present:
-            yield part
-            part, words = [], {_name(entry): entry.present}
-        part.append(row)
-    if part:
-        yield part
+def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    """Split rows so that an actor's like and unlike of one member are in different requests.
+
+    An agent could otherwise reject the first and accept the second, which the retry would undo.
+    """
+    batch: list[Row] = []
+    presence_by_name: dict[Name, bool | None] = {}
+    for number, entry in rows:
+        if presence_by_name.get(_name(entry), entry.present) != entry.present:
+            yield batch
+            batch = []
+            presence_by_name.clear()
+        presence_by_name[_name(entry)] = entry.present
+        batch.append((number, entry))
+    if batch:
+        yield batch
