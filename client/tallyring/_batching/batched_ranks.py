@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from tallyring._batching.batcher import Merger, Part
+from tallyring._batching.batcher import Batcher, Part
 from tallyring._http.regions import Call
 from tallyring._http.transport import Guard, Query, Transport, path_of
 from tallyring.batch_reads import READS_PATH
@@ -26,17 +26,17 @@ def is_mergeable(read: Part) -> bool:
     return type(read.get("exact", True)) is bool
 
 
-class MergedRanks:
+class BatchedRanks:
     """Reads ranks that wait for no write and count toward no player's limit."""
 
     def __init__(self, transport: Transport, timeout_s: float) -> None:
         self._transport, self._timeout_s = transport, timeout_s
-        self._merger = Merger[dict[str, Any]](self._read_batch, HOLD_S)
+        self._batcher = Batcher[dict[str, Any]](self._read_batch, HOLD_S)
 
     async def read(self, read: Part, query: Query) -> dict[str, Any]:
         """Return a rank's JSON. `read` is its item in a batch, and `query` its options alone."""
         call = self._transport.call(self._timeout_s, ranks=True)
-        return await self._merger.run(call, read, partial(self._read_alone, call, read, query))
+        return await self._batcher.run(call, read, partial(self._read_alone, call, read, query))
 
     async def _read_alone(self, call: Call, read: Part, query: Query) -> Any:
         path = path_of("boards", read["board"], "entries", read["member"])

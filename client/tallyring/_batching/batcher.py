@@ -51,7 +51,7 @@ class _Departure:
         self.holds_until = holds_until
 
 
-class Merger(Generic[Result]):
+class Batcher(Generic[Result]):
     """Merges one kind of call, separately for each event loop.
 
     Args:

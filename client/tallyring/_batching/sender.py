@@ -11,7 +11,7 @@ from math import inf
 from time import monotonic
 from typing import Any, Literal, NamedTuple, TypeAlias
 
-from tallyring._batching.batcher import Merger, Part
+from tallyring._batching.batcher import Batcher, Part
 from tallyring._batching.write_ranks import rank_query
 from tallyring._http.lanes import Kind
 from tallyring._http.regions import Call
@@ -102,7 +102,7 @@ class Sender:
         self._retry_rate_limited = retry_rate_limited
         self._timeout_s = timeout_s
         self._keyless_until: dict[str, float] = {}  # by board
-        self._merger = Merger[_Receipt](self._send_batch, HOLD_S) if merge else None
+        self._batcher = Batcher[_Receipt](self._send_batch, HOLD_S) if merge else None
         self._shards = SHARDS_MAX
 
     async def send(self, write: PendingWrite, wait_max_s: float, ack: Ack) -> None:
@@ -137,12 +137,12 @@ class Sender:
         first = documents[0]
         # A batch can be sent again only if it has keys, and likes must keep their order.
         is_mergeable = ack == "local" and "key" in first and "actor" not in first
-        if self._merger and is_mergeable and write.is_single and not write.rank:
+        if self._batcher and is_mergeable and write.is_single and not write.rank:
             if "data" in first:  # the caller may change it while the call gathers
                 first["data"] = json.loads(json.dumps(first["data"]))
             # Members of one shard get the position of that shard, and wait for no other.
             shard = crc_hqx(first["member"].encode(errors="surrogatepass"), 0) % self._shards
-            response, region = await self._merger.run(call, first, send_alone, shard)
+            response, region = await self._batcher.run(call, first, send_alone, shard)
         else:
             response, region = await send_alone()
         self._shards = _shard_count(response["position"])

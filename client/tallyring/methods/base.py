@@ -12,7 +12,7 @@ from pathlib import Path
 from types import MappingProxyType, TracebackType
 from typing import Any, Self
 
-from tallyring._batching.batched_ranks import MergedRanks
+from tallyring._batching.batched_ranks import BatchedRanks
 from tallyring._batching.sender import Sender
 from tallyring._batching.shared_pages import Pages
 from tallyring._host import process
@@ -67,7 +67,7 @@ class BaseClient:
         self._background = Background(TallyringError)
         self._transport = Transport(urls, token, timeout_s, tls, self._background.submit)
         self._sender = Sender(self._transport, timeout_s, retry_rate_limited, merge=merge)
-        self._ranks, self._pages = MergedRanks(self._transport, timeout_s), Pages()
+        self._ranks, self._pages = BatchedRanks(self._transport, timeout_s), Pages()
         self._merges_reads = merge
         self._outbox = None if outbox is None else Path(outbox)
         self._timeout_s, self._after_s = timeout_s, after_s

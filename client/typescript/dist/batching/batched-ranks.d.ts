@@ -1,4 +1,4 @@
-// Made by `make typescript` from 084c086b64a5bd70
+// Made by `make typescript` from 85758beb9c4aacd7
 import { type Query, type Transport } from "../http/transport.js";
 /** `where` and `query` are those of the request that reads this rank alone. */
 type RankRead = {
@@ -10,7 +10,7 @@ type RankRead = {
 /** Whether a batch has the read's options, and they certainly mean the same in JSON as in a URL. */
 export declare function isMergeable({ board, query }: RankRead): boolean;
 /** Reads ranks that wait for no write and count toward no player's limit. */
-export declare class MergedRanks {
+export declare class BatchedRanks {
     #private;
     constructor(transport: Transport);
     read(read: RankRead): Promise<any>;

@@ -1,7 +1,7 @@
-// Made by `make typescript` from 084c086b64a5bd70
+// Made by `make typescript` from 85758beb9c4aacd7
 /** Reads single ranks, merged with concurrent ones into `POST /v1/ranks`. */
 import { refusal } from "../errors.js";
-import { Merger } from "./batcher.js";
+import { Batcher } from "./batcher.js";
 import { READS_PATH } from "../http/transport.js";
 const HOLD_MS = 10;
 const NEIGHBORS_MAX = 10; // a rank with more would delay the others
@@ -18,12 +18,12 @@ export function isMergeable({ board, query }) {
         [previous, exact, profiles].every((flag) => flag === undefined || typeof flag === "boolean"));
 }
 /** Reads ranks that wait for no write and count toward no player's limit. */
-export class MergedRanks {
+export class BatchedRanks {
     #transport;
-    #merger;
+    #batcher;
     constructor(transport) {
         this.#transport = transport;
-        this.#merger = new Merger({
+        this.#batcher = new Batcher({
             holdMs: HOLD_MS,
             sendAlone: (call, { where, query }) => transport.answer(call, "GET", where, { query }),
             sendBatch: (call, reads) => this.#readBatch(call, reads),
@@ -31,12 +31,12 @@ export class MergedRanks {
     }
     async read(read) {
         const call = this.#transport.call({ ranks: true });
-        const rank = await this.#transport.activeCalls.track(() => this.#merger.run(call, read));
+        const rank = await this.#transport.activeCalls.track(() => this.#batcher.run(call, read));
         return Object.assign({}, rank, { includes_after: true });
     }
     /** Send the reads that are waiting for others. */
     release() {
-        this.#merger.release();
+        this.#batcher.release();
     }
     async #readBatch(call, reads) {
         const items = reads.map(({ board, member, query }) => {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c97303567879a847
+// Made by `make typescript` from d70684c93489b067
 /**
  * Sends concurrent calls as one batch request, by the rules of client/tallyring/_batching/batcher.py.
  *
@@ -23,7 +23,7 @@ export type Route<Part, Result> = {
     sendBatch(call: Call, parts: Part[]): Promise<PartOutcome<Result>[]>;
 };
 /** The departures of the latest calls that are in flight, and the calls that gather behind them. */
-export declare class Merger<Part, Result> {
+export declare class Batcher<Part, Result> {
     #private;
     constructor(route: Route<Part, Result>);
     /** Get a call's result, alone or from a batch. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from c97303567879a847
+// Made by `make typescript` from d70684c93489b067
 /**
  * Sends concurrent calls as one batch request, by the rules of client/tallyring/_batching/batcher.py.
  *
@@ -16,7 +16,7 @@ import { nowMs } from "../http/regions.js";
 const CALLS_MAX = 16; // per batch; agents queue a larger one behind other large requests
 const REQUESTS_MAX = 2; // calls gather behind this many lone ones, so a pair of calls is never delayed
 /** The departures of the latest calls that are in flight, and the calls that gather behind them. */
-export class Merger {
+export class Batcher {
     #route;
     #recent = [];
     #waiters = [];

@@ -1,7 +1,7 @@
-// Made by `make typescript` from 6fc314af05d49c97
+// Made by `make typescript` from b47a6bb98b09cd08
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
-import { Merger } from "./batcher.js";
+import { Batcher } from "./batcher.js";
 import { nowMs } from "../http/regions.js";
 import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { path } from "../http/transport.js";
@@ -54,7 +54,7 @@ export class Sender {
     retryRateLimited;
     #transport;
     #keylessUntil = new Map(); // by board
-    #mergers = new Map(); // by shard
+    #batchers = new Map(); // by shard
     #shardCount = SHARDS_MAX;
     constructor(transport, mayMerge, retryRateLimited = true) {
         this.mayMerge = mayMerge;
@@ -98,8 +98,8 @@ export class Sender {
     }
     /** Send the writes that are waiting for others. */
     release() {
-        for (const merger of this.#mergers.values())
-            merger.release();
+        for (const batcher of this.#batchers.values())
+            batcher.release();
     }
     /** Send entries from the outbox. Each is accepted or rejected independently. */
     async sendQueued(entries, guard) {
@@ -132,16 +132,16 @@ export class Sender {
     /** Only members of one shard are merged, so each gets that shard's position and waits for no other. */
     #merge(call, document) {
         const shard = shardOf(document.member, this.#shardCount);
-        let merger = this.#mergers.get(shard);
-        if (!merger) {
-            merger = new Merger({
+        let batcher = this.#batchers.get(shard);
+        if (!batcher) {
+            batcher = new Batcher({
                 holdMs: HOLD_MS,
                 sendAlone: (alone, entry) => this.#post(alone, [entry], "local", false),
                 sendBatch: (batch, entries) => this.#postBatch(batch, entries),
             });
-            this.#mergers.set(shard, merger);
+            this.#batchers.set(shard, batcher);
         }
-        return merger.run(call, document);
+        return batcher.run(call, document);
     }
     async #post(call, entries, ack, rank) {
         const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank) };

@@ -1,9 +1,9 @@
-// Made by `make typescript` from aa4914b3a7f2bba5
+// Made by `make typescript` from 75f455c66711a17a
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, type OnLate, type OnRefused, type Outbox } from "../outbox/delivery.js";
 import type { Fetch } from "../http/fetch-http.js";
 import { type Id } from "../ids.js";
-import { MergedRanks } from "../batching/batched-ranks.js";
+import { BatchedRanks } from "../batching/batched-ranks.js";
 import { Sender } from "../batching/sender.js";
 import { SharedPages } from "../batching/shared-pages.js";
 import { type Options, type Query, Transport } from "../http/transport.js";
@@ -44,7 +44,7 @@ export declare class BaseClient {
     protected readonly sender: Sender;
     /** Whether a call that begins now may share a request. */
     protected readonly mayMerge: () => boolean;
-    protected readonly mergedRanks: MergedRanks;
+    protected readonly batchedRanks: BatchedRanks;
     protected readonly sharedPages: SharedPages;
     protected readonly hasOutbox: boolean;
     constructor(urls: string | string[], given?: Settings);

@@ -1,11 +1,11 @@
-// Made by `make typescript` from aa4914b3a7f2bba5
+// Made by `make typescript` from 75f455c66711a17a
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { Delivery, VolatileOutbox } from "../outbox/delivery.js";
 import { Refused, TallyringError } from "../errors.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
 import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
 import { withIds } from "../ids.js";
-import { MergedRanks } from "../batching/batched-ranks.js";
+import { BatchedRanks } from "../batching/batched-ranks.js";
 import { nowMs } from "../http/regions.js";
 import { RequestDelivery } from "../outbox/request-delivery.js";
 import { Sender } from "../batching/sender.js";
@@ -22,7 +22,7 @@ export class BaseClient {
     sender;
     /** Whether a call that begins now may share a request. */
     mayMerge;
-    mergedRanks;
+    batchedRanks;
     sharedPages = new SharedPages();
     hasOutbox;
     constructor(urls, given = {}) {
@@ -33,7 +33,7 @@ export class BaseClient {
         const merge = IS_REQUEST_SCOPED ? false : given.merge;
         this.mayMerge = () => merge ?? !isFetchCustomized(fetch);
         this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
-        this.mergedRanks = new MergedRanks(this.transport);
+        this.batchedRanks = new BatchedRanks(this.transport);
         this.timeoutMs = timeoutMs;
         this.afterMs = afterMs;
         this.hasOutbox = outbox !== undefined;
@@ -83,7 +83,7 @@ export class BaseClient {
      */
     async close() {
         this.sender.release();
-        this.mergedRanks.release();
+        this.batchedRanks.release();
         const endsAt = nowMs() + this.timeoutMs;
         const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => { });
         const { activeCalls } = this.transport;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from f7d422aadb47e2d4
+// Made by `make typescript` from 0b1a79fd58bc0052
 import { type Refused } from "../errors.js";
 import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds } from "../ids.js";

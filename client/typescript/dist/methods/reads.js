@@ -1,4 +1,4 @@
-// Made by `make typescript` from f7d422aadb47e2d4
+// Made by `make typescript` from 0b1a79fd58bc0052
 /** Reads of current ranks, counters, likes and stored results. */
 import { PAGE } from "./base.js";
 import { invalid, late, refusal } from "../errors.js";
@@ -15,7 +15,7 @@ export class ReadMethods extends WriteMethods {
         const where = path("boards", board, "entries", member);
         const read = { board, member, where, query };
         if (this.mayMerge() && given.after === undefined && isMergeable(read))
-            return this.mergedRanks.read(read);
+            return this.batchedRanks.read(read);
         return this.transport.read(given, "GET", where, { query });
     }
     /** A member's scores and ranks on up to 100 boards with a name prefix. Pass `next` as `cursor` to continue. */

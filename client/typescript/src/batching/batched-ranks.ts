@@ -1,6 +1,6 @@
 /** Reads single ranks, merged with concurrent ones into `POST /v1/ranks`. */
 import { refusal } from "../errors.js";
-import { Merger, type PartOutcome } from "./batcher.js";
+import { Batcher, type PartOutcome } from "./batcher.js";
 import type { Call } from "../http/regions.js";
 import { type Query, READS_PATH, type Transport } from "../http/transport.js";
 
@@ -23,13 +23,13 @@ export function isMergeable({ board, query }: RankRead): boolean {
 }
 
 /** Reads ranks that wait for no write and count toward no player's limit. */
-export class MergedRanks {
+export class BatchedRanks {
   readonly #transport: Transport;
-  readonly #merger: Merger<RankRead, object>;
+  readonly #batcher: Batcher<RankRead, object>;
 
   constructor(transport: Transport) {
     this.#transport = transport;
-    this.#merger = new Merger<RankRead, object>({
+    this.#batcher = new Batcher<RankRead, object>({
       holdMs: HOLD_MS,
       sendAlone: (call, { where, query }) => transport.answer(call, "GET", where, { query }),
       sendBatch: (call, reads) => this.#readBatch(call, reads),
@@ -38,13 +38,13 @@ export class MergedRanks {
 
   async read(read: RankRead): Promise<any> {
     const call = this.#transport.call({ ranks: true });
-    const rank = await this.#transport.activeCalls.track(() => this.#merger.run(call, read));
+    const rank = await this.#transport.activeCalls.track(() => this.#batcher.run(call, read));
     return Object.assign({}, rank, { includes_after: true });
   }
 
   /** Send the reads that are waiting for others. */
   release(): void {
-    this.#merger.release();
+    this.#batcher.release();
   }
 
   async #readBatch(call: Call, reads: RankRead[]): Promise<PartOutcome<object>[]> {

@@ -32,7 +32,7 @@ type Waiter<Part, Result> = { call: Call; part: Part; end: (outcome: PartOutcome
 type Departure = { holdsUntil: number };
 
 /** The departures of the latest calls that are in flight, and the calls that gather behind them. */
-export class Merger<Part, Result> {
+export class Batcher<Part, Result> {
   readonly #route: Route<Part, Result>;
   #recent: Departure[] = [];
   #waiters: Waiter<Part, Result>[] = [];

@@ -1,6 +1,6 @@
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused, Unreachable, passes, refusal } from "../errors.js";
-import { Merger, type PartOutcome } from "./batcher.js";
+import { Batcher, type PartOutcome } from "./batcher.js";
 import { type Call, nowMs } from "../http/regions.js";
 import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { type Guard, type Transport, path } from "../http/transport.js";
@@ -69,7 +69,7 @@ export class PendingWrite {
 export class Sender {
   readonly #transport: Transport;
   readonly #keylessUntil = new Map<string, number>(); // by board
-  readonly #mergers = new Map<number, Merger<Entry, Receipt>>(); // by shard
+  readonly #batchers = new Map<number, Batcher<Entry, Receipt>>(); // by shard
   #shardCount = SHARDS_MAX;
 
   constructor(
@@ -112,7 +112,7 @@ export class Sender {
 
   /** Send the writes that are waiting for others. */
   release(): void {
-    for (const merger of this.#mergers.values()) merger.release();
+    for (const batcher of this.#batchers.values()) batcher.release();
   }
 
   /** Send entries from the outbox. Each is accepted or rejected independently. */
@@ -144,16 +144,16 @@ export class Sender {
   /** Only members of one shard are merged, so each gets that shard's position and waits for no other. */
   #merge(call: Call, document: Entry): Promise<Receipt> {
     const shard = shardOf(document.member, this.#shardCount);
-    let merger = this.#mergers.get(shard);
-    if (!merger) {
-      merger = new Merger<Entry, Receipt>({
+    let batcher = this.#batchers.get(shard);
+    if (!batcher) {
+      batcher = new Batcher<Entry, Receipt>({
         holdMs: HOLD_MS,
         sendAlone: (alone, entry) => this.#post(alone, [entry], "local", false),
         sendBatch: (batch, entries) => this.#postBatch(batch, entries),
       });
-      this.#mergers.set(shard, merger);
+      this.#batchers.set(shard, batcher);
     }
-    return merger.run(call, document);
+    return batcher.run(call, document);
   }
 
   async #post(call: Call, entries: Entry[], ack: string, rank: boolean | string): Promise<Receipt> {

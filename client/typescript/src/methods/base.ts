@@ -5,7 +5,7 @@ import type { Fetch } from "../http/fetch-http.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
 import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
 import { type Id, withIds } from "../ids.js";
-import { MergedRanks } from "../batching/batched-ranks.js";
+import { BatchedRanks } from "../batching/batched-ranks.js";
 import { nowMs } from "../http/regions.js";
 import { RequestDelivery } from "../outbox/request-delivery.js";
 import { Sender } from "../batching/sender.js";
@@ -52,7 +52,7 @@ export class BaseClient {
   protected readonly sender: Sender;
   /** Whether a call that begins now may share a request. */
   protected readonly mayMerge: () => boolean;
-  protected readonly mergedRanks: MergedRanks;
+  protected readonly batchedRanks: BatchedRanks;
   protected readonly sharedPages = new SharedPages();
   protected readonly hasOutbox: boolean;
 
@@ -64,7 +64,7 @@ export class BaseClient {
     const merge = IS_REQUEST_SCOPED ? false : given.merge;
     this.mayMerge = () => merge ?? !isFetchCustomized(fetch);
     this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
-    this.mergedRanks = new MergedRanks(this.transport);
+    this.batchedRanks = new BatchedRanks(this.transport);
     this.timeoutMs = timeoutMs;
     this.afterMs = afterMs;
     this.hasOutbox = outbox !== undefined;
@@ -118,7 +118,7 @@ export class BaseClient {
    */
   async close(): Promise<void> {
     this.sender.release();
-    this.mergedRanks.release();
+    this.batchedRanks.release();
     const endsAt = nowMs() + this.timeoutMs;
     const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => {});
     const { activeCalls } = this.transport;

@@ -68,7 +68,7 @@ export class ReadMethods extends WriteMethods {
     member = toId("member", member);
     const where = path("boards", board, "entries", member);
     const read = { board, member, where, query };
-    if (this.mayMerge() && given.after === undefined && isMergeable(read)) return this.mergedRanks.read(read);
+    if (this.mayMerge() && given.after === undefined && isMergeable(read)) return this.batchedRanks.read(read);
     return this.transport.read(given, "GET", where, { query });
   }
 
