@@ -16,6 +16,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
+from dataclasses import dataclass
 from time import monotonic
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
@@ -42,13 +43,11 @@ class _Waiter(NamedTuple):
     outcome: asyncio.Future[Any]
 
 
+@dataclass(eq=False, slots=True)
 class _Departure:
     """A request in flight, for which later calls wait until `holds_until` at most."""
 
-    __slots__ = ("holds_until",)
-
-    def __init__(self, holds_until: float) -> None:
-        self.holds_until = holds_until
+    holds_until: float
 
 
 class Batcher(Generic[Result]):

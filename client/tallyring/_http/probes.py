@@ -15,43 +15,40 @@ from tallyring.errors import Unreachable
 TIMEOUT_S = 2.0
 
 Submit = Callable[[Coroutine[Any, Any, None]], object]
+"""Starts a coroutine on an event loop that outlives the application's."""
 
 
-class Probes:
-    """Runs probes through `submit`, on an event loop that outlives the application's."""
-
-    def __init__(self, connections: Connections, submit: Submit) -> None:
-        self._connections, self._submit = connections, submit
-
-    def start_due(self, call: Call) -> None:
-        """Probe the failed regions that a call passed over."""
-        for region in call.take_probes(monotonic()):
-            probe = self._probe(region)
-            try:
-                self._submit(probe)
-            except (OSError, RuntimeError):  # no thread can start, so a call must try it
-                probe.close()
-                region.reopen()
-
-    async def _probe(self, region: Region) -> None:
-        began = monotonic()
-        if await self._would_delay_calls(region):
-            region.failed(monotonic(), began, timed_out=True)
-        else:
+def start_probes(call: Call, connections: Connections, submit: Submit) -> None:
+    """Probe the failed regions that a call passed over."""
+    for region in call.take_probes(monotonic()):
+        probe = _probe(connections, region)
+        try:
+            submit(probe)
+        except (OSError, RuntimeError):  # no thread can start, so a call must try it
+            probe.close()
             region.reopen()
 
-    async def _would_delay_calls(self, region: Region) -> bool:
-        """Any other prompt outcome is left to a call: a proxy may serve only the API's paths."""
-        # An agent that is starting, or whose disk stalls, is alive but keeps requests waiting.
-        query = {} if region.takes_writes else {"for": "reads"}
-        request = Request("GET", "/readyz", TIMEOUT_S, query)
-        try:
-            response = await self._connections.send(region.url, request, Timer(share_s=TIMEOUT_S))
-        except Unreachable as error:
-            return error.timed_out
-        except TimeoutError:
-            return True
-        return _is_not_ready(response)
+
+async def _probe(connections: Connections, region: Region) -> None:
+    began = monotonic()
+    if await _would_delay_calls(connections, region):
+        region.failed(monotonic(), began, timed_out=True)
+    else:
+        region.reopen()
+
+
+async def _would_delay_calls(connections: Connections, region: Region) -> bool:
+    """Any other prompt outcome is left to a call: a proxy may serve only the API's paths."""
+    # An agent that is starting, or whose disk stalls, is alive but keeps requests waiting.
+    query = {} if region.takes_writes else {"for": "reads"}
+    request = Request("GET", "/readyz", TIMEOUT_S, query)
+    try:
+        response = await connections.send(region.url, request, Timer(share_s=TIMEOUT_S))
+    except Unreachable as error:
+        return error.timed_out
+    except TimeoutError:
+        return True
+    return _is_not_ready(response)
 
 
 def _is_not_ready(response: Response) -> bool:

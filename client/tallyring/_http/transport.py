@@ -23,9 +23,9 @@ from tallyring._http.endpoints import without_credentials
 from tallyring._http.events import events_in
 from tallyring._http.exchange import Connections, Decode, OutOfTime, Request, Response, escaped
 from tallyring._http.lanes import Kind, Lane, Lanes
-from tallyring._http.probes import Probes, Submit
+from tallyring._http.probes import Submit, start_probes
 from tallyring._http.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
-from tallyring._http.request_kinds import is_write, kind_of, redis_read_of
+from tallyring._http.request_kinds import kind_of, redis_read_of
 from tallyring._http.tls import default_context
 from tallyring.answers import Written
 from tallyring.arguments import to_id
@@ -54,7 +54,6 @@ SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
 OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
 STALE_S = 15.0  # before a stream retries a region other than the first that had no ranks
 STREAM_STATES = ("current", "stale")  # the text of its keep-alive comments
-KEPT_IN_PATHS = "/%?=&:@!$'()*+,;"  # unescaped, in the path that an application passes
 JSON_BODY = {"Content-Type": "application/json"}
 STREAM_HEADERS = {"Accept": "text/event-stream", "Cache-Control": "no-store"}
 
@@ -90,7 +89,7 @@ class Transport:
             raise TypeError("tls: expected an ssl.SSLContext; pass a file's path as ca_file")
         self._connections = Connections(token, tls)
         self._lanes = Lanes()
-        self._probes = Probes(self._connections, submit)
+        self._submit = submit
 
     def for_player(self, player: Id) -> Transport:
         """A transport with the same connections and regions, whose requests name a player."""
@@ -100,32 +99,6 @@ class Transport:
         transport = copy(self)
         transport._player_header = {"Tallyring-Player": quote(name, errors="surrogatepass")}
         return transport
-
-    async def request(
-        self,
-        method: str,
-        path: str,
-        body: object = None,
-        query: Query = MappingProxyType({}),
-        *,
-        repeatable: bool = True,
-        wait_max_s: float = inf,
-        timeout_s: float | None = None,
-    ) -> Any:
-        """Send a request with retries, and return its JSON. `Call` describes the options.
-
-        Raises:
-            Refused: the error is permanent, or lasted until the deadline.
-            Unreachable: no region responded in time.
-        """
-        call = self.call(
-            self._timeout_s if timeout_s is None else timeout_s,
-            writes=is_write(method, path),
-            repeatable=repeatable,
-            wait_max_s=wait_max_s,
-        )
-        path = quote(path, KEPT_IN_PATHS, errors="surrogatepass")
-        return await self.answer(call, method, path, body, query)
 
     async def read(
         self,
@@ -189,7 +162,12 @@ class Transport:
         kind: Kind | None = None,
         decode: Decode = msgspec.json.decode,
     ) -> Any:
-        """Make attempts until one succeeds, and return its decoded response."""
+        """Make attempts until one succeeds, and return its decoded response.
+
+        Raises:
+            Refused: the error is permanent, or lasted until the deadline.
+            Unreachable: no region responded in time.
+        """
         # `json` escapes a name that is not valid Unicode, which the agent then rejects.
         content = None if body is None else json.dumps(body).encode()
         headers = self._player_header | ({} if content is None else JSON_BODY)
@@ -231,7 +209,7 @@ class Transport:
         """
         while True:
             region, pause_s = call.next(monotonic())
-            self._probes.start_due(call)
+            start_probes(call, self._connections, self._submit)
             if pause_s:
                 await asyncio.sleep(pause_s)
             lane, queued_at = self._lanes.of(region.url, kind), monotonic()
@@ -273,7 +251,8 @@ class Transport:
         self, call: Call, regions: Sequence[Region], request: Request
     ) -> tuple[Region, Any] | None:
         """Try each region briefly. Returns the first current one, and its JSON or NotRanked."""
-        self._probes.start_due(call)  # a client that only follows streams starts no other calls
+        # A client that only follows streams starts no other calls.
+        start_probes(call, self._connections, self._submit)
         for region in alternatives(regions, monotonic()):
             response = await self._try_alternative(call, region, request)
             if response is None:

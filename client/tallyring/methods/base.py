@@ -9,8 +9,9 @@ from collections.abc import AsyncGenerator, Iterable
 from copy import copy
 from math import inf
 from pathlib import Path
-from types import MappingProxyType, TracebackType
+from types import MappingProxyType
 from typing import Any, Self
+from urllib.parse import quote
 
 from tallyring._batching.batched_ranks import BatchedRanks
 from tallyring._batching.sender import Sender
@@ -28,6 +29,7 @@ from tallyring.errors import TallyringError
 from tallyring.ids import Id
 
 PAGE = 1_000
+KEPT_IN_PATHS = "/%?=&:@!$'()*+,;"  # unescaped, in the path that an application passes
 
 
 class BaseClient:
@@ -115,9 +117,12 @@ class BaseClient:
             wait_max_s: fail instead of waiting longer than this between attempts.
         """
         self._started()
-        return await self._transport.request(
-            method, path, body, query, repeatable=repeatable, wait_max_s=wait_max_s
+        writes = is_write(method, path)
+        call = self._transport.call(
+            self._timeout_s, writes=writes, repeatable=repeatable, wait_max_s=wait_max_s
         )
+        path = quote(path, KEPT_IN_PATHS, errors="surrogatepass")
+        return await self._transport.answer(call, method, path, body, query)
 
     async def flush(self, timeout_s: float | None = None) -> None:
         """Wait until all tallied and queued entries have been sent.
@@ -146,12 +151,7 @@ class BaseClient:
         self._started()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     def _started(self) -> Delivery:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator
 from datetime import UTC, datetime
 from typing import Unpack
 
@@ -49,7 +49,7 @@ class BoardMethods(BaseClient):
         """Change only the named fields. None restores a default; `windows` replaces the list."""
         body = dict(changes)
         if windows := changes.get("windows"):
-            body["windows"] = _windows(windows)
+            body["windows"] = [*map(_window, windows)]
         return answer(Board, await self.request("PATCH", path_of("boards", board), body))
 
     async def board(self, board: str) -> Board:
@@ -71,11 +71,7 @@ class BoardMethods(BaseClient):
 
 
 def _body(definition: Definition) -> dict[str, object]:
-    return {**definition, "windows": _windows(definition.get("windows", ["all"]))}
-
-
-def _windows(windows: Iterable[str | Window]) -> list[Window]:
-    return [*map(_window, windows)]
+    return {**definition, "windows": [*map(_window, definition.get("windows", ["all"]))]}
 
 
 def _window(window: str | Window) -> Window:

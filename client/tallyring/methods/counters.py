@@ -101,10 +101,8 @@ class CounterMethods(CorrectionMethods):
         self, name: Id, *, at: datetime | int | None = None, key: Id | None = None
     ) -> CounterChange:
         """Like `set_counter` with 0, and the counter is not listed until it counts again."""
-        path, query = (
-            path_of("counters", to_id("name", name)),
-            self._correction_id(COUNTERS, name, at, key),
-        )
+        path = path_of("counters", to_id("name", name))
+        query = self._correction_id(COUNTERS, name, at, key)
         response = await self._request_with_region("DELETE", path, None, query)
         return answer(CounterChange, {**response, "member": response["name"]})
 

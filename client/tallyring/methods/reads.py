@@ -8,7 +8,7 @@ from typing import Any
 
 from tallyring._batching.batched_ranks import is_mergeable
 from tallyring._batching.page_rows import split_page
-from tallyring._http.transport import Query, path_of
+from tallyring._http.transport import path_of
 from tallyring.answers import (
     Among,
     GroupSize,
@@ -59,9 +59,7 @@ class ReadMethods(BaseClient):
             NotRanked: it is not in this window. `document["previous"]` has the previous rank.
         """
         query = {
-            "window": window,
-            "profiles": flag(profiles),
-            "compare": compare,
+            **_rows_query(window, profiles, compare),
             "neighbors": around,
             "group": group,
             "previous": flag(previous),
@@ -146,15 +144,8 @@ class ReadMethods(BaseClient):
         """
         if not (type(max_age_s) in (int, float) and max_age_s >= 0):
             raise invalid("max_age_s", "a number of seconds, 0 or more", max_age_s)
-        query = {
-            "window": window,
-            "profiles": flag(profiles),
-            "compare": compare,
-            "limit": limit,
-            "offset": offset,
-            "group": group,
-            "group_of": None if group_of is None else to_id("group_of", group_of),
-        }
+        query = _rows_query(window, profiles, compare, limit=limit, offset=offset, group=group)
+        query["group_of"] = None if group_of is None else to_id("group_of", group_of)
         path = path_of("boards", board, "entries")
         if after is not None:
             return answer(Page, await self._read(after, "GET", path, query))
@@ -185,14 +176,8 @@ class ReadMethods(BaseClient):
         if page.compared is not None:  # `previous:day` changes its meaning at midnight
             compare = page.compared.window or compare
         while page.next is not None:
-            query: Query = {
-                "window": page.window,
-                "limit": limit,
-                "cursor": page.next,
-                "group": group,
-                "profiles": flag(profiles),
-                "compare": compare,
-            }
+            query = _rows_query(page.window, profiles, compare, limit=limit, group=group)
+            query["cursor"] = page.next
             path = path_of("boards", board, "entries")
             page = answer(Page, await self._read(None, "GET", path, query))
             yield page
@@ -210,16 +195,8 @@ class ReadMethods(BaseClient):
     ) -> AsyncGenerator[Page]:
         """Yield the top page now and on every change, failing over between regions."""
         self._started()
-        query, path = (
-            {
-                "window": window,
-                "profiles": flag(profiles),
-                "compare": compare,
-                "limit": limit,
-                "group": group,
-            },
-            path_of("boards", board, "live"),
-        )
+        query = _rows_query(window, profiles, compare, limit=limit, group=group)
+        path = path_of("boards", board, "live")
         stream = self._transport.stream(path, query, after, self._after_s)
         async with aclosing(stream) as documents:
             async for document, includes in documents:
@@ -236,13 +213,7 @@ class ReadMethods(BaseClient):
         compare: str | None = None,
     ) -> LiveUrl:
         """A short-lived URL of the `live` stream that a browser can open without a token."""
-        query = {
-            "window": window,
-            "profiles": flag(profiles),
-            "compare": compare,
-            "limit": limit,
-            "group": group,
-        }
+        query = _rows_query(window, profiles, compare, limit=limit, group=group)
         path = path_of("boards", board, "live")
         return answer(LiveUrl, await self._request_with_region("POST", path, None, query))
 
@@ -271,7 +242,7 @@ class ReadMethods(BaseClient):
     ) -> Among:
         """Rank up to 5,000 members among themselves, such as friends or a clan."""
         path, body = path_of("boards", board, "among"), with_ids({"members": list(members)})
-        query = {"window": window, "profiles": flag(profiles), "compare": compare}
+        query = _rows_query(window, profiles, compare)
         return answer(Among, await self._read(after, "POST", path, query, body))
 
     async def read(
@@ -332,3 +303,10 @@ class ReadMethods(BaseClient):
         path = path_of("boards", board, "results", to_id("member", member))
         async for result in self._items_by_cursor(path, "results", window, after):
             yield answer(StoredResult, result)
+
+
+def _rows_query(
+    window: str | None, profiles: bool, compare: str | None, **others: str | int | None
+) -> dict[str, str | int | None]:
+    """The query of a read that returns ranked rows."""
+    return {"window": window, "profiles": flag(profiles), "compare": compare, **others}

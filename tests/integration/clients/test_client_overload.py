@@ -379,7 +379,7 @@ async def test_calls_try_the_region_if_no_thread_can_start(game, regions, monkey
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
     eu, us = regions
-    monkeypatch.setattr(game._transport._probes, "_submit", submit)
+    monkeypatch.setattr(game._transport, "_submit", submit)
     eu.freeze()
     assert (await game.add("b", "first")).region == us.url
     eu.thaw()
