@@ -1,4 +1,4 @@
-// Made by `make typescript` from ca6981d8cbc3aefb
+// Made by `make typescript` from 88b836282afbb823
 /** Error types, and which errors are retryable. */
 import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];
@@ -45,5 +45,3 @@ export declare function refusal(problem: Partial<Schemas["Problem"]>): Refused;
 export declare function invalid(field: string, expected: string, value: unknown): Refused;
 /** The error of a read whose `after` write did not arrive in time. */
 export declare function late(): Refused;
-/** The error of a call that waited for a place until its time was up. */
-export declare function unsent(url: string, isResponding: boolean): Unreachable;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ca6981d8cbc3aefb
+// Made by `make typescript` from 88b836282afbb823
 /**
  * Errors of one agent, or temporary ones: another region or a later attempt may succeed. That holds
  * for every 5xx too, but a rejected entry of a batch has only a code and no status.
@@ -83,12 +83,4 @@ export function invalid(field, expected, value) {
 export function late() {
     const problem = { code: "too_stale", detail: "timed out waiting for the write" };
     return new Refused(problem, 503, 1_000);
-}
-/** The error of a call that waited for a place until its time was up. */
-export function unsent(url, isResponding) {
-    const error = isResponding
-        ? new Overloaded(`this client is overloaded: the call timed out in its queue for ${url}`)
-        : new Unreachable(`${url} did not respond to earlier requests`);
-    error.definite = true;
-    return error;
 }

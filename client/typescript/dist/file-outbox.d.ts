@@ -1,6 +1,6 @@
-// Made by `make typescript` from a581d24239474a37
-import { MemoryOutbox } from "./outbox/delivery.js";
+// Made by `make typescript` from 5ed0ff8b20bddfcd
 import { type Entry } from "./errors.js";
+import { MemoryOutbox } from "./outbox/delivery.js";
 /**
  * A durable outbox in an append-only file. Each process mirrors it in memory, and reads what others
  * have appended before every call. One process sends at a time, so the entries keep their order.

@@ -1,14 +1,14 @@
-// Made by `make typescript` from a581d24239474a37
+// Made by `make typescript` from 5ed0ff8b20bddfcd
 var _a;
 /// <reference types="node" />
 /** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
 import { open, readFile, readdir, rename, stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
-import { ENTRIES_MAX, MemoryOutbox } from "./outbox/delivery.js";
 import { TallyringError } from "./errors.js";
+import { nowMs } from "./host/timer.js";
+import { ENTRIES_MAX, MemoryOutbox } from "./outbox/delivery.js";
 import { FileLock } from "./outbox/file-lock.js";
-import { nowMs } from "./http/regions.js";
 const LOCKED_MS = 15_000; // the longest wait for other processes' writes
 const SCAN_MS = 60_000; // between searches for abandoned outbox files
 const RETRY_MS = 10; // the longest pause between two attempts to lock

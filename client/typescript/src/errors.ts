@@ -93,12 +93,3 @@ export function late(): Refused {
   const problem = { code: "too_stale", detail: "timed out waiting for the write" };
   return new Refused(problem, 503, 1_000);
 }
-
-/** The error of a call that waited for a place until its time was up. */
-export function unsent(url: string, isResponding: boolean): Unreachable {
-  const error = isResponding
-    ? new Overloaded(`this client is overloaded: the call timed out in its queue for ${url}`)
-    : new Unreachable(`${url} did not respond to earlier requests`);
-  error.definite = true;
-  return error;
-}

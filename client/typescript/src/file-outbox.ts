@@ -3,10 +3,10 @@
 import { type FileHandle, open, readFile, readdir, rename, stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
-import { ENTRIES_MAX, MemoryOutbox } from "./outbox/delivery.js";
 import { type Entry, TallyringError } from "./errors.js";
+import { nowMs } from "./host/timer.js";
+import { ENTRIES_MAX, MemoryOutbox } from "./outbox/delivery.js";
 import { FileLock } from "./outbox/file-lock.js";
-import { nowMs } from "./http/regions.js";
 
 const LOCKED_MS = 15_000; // the longest wait for other processes' writes
 const SCAN_MS = 60_000; // between searches for abandoned outbox files

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 85758beb9c4aacd7
+// Made by `make typescript` from 7cce378270b546db
 import { type Query, type Transport } from "../http/transport.js";
 /** `where` and `query` are those of the request that reads this rank alone. */
 type RankRead = {

@@ -1,8 +1,8 @@
-// Made by `make typescript` from 85758beb9c4aacd7
+// Made by `make typescript` from 7cce378270b546db
 /** Reads single ranks, merged with concurrent ones into `POST /v1/ranks`. */
 import { refusal } from "../errors.js";
-import { Batcher } from "./batcher.js";
 import { READS_PATH } from "../http/transport.js";
+import { Batcher } from "./batcher.js";
 const HOLD_MS = 10;
 const NEIGHBORS_MAX = 10; // a rank with more would delay the others
 /** Whether a batch has the read's options, and they certainly mean the same in JSON as in a URL. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from d70684c93489b067
+// Made by `make typescript` from 87b6c56d2dbcddbf
 /**
  * Sends concurrent calls as one batch request, by the rules of client/tallyring/_batching/batcher.py.
  *
@@ -12,7 +12,7 @@
  * A call is never resent while its batch is pending: a write would be reported as a duplicate.
  */
 import { TallyringError } from "../errors.js";
-import { type Call } from "../http/regions.js";
+import type { Call } from "../http/regions.js";
 /** A call's result or error, or undefined if it must be sent alone. */
 export type PartOutcome<Result> = Result | TallyringError | undefined;
 /** One kind of call. `Part` is a call's item in the batch request. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from d70684c93489b067
+// Made by `make typescript` from 87b6c56d2dbcddbf
 /**
  * Sends concurrent calls as one batch request, by the rules of client/tallyring/_batching/batcher.py.
  *
@@ -12,7 +12,7 @@
  * A call is never resent while its batch is pending: a write would be reported as a duplicate.
  */
 import { TallyringError, Unreachable, copyOf, isRegional } from "../errors.js";
-import { nowMs } from "../http/regions.js";
+import { nowMs } from "../host/timer.js";
 const CALLS_MAX = 16; // per batch; agents queue a larger one behind other large requests
 const REQUESTS_MAX = 2; // calls gather behind this many lone ones, so a pair of calls is never delayed
 /** The departures of the latest calls that are in flight, and the calls that gather behind them. */

@@ -1,10 +1,10 @@
-// Made by `make typescript` from b47a6bb98b09cd08
+// Made by `make typescript` from ee6ee39127d05645
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
-import { Batcher } from "./batcher.js";
-import { nowMs } from "../http/regions.js";
-import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
+import { nowMs } from "../host/timer.js";
 import { path } from "../http/transport.js";
+import { Batcher } from "./batcher.js";
+import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { rankQuery } from "./write-ranks.js";
 const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
 const BOARDS_MAX = 10_000; // the most keyless boards to remember

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ff90ec695b5da8e4
+// Made by `make typescript` from ba004d4acd53affa
 /** A client's top pages, by URL. Callers get copies of whatever another one can see. */
 export declare class SharedPages {
     #private;

@@ -1,7 +1,7 @@
-// Made by `make typescript` from ff90ec695b5da8e4
+// Made by `make typescript` from ba004d4acd53affa
 /** Shares a top page between concurrent calls, and keeps it for calls with `maxAgeMs`. */
 import { TallyringError, copyOf } from "../errors.js";
-import { nowMs } from "../http/regions.js";
+import { nowMs } from "../host/timer.js";
 const JOIN_MS = 100; // the age up to which a request is shared; its deadline is that much earlier
 const KEPT_MAX = 1_000; // pages
 /** A client's top pages, by URL. Callers get copies of whatever another one can see. */

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 4da97de65816b822
+// Made by `make typescript` from 9d22f6e4c2059b1c
 /** The ranks that a write returns, by the rules of client/tallyring/_batching/write_ranks.py. */
 import { TallyringError, invalid } from "../errors.js";
+import { nowMs } from "../host/timer.js";
 import { READS_PATH } from "../http/transport.js";
 const READS_MAX = 100; // per request; an agent also ranks at most so many members of a write
 // An agent delays its acknowledgement for up to 0.5 s while it waits for ranks. With a shorter
@@ -22,8 +23,9 @@ export function fitsInWrite(entries, timeoutMs) {
 export function rankQuery(rank) {
     return rank ? { rank: "true", ...windowOf(rank) } : {};
 }
-/** Add to `written` the ranks that a read with its position returns within `waitMs`. */
-export async function addRanks(transport, written, entries, rank, waitMs) {
+/** Add to `written` the ranks that a read with its position returns within `afterMs`, and before `endsAt`. */
+export async function addRanks(transport, written, entries, rank, endsAt) {
+    const waitMs = Math.min(transport.afterMs, endsAt - nowMs());
     const reads = new Map(entries.map(({ board, member }) => [nameOf({ board, member }), { board, member, ...windowOf(rank) }]));
     if (written.queued || reads.size > READS_MAX || waitMs <= 0)
         return;

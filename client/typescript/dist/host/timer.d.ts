@@ -1,6 +1,9 @@
-// Made by `make typescript` from 9c448a5a371e50a8
+// Made by `make typescript` from 75dfba987f98ee78
 /** Times one attempt without charging the region for this process's own delays; see timer.py. */
 import { Abort } from "./abort.js";
+/** A monotonic clock for all deadlines, since `Date` can be set back. */
+export declare const nowMs: () => number;
+export declare const sleep: (ms: number) => Promise<unknown>;
 /** Aborts a request after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
 export declare class Timer extends Abort {
     #private;

@@ -1,7 +1,7 @@
-// Made by `make typescript` from 5cd4e5d256c8aee0
+// Made by `make typescript` from 0dd400124b283292
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
-import type { Abort } from "../host/abort.js";
 import { type TallyringError, Unreachable } from "../errors.js";
+import type { Abort } from "../host/abort.js";
 export type HttpRequest = {
     /** In upper case. */
     method: string;

@@ -1,4 +1,5 @@
-// Made by `make typescript` from 5cd4e5d256c8aee0
+// Made by `make typescript` from 0dd400124b283292
+/** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { BadCertificate, Refused, Unreachable } from "../errors.js";
 const REDIRECTS_MAX = 20;
 /** An `Authorization` header, which some gateways quote in their errors, or a URL's password. */

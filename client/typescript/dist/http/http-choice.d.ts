@@ -1,7 +1,7 @@
-// Made by `make typescript` from f183e0e3885eb730
+// Made by `make typescript` from 3bb4d107e4359bf0
 /** Chooses between `node:http` and `fetch`. In any doubt it chooses `fetch`, which is only slower. */
-import { type Fetch } from "./fetch-http.js";
 import type { Http } from "./exchange.js";
+import { type Fetch } from "./fetch-http.js";
 /** For each `fetch` from `withCaFile`, the connections that it wraps. The client uses them directly. */
 export declare const wrappedHttp: WeakMap<Fetch, Http>;
 /** How a client sends its requests, given its `fetch` option. */

@@ -1,5 +1,4 @@
-// Made by `make typescript` from f183e0e3885eb730
-/** Chooses between `node:http` and `fetch`. In any doubt it chooses `fetch`, which is only slower. */
+// Made by `make typescript` from 3bb4d107e4359bf0
 import { fetchHttp } from "./fetch-http.js";
 import { nodeHttp } from "./node-http.js";
 /** Stack traces and the source of Node's own `fetch` name this module. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 272af2e355104510
+// Made by `make typescript` from 51b0a9d63e8619df
 export declare const TIMER_MAX_MS: number;
 /**
  * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does

@@ -1,7 +1,7 @@
-// Made by `make typescript` from 272af2e355104510
+// Made by `make typescript` from 51b0a9d63e8619df
 /** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/_http/lanes.py. */
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
-import { nowMs } from "./regions.js";
+import { nowMs } from "../host/timer.js";
 const PLACES_MIN = 16;
 const PLACES_MAX = 256;
 const GROWTH = 0.5; // the places that one response adds; each new place costs a handshake

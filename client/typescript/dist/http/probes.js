@@ -1,9 +1,8 @@
-// Made by `make typescript` from f0130793f138e298
+// Made by `make typescript` from 7e54799bee496629
 /** Checks in the background whether a failed region responds again, so that no call waits for it. */
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
+import { Timer, nowMs } from "../host/timer.js";
 import { send } from "./exchange.js";
-import { nowMs } from "./regions.js";
-import { Timer } from "../host/timer.js";
 const TIMEOUT_MS = 2_000;
 /** Probe the failed regions that a call passed over. */
 export function startProbes(http, call) {

@@ -1,9 +1,7 @@
-// Made by `make typescript` from 2125ef0b4c8d5e98
+// Made by `make typescript` from 2047b74ce311bc1c
 /** Decides where each attempt of a call goes, and when. */
 import { type TallyringError } from "../errors.js";
 export declare const ELSEWHERE_MS = 50;
-/** A monotonic clock for all deadlines, since `Date` can be set back. */
-export declare const nowMs: () => number;
 /** Reads that may wait for the agent's Redis. Their failure says little about the region's other reads. */
 export type RedisRead = "ranks" | "lookup";
 export declare class Region {

@@ -1,6 +1,7 @@
-// Made by `make typescript` from 2125ef0b4c8d5e98
+// Made by `make typescript` from 2047b74ce311bc1c
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, isRegional, passes } from "../errors.js";
+import { nowMs, sleep } from "../host/timer.js";
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
 const PROBE_MS = 1_000;
@@ -11,8 +12,6 @@ const FAILED_MOVE_MS = 30_000; // for this long, a stream does not move to a reg
 export const ELSEWHERE_MS = 50; // for this long, another region is preferred if there is one
 /** Errors of a region that has no ranks, or lacks the `after` write. */
 const LACKS = ["rank_store_down", "too_stale"];
-/** A monotonic clock for all deadlines, since `Date` can be set back. */
-export const nowMs = () => Math.floor(performance.now());
 export class Region {
     url;
     takesWrites;
@@ -186,7 +185,7 @@ export class Call {
         if (this.ranks && region.ranksAt > -Infinity)
             region.ranksAt = this.#began + BACKOFF_MAX_MS;
         if (this.#began > now)
-            await new Promise((done) => setTimeout(done, this.#began - now));
+            await sleep(this.#began - now);
         return region;
     }
     /** Note that the attempt starts, after any wait in a queue. */

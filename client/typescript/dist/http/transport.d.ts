@@ -1,10 +1,10 @@
-// Made by `make typescript` from 37ee754cda0bd570
+// Made by `make typescript` from 8d209a172f1d73f6
+import type { Id } from "../ids.js";
+import type { After, Reading, Written } from "../types.js";
 import { ActiveCalls } from "./active-calls.js";
 import { type Http } from "./exchange.js";
-import type { Id } from "../ids.js";
 import { type Kind } from "./lanes.js";
 import { Call } from "./regions.js";
-import type { After, Reading, Written } from "../types.js";
 export type Query = Record<string, string | number | boolean | undefined>;
 export type Options = {
     body?: unknown;
@@ -33,11 +33,13 @@ type Settings = {
 /** The agents of all regions. `checkOpen` runs before each attempt, and throws to prevent it. */
 export declare class Transport {
     #private;
+    /** Every public method except streams must be tracked here before its first `await`. */
+    activeCalls: ActiveCalls;
+    readonly timeoutMs: number;
+    readonly afterMs: number;
     constructor(urls: string[], settings: Settings, checkOpen: () => void);
     /** A transport with the same regions, whose requests name a player. */
     forPlayer(player: Id): Transport;
-    /** Every public method except streams must be tracked here before its first `await`. */
-    get activeCalls(): ActiveCalls;
     /** Begin a call. `first` is the URL of the preferred region. */
     call(options?: CallOptions, first?: string): Call;
     /** Retry until a request succeeds, and return the response JSON. */

@@ -1,14 +1,14 @@
-// Made by `make typescript` from 37ee754cda0bd570
+// Made by `make typescript` from 8d209a172f1d73f6
 /** Requests and live streams, with retries and failover between regions. */
+import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal } from "../errors.js";
 import { Abort } from "../host/abort.js";
+import { Timer, nowMs } from "../host/timer.js";
 import { ActiveCalls } from "./active-calls.js";
 import { addressOf, withCredentials } from "./credentials.js";
-import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "../errors.js";
 import { errorOf, events, isSuccess, send, unreachable } from "./exchange.js";
 import { Lanes } from "./lanes.js";
 import { startProbes } from "./probes.js";
-import { Call, ELSEWHERE_MS, Moves, Region, alternatives, nowMs } from "./regions.js";
-import { Timer } from "../host/timer.js";
+import { Call, ELSEWHERE_MS, Moves, Region, alternatives } from "./regions.js";
 const ANSWER_MS = 5_000; // the timeout of one attempt
 const REPLICATED_MS = 7_000; // the same with `ack=replicated`, for which an agent waits 5 s by default
 const STALLED_MS = 2_000; // after this long without a response, queued calls try another region
@@ -31,10 +31,11 @@ export class Transport {
     // A region whose disk stalls still serves reads, which must not end the writes' back-off.
     #writeRegions;
     #lanes = new Lanes();
-    #activeCalls = new ActiveCalls();
+    /** Every public method except streams must be tracked here before its first `await`. */
+    activeCalls = new ActiveCalls();
     #headers;
-    #timeoutMs;
-    #afterMs;
+    timeoutMs;
+    afterMs;
     #http;
     #checkOpen;
     constructor(urls, settings, checkOpen) {
@@ -46,9 +47,9 @@ export class Transport {
             throw new TypeError("at least one agent URL is required");
         // A token that was read from a file may end with a newline.
         this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}`.trim() };
-        this.#timeoutMs = timeoutMs;
+        this.timeoutMs = timeoutMs;
         this.#http = withCredentials(http, addresses);
-        this.#afterMs = afterMs;
+        this.afterMs = afterMs;
         this.#checkOpen = checkOpen;
     }
     /** A transport with the same regions, whose requests name a player. */
@@ -59,18 +60,14 @@ export class Transport {
         if (player === "")
             throw new TypeError("player: must not be empty");
         const urls = this.#regions.map((region) => region.url);
-        const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, http: this.#http };
+        const settings = { timeoutMs: this.timeoutMs, afterMs: this.afterMs, http: this.#http };
         const transport = new Transport(urls, settings, this.#checkOpen);
         transport.#regions = this.#regions;
         transport.#writeRegions = this.#writeRegions;
         transport.#lanes = this.#lanes;
-        transport.#activeCalls = this.#activeCalls;
+        transport.activeCalls = this.activeCalls;
         transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
         return transport;
-    }
-    /** Every public method except streams must be tracked here before its first `await`. */
-    get activeCalls() {
-        return this.#activeCalls;
     }
     /** Retrying would keep a flooding player's requests waiting in the backend. */
     #isPlayersLimit(error) {
@@ -78,7 +75,7 @@ export class Transport {
     }
     /** Begin a call. `first` is the URL of the preferred region. */
     call(options = {}, first) {
-        const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
+        const { timeoutMs = this.timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
         const regions = options.writes ? this.#writeRegions : this.#regions;
         const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, options.ranks, first);
         return Object.assign(call, { retryRateLimited });
@@ -150,7 +147,11 @@ export class Transport {
             else if (nowMs() >= givesUpAt) {
                 const isSilent = lane.silentMs >= STALLED_MS || call.isFairTry(lane.silentMs);
                 const isResponding = !region.needsProbe && !isSilent;
-                throw call.note(unsent(region.url, isResponding));
+                const error = isResponding
+                    ? new Overloaded(`this client is overloaded: the call timed out in its queue for ${region.url}`)
+                    : new Unreachable(`${region.url} did not respond to earlier requests`);
+                error.definite = true;
+                throw call.note(error);
             }
         }
     }
@@ -197,15 +198,15 @@ export class Transport {
     }
     /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
     read(given, method, where, options, ranks = true) {
-        return this.#activeCalls.track(() => this.#read(given, method, where, options, ranks));
+        return this.activeCalls.track(() => this.#read(given, method, where, options, ranks));
     }
     async #read({ after }, method, where, options, ranks) {
-        const endsAt = nowMs() + this.#timeoutMs;
         const { position, region } = sought(after);
-        const call = new Call(this.#regions, endsAt, true, Infinity, ranks, region);
+        const call = this.call({ ranks }, region);
+        const { endsAt } = call;
         if (position !== undefined) {
             if (ranks)
-                call.endsAt = nowMs() + Math.min(this.#afterMs, this.#timeoutMs / 2);
+                call.endsAt = nowMs() + Math.min(this.afterMs, this.timeoutMs / 2);
             try {
                 const query = { ...options.query, after: position };
                 const answer = await this.answer(call, method, where, { ...options, query });
@@ -214,8 +215,9 @@ export class Transport {
             catch (error) {
                 if (!passes(error) || this.#isPlayersLimit(error))
                     throw error;
+                // Callers of a read with `after` expect `too_stale` whenever it does not succeed in time.
                 if (error instanceof Overloaded && !ranks)
-                    throw overloadedAfter(error);
+                    throw new Refused({ code: "too_stale", detail: error.message, definite: true }, 503, 1_000);
                 call.endsAt = endsAt;
                 call.beginAgain();
             }
@@ -237,8 +239,8 @@ export class Transport {
         const moves = new Moves(this.#regions);
         const pagePath = where.replace(/live$/, "entries"); // shows whether a move would help
         const { [PLAYER]: _, ...pageHeaders } = this.#headers;
-        let call = new Call(this.#regions, Infinity, true, Infinity, true, first);
-        let lateAt = nowMs() + this.#afterMs;
+        let call = this.call({ timeoutMs: Infinity, ranks: true }, first);
+        let lateAt = nowMs() + this.afterMs;
         let newest = "";
         for (;;) {
             const lane = await this.#takePlace(call, "stream");
@@ -294,8 +296,7 @@ export class Transport {
                         yield { ...JSON.parse(event.data), includes_after: included };
                     }
                     else if (event.name === "end") {
-                        const problem = JSON.parse(event.data);
-                        throw new Refused(problem, problem.status, 1_000);
+                        throw refusal(JSON.parse(event.data));
                     }
                     else if (event.name === "stale") {
                         const problem = JSON.parse(event.data);
@@ -316,9 +317,9 @@ export class Transport {
             }
             if (better) {
                 moves.begin(better);
-                call = new Call(this.#regions, Infinity, true, Infinity, true, better.url);
+                call = this.call({ timeoutMs: Infinity, ranks: true }, better.url);
                 if (after !== undefined)
-                    lateAt = nowMs() + this.#afterMs;
+                    lateAt = nowMs() + this.afterMs;
             }
             else
                 call.failed(region, failure);
@@ -396,10 +397,6 @@ function redisReadOf(method, where) {
     if (REDIS_PATHS.test(where))
         return "ranks";
     return LOOKUP_PATHS.test(where) ? "lookup" : undefined;
-}
-/** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */
-function overloadedAfter(error) {
-    return new Refused({ code: "too_stale", detail: error.message, definite: true }, 503, 1_000);
 }
 /** A current response, in which the failed reads of a batch keep their stale results. */
 function withFallback(where, current, stale) {

@@ -1,12 +1,12 @@
-// Made by `make typescript` from 75f455c66711a17a
+// Made by `make typescript` from 021598b82673d9fc
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
-import { Delivery, type OnLate, type OnRefused, type Outbox } from "../outbox/delivery.js";
-import type { Fetch } from "../http/fetch-http.js";
-import { type Id } from "../ids.js";
 import { BatchedRanks } from "../batching/batched-ranks.js";
 import { Sender } from "../batching/sender.js";
 import { SharedPages } from "../batching/shared-pages.js";
+import type { Fetch } from "../http/fetch-http.js";
 import { type Options, type Query, Transport } from "../http/transport.js";
+import { type Id } from "../ids.js";
+import { Delivery, type OnLate, type OnRefused, type Outbox } from "../outbox/delivery.js";
 import type { Reading } from "../types.js";
 export declare const PAGE = 1000;
 /** Client options. */
@@ -38,8 +38,6 @@ export type Settings = {
 /** The part of `Client` that is independent of the API's routes. */
 export declare class BaseClient {
     private readonly delivery;
-    protected readonly timeoutMs: number;
-    protected readonly afterMs: number;
     protected readonly transport: Transport;
     protected readonly sender: Sender;
     /** Whether a call that begins now may share a request. */

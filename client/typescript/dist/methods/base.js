@@ -1,23 +1,21 @@
-// Made by `make typescript` from 75f455c66711a17a
+// Made by `make typescript` from 021598b82673d9fc
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
-import { Delivery, VolatileOutbox } from "../outbox/delivery.js";
-import { Refused, TallyringError } from "../errors.js";
-import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
-import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
-import { withIds } from "../ids.js";
 import { BatchedRanks } from "../batching/batched-ranks.js";
-import { nowMs } from "../http/regions.js";
-import { RequestDelivery } from "../outbox/request-delivery.js";
 import { Sender } from "../batching/sender.js";
 import { SharedPages } from "../batching/shared-pages.js";
+import { Refused, TallyringError } from "../errors.js";
+import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
+import { nowMs } from "../host/timer.js";
+import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
 import { Transport, isWrite } from "../http/transport.js";
+import { withIds } from "../ids.js";
+import { Delivery, VolatileOutbox } from "../outbox/delivery.js";
+import { RequestDelivery } from "../outbox/request-delivery.js";
 export const PAGE = 1_000;
 const CLOSE_GRACE_MS = 1_000; // lets a write that times out during `close` reach the outbox
 /** The part of `Client` that is independent of the API's routes. */
 export class BaseClient {
     delivery;
-    timeoutMs;
-    afterMs;
     transport;
     sender;
     /** Whether a call that begins now may share a request. */
@@ -34,8 +32,6 @@ export class BaseClient {
         this.mayMerge = () => merge ?? !isFetchCustomized(fetch);
         this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
         this.batchedRanks = new BatchedRanks(this.transport);
-        this.timeoutMs = timeoutMs;
-        this.afterMs = afterMs;
         this.hasOutbox = outbox !== undefined;
         const send = this.sender.sendQueued.bind(this.sender);
         const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;
@@ -84,12 +80,12 @@ export class BaseClient {
     async close() {
         this.sender.release();
         this.batchedRanks.release();
-        const endsAt = nowMs() + this.timeoutMs;
+        const { activeCalls, timeoutMs } = this.transport;
+        const endsAt = nowMs() + timeoutMs;
         const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => { });
-        const { activeCalls } = this.transport;
         // The outbox does not wait for slow calls, and those may queue more entries for the last flush.
         if (activeCalls.count)
-            await Promise.all([activeCalls.drain(this.timeoutMs + CLOSE_GRACE_MS), flush()]);
+            await Promise.all([activeCalls.drain(timeoutMs + CLOSE_GRACE_MS), flush()]);
         await flush();
         await this.delivery.close(this.hasOutbox);
     }

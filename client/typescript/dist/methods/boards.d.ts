@@ -1,7 +1,6 @@
-// Made by `make typescript` from a42924d39163ec58
-/** Definitions of boards, and their windows. Changes require the admin scope. */
-import { ModerationMethods } from "./moderation.js";
+// Made by `make typescript` from 0dfecac55e3166d3
 import type { Schemas, Scored } from "../types.js";
+import { ModerationMethods } from "./moderation.js";
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {
     windows?: (string | Schemas["WindowSpec"])[];

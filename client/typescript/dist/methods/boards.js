@@ -1,7 +1,7 @@
-// Made by `make typescript` from a42924d39163ec58
+// Made by `make typescript` from 0dfecac55e3166d3
 /** Definitions of boards, and their windows. Changes require the admin scope. */
-import { ModerationMethods } from "./moderation.js";
 import { path } from "../http/transport.js";
+import { ModerationMethods } from "./moderation.js";
 export class BoardMethods extends ModerationMethods {
     /** Create a board if it is missing or retired. An existing board is returned unchanged. */
     async create(board, definition) {

@@ -1,8 +1,8 @@
-// Made by `make typescript` from d76cc7e933c5945e
+// Made by `make typescript` from 757ba15d1d62bd6b
 import { type Id, type WithAnyIds, type WithIds } from "../ids.js";
 import { type Imported, type Rows } from "../importing.js";
-import { LeagueMethods } from "./leagues.js";
 import type { After, Schemas, Score, Scored } from "../types.js";
+import { LeagueMethods } from "./leagues.js";
 /** The result of setting or removing a score. Pass it as `after` like any other write. */
 export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & {
     region: string;

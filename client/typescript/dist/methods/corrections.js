@@ -1,11 +1,11 @@
-// Made by `make typescript` from d76cc7e933c5945e
+// Made by `make typescript` from 757ba15d1d62bd6b
 /** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
 import { defaultTimes } from "../default-times.js";
-import { randomKey } from "../outbox/delivery.js";
+import { path, sought } from "../http/transport.js";
 import { toId } from "../ids.js";
 import { importRows } from "../importing.js";
+import { randomKey } from "../outbox/delivery.js";
 import { LeagueMethods } from "./leagues.js";
-import { path, sought } from "../http/transport.js";
 export class CorrectionMethods extends LeagueMethods {
     lastCorrection = { us: 0 };
     /** Remove a member's score from one window, or by default from all open windows. */

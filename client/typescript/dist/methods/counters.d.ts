@@ -1,8 +1,7 @@
-// Made by `make typescript` from cbbbd36c89804378
-/** Feeds, histories and lists of counts, and changes of counters other than increments. */
-import { type Correction, CorrectionMethods } from "./corrections.js";
+// Made by `make typescript` from 5281b43071585914
 import { type Id } from "../ids.js";
 import type { After, Read, Reading, Schemas, Scored } from "../types.js";
+import { type Correction, CorrectionMethods } from "./corrections.js";
 export type Lookup<S = number> = Scored<Schemas["LookupAnswer"], S> & Read;
 export type PeriodScore<S = number> = Scored<Schemas["PeriodScore"], S>;
 export type ListedScore<S = number> = Scored<Schemas["ListedScore"], S>;

@@ -1,8 +1,8 @@
-// Made by `make typescript` from cbbbd36c89804378
+// Made by `make typescript` from 5281b43071585914
 /** Feeds, histories and lists of counts, and changes of counters other than increments. */
-import { CorrectionMethods } from "./corrections.js";
-import { toId, withIds } from "../ids.js";
 import { path } from "../http/transport.js";
+import { toId, withIds } from "../ids.js";
+import { CorrectionMethods } from "./corrections.js";
 export class CounterMethods extends CorrectionMethods {
     /** Read a feed: the scores of up to 100 members, and whether `actor` likes each. */
     async lookup(board, members, given = {}) {

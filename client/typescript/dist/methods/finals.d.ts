@@ -1,8 +1,9 @@
-// Made by `make typescript` from c01214d726b00f98
+// Made by `make typescript` from 34757c78bc52bf30
+/** Reads and revisions of certified final standings. */
 import { type FinalResult, type Store } from "../consumer.js";
 import { type Id } from "../ids.js";
-import { ReadMethods } from "./reads.js";
 import type { Schemas, Scored } from "../types.js";
+import { ReadMethods } from "./reads.js";
 export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;
 export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;
 export type Final = Schemas["FeedFinal"];

@@ -1,11 +1,11 @@
-// Made by `make typescript` from c01214d726b00f98
+// Made by `make typescript` from 34757c78bc52bf30
 /** Reads and revisions of certified final standings. */
-import { PAGE } from "./base.js";
 import { consume } from "../consumer.js";
 import { refusal } from "../errors.js";
-import { toId } from "../ids.js";
-import { ReadMethods } from "./reads.js";
 import { path } from "../http/transport.js";
+import { toId } from "../ids.js";
+import { PAGE } from "./base.js";
+import { ReadMethods } from "./reads.js";
 export class FinalMethods extends ReadMethods {
     /** A member's certified rank, score and band. */
     async finalRank(board, window, member, query = {}) {

@@ -1,9 +1,8 @@
-// Made by `make typescript` from ac6ee94375cce0de
-/** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
+// Made by `make typescript` from 16e378e1f58a638c
 import { type Id, type WithIds } from "../ids.js";
 import { type Rows } from "../importing.js";
-import { ProfileMethods } from "./profiles.js";
 import type { After, Schemas } from "../types.js";
+import { ProfileMethods } from "./profiles.js";
 type Summary = Schemas["TierSummary"];
 export type MemberTier = Schemas["TierAnswer"];
 /** The result of setting a tier. Pass it as `after` like any other write. */

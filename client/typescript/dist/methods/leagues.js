@@ -1,9 +1,9 @@
-// Made by `make typescript` from ac6ee94375cce0de
+// Made by `make typescript` from 16e378e1f58a638c
 /** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
+import { path } from "../http/transport.js";
 import { toId, withIds } from "../ids.js";
 import { batches, rejectedRows } from "../importing.js";
 import { ProfileMethods } from "./profiles.js";
-import { path } from "../http/transport.js";
 const BATCH_TIERS = 1_000;
 export class LeagueMethods extends ProfileMethods {
     /** A member's tier, whether or not it has played in the current window. */

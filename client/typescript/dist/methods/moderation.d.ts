@@ -1,7 +1,7 @@
-// Made by `make typescript` from 78801bc52d1436ff
-import { CounterMethods } from "./counters.js";
+// Made by `make typescript` from 1d9d3518203f7965
 import { type Id } from "../ids.js";
 import type { Read, Reading, Schemas, Scored } from "../types.js";
+import { CounterMethods } from "./counters.js";
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
 export type Jumps<S = number> = Scored<Schemas["JumpsAnswer"], S> & Read;
 export type Outliers<S = number> = Scored<Schemas["OutliersAnswer"], S> & Read;

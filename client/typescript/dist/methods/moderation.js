@@ -1,9 +1,9 @@
-// Made by `make typescript` from 78801bc52d1436ff
+// Made by `make typescript` from 1d9d3518203f7965
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
+import { path } from "../http/transport.js";
+import { toId } from "../ids.js";
 import { nullIf } from "./base.js";
 import { CounterMethods } from "./counters.js";
-import { toId } from "../ids.js";
-import { path } from "../http/transport.js";
 export class ModerationMethods extends CounterMethods {
     /** What a member's score consists of, or why it is not ranked. */
     async explain(board, member, given = {}) {

@@ -1,8 +1,8 @@
-// Made by `make typescript` from 709522df01f6b4ab
-import { FinalMethods } from "./finals.js";
+// Made by `make typescript` from 8bc7028e6eb440db
 import { type Id, type WithIds } from "../ids.js";
 import { type Rows } from "../importing.js";
 import type { After, Schemas } from "../types.js";
+import { FinalMethods } from "./finals.js";
 type Summary = Schemas["ProfileSummary"];
 export type Profile = Schemas["Profile"];
 export type ListedProfile = Schemas["ListedProfile"];

@@ -1,10 +1,10 @@
-// Made by `make typescript` from 709522df01f6b4ab
+// Made by `make typescript` from 8bc7028e6eb440db
 /** Reads and writes of profiles. */
-import { nullIf } from "./base.js";
-import { FinalMethods } from "./finals.js";
+import { path } from "../http/transport.js";
 import { toId } from "../ids.js";
 import { batches, rejectedRows } from "../importing.js";
-import { path } from "../http/transport.js";
+import { nullIf } from "./base.js";
+import { FinalMethods } from "./finals.js";
 const BATCH_PROFILES = 250; // stays below the limit on a request's `data`
 export class ProfileMethods extends FinalMethods {
     /** Replace a member's profile. The later write wins; it is never queued in the outbox. */

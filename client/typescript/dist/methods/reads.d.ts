@@ -1,8 +1,8 @@
-// Made by `make typescript` from 0b1a79fd58bc0052
+// Made by `make typescript` from 296aae548a35d12c
 import { type Refused } from "../errors.js";
-import type { FinalRank } from "./finals.js";
 import { type Id, type WithAnyIds, type WithIds } from "../ids.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "../types.js";
+import type { FinalRank } from "./finals.js";
 import { WriteMethods } from "./writes.js";
 export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;
 export type Page<S = number> = Scored<Schemas["PageAnswer"], S> & Read;

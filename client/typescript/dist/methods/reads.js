@@ -1,10 +1,10 @@
-// Made by `make typescript` from 0b1a79fd58bc0052
+// Made by `make typescript` from 296aae548a35d12c
 /** Reads of current ranks, counters, likes and stored results. */
-import { PAGE } from "./base.js";
-import { invalid, late, refusal } from "../errors.js";
-import { toId, withIds } from "../ids.js";
 import { isMergeable } from "../batching/batched-ranks.js";
+import { invalid, late, refusal } from "../errors.js";
 import { MAY_CHANGE, READS_PATH, path, search } from "../http/transport.js";
+import { toId, withIds } from "../ids.js";
+import { PAGE } from "./base.js";
 import { WriteMethods } from "./writes.js";
 export class ReadMethods extends WriteMethods {
     /** A member's rank. Throws the code `not_ranked` if it has no score in the window. */

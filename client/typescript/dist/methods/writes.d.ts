@@ -1,12 +1,12 @@
-// Made by `make typescript` from 4d6630f80c0c68c3
+// Made by `make typescript` from 74b708698b06b553
 /** Writes of entries: immediate, queued and tallied. */
-import { BaseClient } from "./base.js";
-import { type Tally } from "../outbox/delivery.js";
+import { type WrittenEntries } from "../batching/sender.js";
+import { type Ranking } from "../batching/write-ranks.js";
 import { type Entry } from "../errors.js";
 import { type Id, type WithIds } from "../ids.js";
-import { type WrittenEntries } from "../batching/sender.js";
+import { type Tally } from "../outbox/delivery.js";
 import type { After, Score, Written } from "../types.js";
-import { type Ranking } from "../batching/write-ranks.js";
+import { BaseClient } from "./base.js";
 /** With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = {
     ack?: "local" | "replicated" | undefined;
@@ -45,7 +45,6 @@ export declare class WriteMethods extends BaseClient {
      * together, unless they are queued. Retry a failed write with `write(error.entries)`.
      */
     write<S = number>(entries: WithIds<Entry>[], options?: Writing & Ranking): Promise<WrittenEntries<S>>;
-    private readRanks;
     private sendOrQueue;
     /** Queue entries in the outbox. They are sent in batches in the background. */
     sendLater(...entries: WithIds<Entry>[]): Promise<void>;

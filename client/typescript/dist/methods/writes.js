@@ -1,13 +1,13 @@
-// Made by `make typescript` from 4d6630f80c0c68c3
+// Made by `make typescript` from 74b708698b06b553
 /** Writes of entries: immediate, queued and tallied. */
-import { BaseClient } from "./base.js";
-import { made } from "../outbox/delivery.js";
-import { Refused, TallyringError, Unreachable, passes } from "../errors.js";
-import { toId } from "../ids.js";
-import { nowMs } from "../http/regions.js";
 import { PendingWrite } from "../batching/sender.js";
-import { path, sought } from "../http/transport.js";
 import { addRanks, fitsInWrite, rankOf } from "../batching/write-ranks.js";
+import { Refused, TallyringError, Unreachable, passes } from "../errors.js";
+import { nowMs } from "../host/timer.js";
+import { path, sought } from "../http/transport.js";
+import { toId } from "../ids.js";
+import { made } from "../outbox/delivery.js";
+import { BaseClient } from "./base.js";
 const OUTBOX_AFTER_MS = 1_000; // the longest wait for a region before a write is queued in the outbox
 export class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
@@ -48,7 +48,7 @@ export class WriteMethods extends BaseClient {
         return this.transport.activeCalls.track(async () => {
             const written = { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
             if (rank)
-                await this.readRanks({ ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
+                await addRanks(this.transport, { ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
             return written;
         });
     }
@@ -62,15 +62,15 @@ export class WriteMethods extends BaseClient {
             throw new TypeError("at least one entry is required");
         const { ack = "local" } = options;
         const rank = rankOf(options);
-        const endsAt = nowMs() + this.timeoutMs;
-        const needsRead = rank && !fitsInWrite(entries, this.timeoutMs);
+        const endsAt = nowMs() + this.transport.timeoutMs;
+        const needsRead = rank && !fitsInWrite(entries, this.transport.timeoutMs);
         const write = new PendingWrite(entries, needsRead ? false : rank);
         try {
             return await this.transport.activeCalls.track(async () => {
                 await this.sendOrQueue(write, ack);
                 const result = write.result();
                 if (needsRead)
-                    await this.readRanks(result, entries, rank, endsAt);
+                    await addRanks(this.transport, result, entries, rank, endsAt);
                 return Array.isArray(given) ? result : result.entries[0];
             });
         }
@@ -80,9 +80,6 @@ export class WriteMethods extends BaseClient {
                 Object.assign(error, { entries: pending, entry: pending[0] });
             throw error;
         }
-    }
-    readRanks(written, entries, rank, endsAt) {
-        return addRanks(this.transport, written, entries, rank, Math.min(this.afterMs, endsAt - nowMs()));
     }
     async sendOrQueue(write, ack) {
         if (!this.hasOutbox)

@@ -1,7 +1,7 @@
-// Made by `make typescript` from 6c17d54e2df27932
+// Made by `make typescript` from 5bf110d4c3e0c78b
 import { type Entry, Refused, TallyringError } from "../errors.js";
-import { type Id, type WithIds } from "../ids.js";
 import type { Guard } from "../http/transport.js";
+import { type Id, type WithIds } from "../ids.js";
 import type { Score, Written } from "../types.js";
 export declare const ENTRIES_MAX = 100000;
 export declare const NAMES_MAX = 10000;
@@ -95,7 +95,6 @@ export declare class Tally {
     /** Put unsent entries back. Likes and unlikes recorded since `take` win. */
     restore(entries: Entry[]): void;
 }
-export declare const sleep: (ms: number) => Promise<unknown>;
 /**
  * Sends entries in the background, oldest first. One leaves the outbox when a region has counted
  * it, or when `onRefused` has returned.

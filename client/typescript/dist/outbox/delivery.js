@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6c17d54e2df27932
+// Made by `make typescript` from 5bf110d4c3e0c78b
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/_outbox/delivery.py and tally.py.
@@ -6,8 +6,8 @@
 import { defaultTimes } from "../default-times.js";
 import { OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "../errors.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
+import { nowMs, sleep } from "../host/timer.js";
 import { toId, withIds } from "../ids.js";
-import { nowMs } from "../http/regions.js";
 export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
 const NUMERIC_FIELDS = ["add", "score", "at"];
@@ -176,7 +176,6 @@ export class Tally {
         this.began();
     }
 }
-export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const nameOf = ({ board, member, actor }) => JSON.stringify([board, member, actor]);
 /** Divide rows where an actor changes its word: a request may have the first refused alone. */
 function* parts(rows) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 370279f8ff6b16f9
+// Made by `make typescript` from 780678908671e572
 /** Process IDs could not tell whether a holder lives: the first process of every container has 1. */
 export declare class FileLock {
     #private;

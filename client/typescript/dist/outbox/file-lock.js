@@ -1,9 +1,9 @@
-// Made by `make typescript` from 370279f8ff6b16f9
+// Made by `make typescript` from 780678908671e572
 /// <reference types="node" />
 /** A lock between processes. Node has no `flock`, so it is a file whose holder updates its time. */
 import { open, rename, rm, stat } from "node:fs/promises";
 import { setTimeout as wait } from "node:timers/promises";
-import { nowMs } from "../http/regions.js";
+import { nowMs } from "../host/timer.js";
 const BEAT_MS = 1_000; // between two updates by the holder
 const DEAD_MS = 5_000; // without an update, the lock is free
 const SETTLE_MS = 1_000; // in which all that found it free have replaced it

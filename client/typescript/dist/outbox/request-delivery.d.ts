@@ -1,7 +1,7 @@
-// Made by `make typescript` from 9b48dc2bb214867f
+// Made by `make typescript` from dd8470a8894f2c05
 /** Delivery on hosts that drop a request's timers and connections when it ends: see host/request-scope.ts. */
-import { Delivery } from "./delivery.js";
 import { type Entry } from "../errors.js";
+import { Delivery } from "./delivery.js";
 /**
  * Has no background loop, and shares no promise or timer between requests. Each flush sends from its
  * own request until its entries have left the outbox.

@@ -1,8 +1,8 @@
-// Made by `make typescript` from 9b48dc2bb214867f
+// Made by `make typescript` from dd8470a8894f2c05
 /** Delivery on hosts that drop a request's timers and connections when it ends: see host/request-scope.ts. */
-import { Delivery, POLL_MS, TALLY_MS, sleep } from "./delivery.js";
 import { TallyringError } from "../errors.js";
-import { nowMs } from "../http/regions.js";
+import { nowMs, sleep } from "../host/timer.js";
+import { Delivery, POLL_MS, TALLY_MS } from "./delivery.js";
 const LEASE_MS = 2_000; // without a renewal, after which the sender's request is presumed to have ended
 const RENEWAL_MS = 500;
 const UNFLUSHED_MS = 2 * TALLY_MS; // by then, the timer of a live request has fired

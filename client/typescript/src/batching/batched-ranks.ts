@@ -1,8 +1,8 @@
 /** Reads single ranks, merged with concurrent ones into `POST /v1/ranks`. */
 import { refusal } from "../errors.js";
-import { Batcher, type PartOutcome } from "./batcher.js";
 import type { Call } from "../http/regions.js";
 import { type Query, READS_PATH, type Transport } from "../http/transport.js";
+import { Batcher, type PartOutcome } from "./batcher.js";
 
 const HOLD_MS = 10;
 const NEIGHBORS_MAX = 10; // a rank with more would delay the others

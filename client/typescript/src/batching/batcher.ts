@@ -11,7 +11,8 @@
  * A call is never resent while its batch is pending: a write would be reported as a duplicate.
  */
 import { TallyringError, Unreachable, copyOf, isRegional } from "../errors.js";
-import { type Call, nowMs } from "../http/regions.js";
+import { nowMs } from "../host/timer.js";
+import type { Call } from "../http/regions.js";
 
 const CALLS_MAX = 16; // per batch; agents queue a larger one behind other large requests
 const REQUESTS_MAX = 2; // calls gather behind this many lone ones, so a pair of calls is never delayed

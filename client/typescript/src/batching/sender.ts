@@ -1,10 +1,11 @@
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused, Unreachable, passes, refusal } from "../errors.js";
-import { Batcher, type PartOutcome } from "./batcher.js";
-import { type Call, nowMs } from "../http/regions.js";
-import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
+import { nowMs } from "../host/timer.js";
+import type { Call } from "../http/regions.js";
 import { type Guard, type Transport, path } from "../http/transport.js";
 import type { Schemas, Written } from "../types.js";
+import { Batcher, type PartOutcome } from "./batcher.js";
+import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { rankQuery } from "./write-ranks.js";
 
 type WriteAnswer = Schemas["WriteAnswer"];

@@ -1,6 +1,6 @@
 /** Shares a top page between concurrent calls, and keeps it for calls with `maxAgeMs`. */
 import { TallyringError, copyOf } from "../errors.js";
-import { nowMs } from "../http/regions.js";
+import { nowMs } from "../host/timer.js";
 
 const JOIN_MS = 100; // the age up to which a request is shared; its deadline is that much earlier
 const KEPT_MAX = 1_000; // pages

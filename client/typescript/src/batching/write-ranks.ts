@@ -1,7 +1,8 @@
 /** The ranks that a write returns, by the rules of client/tallyring/_batching/write_ranks.py. */
 import { type Entry, TallyringError, invalid } from "../errors.js";
-import type { WrittenEntries } from "./sender.js";
+import { nowMs } from "../host/timer.js";
 import { type Query, READS_PATH, type Transport } from "../http/transport.js";
+import type { WrittenEntries } from "./sender.js";
 
 /**
  * With `rank: true`, a write returns the member's new `rank` in the board's first window. Pass a
@@ -32,14 +33,15 @@ export function rankQuery(rank: boolean | string): Query {
   return rank ? { rank: "true", ...windowOf(rank) } : {};
 }
 
-/** Add to `written` the ranks that a read with its position returns within `waitMs`. */
+/** Add to `written` the ranks that a read with its position returns within `afterMs`, and before `endsAt`. */
 export async function addRanks(
   transport: Transport,
   written: WrittenEntries<unknown>,
   entries: Pick<Entry, "board" | "member">[],
   rank: boolean | string,
-  waitMs: number,
+  endsAt: number,
 ): Promise<void> {
+  const waitMs = Math.min(transport.afterMs, endsAt - nowMs());
   const reads = new Map(entries.map(({ board, member }) => [nameOf({ board, member }), { board, member, ...windowOf(rank) }]));
   if (written.queued || reads.size > READS_MAX || waitMs <= 0) return;
   const call = transport.call({ ranks: true, timeoutMs: waitMs }, written.region);

@@ -1,9 +1,12 @@
 /** Times one attempt without charging the region for this process's own delays; see timer.py. */
 import { Abort } from "./abort.js";
-import { nowMs } from "../http/regions.js";
 
 const STEP_MS = 100;
 const STEPS_MIN = 10; // a late step counts for at most this fraction of the limit
+
+/** A monotonic clock for all deadlines, since `Date` can be set back. */
+export const nowMs = (): number => Math.floor(performance.now());
+export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Aborts a request after `limitMs` of the region's own time, or at `endsAt`. Always call `stop`. */
 export class Timer extends Abort {

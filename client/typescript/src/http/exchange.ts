@@ -1,6 +1,6 @@
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
-import type { Abort } from "../host/abort.js";
 import { BadCertificate, Refused, type TallyringError, Unreachable } from "../errors.js";
+import type { Abort } from "../host/abort.js";
 
 const REDIRECTS_MAX = 20;
 /** An `Authorization` header, which some gateways quote in their errors, or a URL's password. */

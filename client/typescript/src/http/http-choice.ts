@@ -1,6 +1,6 @@
 /** Chooses between `node:http` and `fetch`. In any doubt it chooses `fetch`, which is only slower. */
-import { type Fetch, fetchHttp } from "./fetch-http.js";
 import type { Http } from "./exchange.js";
+import { type Fetch, fetchHttp } from "./fetch-http.js";
 import { nodeHttp } from "./node-http.js";
 
 /** Stack traces and the source of Node's own `fetch` name this module. */

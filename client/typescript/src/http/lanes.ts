@@ -1,6 +1,6 @@
 /** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/_http/lanes.py. */
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
-import { nowMs } from "./regions.js";
+import { nowMs } from "../host/timer.js";
 
 const PLACES_MIN = 16;
 const PLACES_MAX = 256;

@@ -1,8 +1,8 @@
 /** Checks in the background whether a failed region responds again, so that no call waits for it. */
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
+import { Timer, nowMs } from "../host/timer.js";
 import { type Http, send } from "./exchange.js";
-import { type Call, type Region, nowMs } from "./regions.js";
-import { Timer } from "../host/timer.js";
+import type { Call, Region } from "./regions.js";
 
 const TIMEOUT_MS = 2_000;
 

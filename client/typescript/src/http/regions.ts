@@ -1,5 +1,6 @@
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, type TallyringError, Unreachable, isRegional, passes } from "../errors.js";
+import { nowMs, sleep } from "../host/timer.js";
 
 const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
@@ -11,9 +12,6 @@ const FAILED_MOVE_MS = 30_000; // for this long, a stream does not move to a reg
 export const ELSEWHERE_MS = 50; // for this long, another region is preferred if there is one
 /** Errors of a region that has no ranks, or lacks the `after` write. */
 const LACKS = ["rank_store_down", "too_stale"];
-
-/** A monotonic clock for all deadlines, since `Date` can be set back. */
-export const nowMs = (): number => Math.floor(performance.now());
 
 /** Reads that may wait for the agent's Redis. Their failure says little about the region's other reads. */
 export type RedisRead = "ranks" | "lookup";
@@ -198,7 +196,7 @@ export class Call {
     // One call at a time tests a region that has failed, but calls that had to wait go together.
     if (region.freeAt > -Infinity && this.#began === now) region.freeAt = now + PROBE_MS;
     if (this.ranks && region.ranksAt > -Infinity) region.ranksAt = this.#began + BACKOFF_MAX_MS;
-    if (this.#began > now) await new Promise((done) => setTimeout(done, this.#began - now));
+    if (this.#began > now) await sleep(this.#began - now);
     return region;
   }
 

@@ -1,15 +1,15 @@
 /** Requests and live streams, with retries and failover between regions. */
+import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal } from "../errors.js";
 import { Abort } from "../host/abort.js";
+import { Timer, nowMs } from "../host/timer.js";
+import type { Id } from "../ids.js";
+import type { After, Reading, Schemas, Written } from "../types.js";
 import { ActiveCalls } from "./active-calls.js";
 import { addressOf, withCredentials } from "./credentials.js";
-import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal, unsent } from "../errors.js";
 import { type Http, type Reply, errorOf, events, isSuccess, send, unreachable } from "./exchange.js";
-import type { Id } from "../ids.js";
 import { type Kind, type Lane, Lanes } from "./lanes.js";
 import { startProbes } from "./probes.js";
-import { Call, ELSEWHERE_MS, Moves, type RedisRead, Region, alternatives, nowMs } from "./regions.js";
-import { Timer } from "../host/timer.js";
-import type { After, Reading, Schemas, Written } from "../types.js";
+import { Call, ELSEWHERE_MS, Moves, type RedisRead, Region, alternatives } from "./regions.js";
 
 export type Query = Record<string, string | number | boolean | undefined>;
 export type Options = {
@@ -62,10 +62,11 @@ export class Transport {
   // A region whose disk stalls still serves reads, which must not end the writes' back-off.
   #writeRegions: Region[];
   #lanes = new Lanes();
-  #activeCalls = new ActiveCalls();
+  /** Every public method except streams must be tracked here before its first `await`. */
+  activeCalls = new ActiveCalls();
   #headers: Record<string, string>;
-  readonly #timeoutMs: number;
-  readonly #afterMs: number;
+  readonly timeoutMs: number;
+  readonly afterMs: number;
   readonly #http: Http;
   readonly #checkOpen: () => void;
 
@@ -77,9 +78,9 @@ export class Transport {
     if (!this.#regions.length) throw new TypeError("at least one agent URL is required");
     // A token that was read from a file may end with a newline.
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}`.trim() };
-    this.#timeoutMs = timeoutMs;
+    this.timeoutMs = timeoutMs;
     this.#http = withCredentials(http, addresses);
-    this.#afterMs = afterMs;
+    this.afterMs = afterMs;
     this.#checkOpen = checkOpen;
   }
 
@@ -90,19 +91,14 @@ export class Transport {
     }
     if (player === "") throw new TypeError("player: must not be empty");
     const urls = this.#regions.map((region) => region.url);
-    const settings = { timeoutMs: this.#timeoutMs, afterMs: this.#afterMs, http: this.#http };
+    const settings = { timeoutMs: this.timeoutMs, afterMs: this.afterMs, http: this.#http };
     const transport = new Transport(urls, settings, this.#checkOpen);
     transport.#regions = this.#regions;
     transport.#writeRegions = this.#writeRegions;
     transport.#lanes = this.#lanes;
-    transport.#activeCalls = this.#activeCalls;
+    transport.activeCalls = this.activeCalls;
     transport.#headers = { ...this.#headers, [PLAYER]: encodeURIComponent(String(player)) };
     return transport;
-  }
-
-  /** Every public method except streams must be tracked here before its first `await`. */
-  get activeCalls(): ActiveCalls {
-    return this.#activeCalls;
   }
 
   /** Retrying would keep a flooding player's requests waiting in the backend. */
@@ -112,7 +108,7 @@ export class Transport {
 
   /** Begin a call. `first` is the URL of the preferred region. */
   call(options: CallOptions = {}, first?: string): Call {
-    const { timeoutMs = this.#timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
+    const { timeoutMs = this.timeoutMs, repeatable, waitMaxMs, retryRateLimited = true } = options;
     const regions = options.writes ? this.#writeRegions : this.#regions;
     const call = new Call(regions, nowMs() + timeoutMs, repeatable, waitMaxMs, options.ranks, first);
     return Object.assign(call, { retryRateLimited });
@@ -185,7 +181,11 @@ export class Transport {
       } else if (nowMs() >= givesUpAt) {
         const isSilent = lane.silentMs >= STALLED_MS || call.isFairTry(lane.silentMs);
         const isResponding = !region.needsProbe && !isSilent;
-        throw call.note(unsent(region.url, isResponding));
+        const error = isResponding
+          ? new Overloaded(`this client is overloaded: the call timed out in its queue for ${region.url}`)
+          : new Unreachable(`${region.url} did not respond to earlier requests`);
+        error.definite = true;
+        throw call.note(error);
       }
     }
   }
@@ -231,22 +231,24 @@ export class Transport {
 
   /** Read, after a write if one is given. If that does not arrive, reads of `ranks` continue without it. */
   read(given: After, method: string, where: string, options: Options, ranks = true): Promise<any> {
-    return this.#activeCalls.track(() => this.#read(given, method, where, options, ranks));
+    return this.activeCalls.track(() => this.#read(given, method, where, options, ranks));
   }
 
   async #read({ after }: After, method: string, where: string, options: Options, ranks: boolean): Promise<any> {
-    const endsAt = nowMs() + this.#timeoutMs;
     const { position, region } = sought(after);
-    const call = new Call(this.#regions, endsAt, true, Infinity, ranks, region);
+    const call = this.call({ ranks }, region);
+    const { endsAt } = call;
     if (position !== undefined) {
-      if (ranks) call.endsAt = nowMs() + Math.min(this.#afterMs, this.#timeoutMs / 2);
+      if (ranks) call.endsAt = nowMs() + Math.min(this.afterMs, this.timeoutMs / 2);
       try {
         const query = { ...options.query, after: position };
         const answer = await this.answer(call, method, where, { ...options, query });
         return Object.assign({}, answer, { includes_after: true });
       } catch (error) {
         if (!passes(error) || this.#isPlayersLimit(error)) throw error;
-        if (error instanceof Overloaded && !ranks) throw overloadedAfter(error);
+        // Callers of a read with `after` expect `too_stale` whenever it does not succeed in time.
+        if (error instanceof Overloaded && !ranks)
+          throw new Refused({ code: "too_stale", detail: error.message, definite: true }, 503, 1_000);
         call.endsAt = endsAt;
         call.beginAgain();
       }
@@ -267,8 +269,8 @@ export class Transport {
     const moves = new Moves(this.#regions);
     const pagePath = where.replace(/live$/, "entries"); // shows whether a move would help
     const { [PLAYER]: _, ...pageHeaders } = this.#headers;
-    let call = new Call(this.#regions, Infinity, true, Infinity, true, first);
-    let lateAt = nowMs() + this.#afterMs;
+    let call = this.call({ timeoutMs: Infinity, ranks: true }, first);
+    let lateAt = nowMs() + this.afterMs;
     let newest = "";
     for (;;) {
       const lane = await this.#takePlace(call, "stream");
@@ -319,8 +321,7 @@ export class Transport {
             const included = write === undefined || after !== undefined;
             yield { ...JSON.parse(event.data), includes_after: included };
           } else if (event.name === "end") {
-            const problem: Schemas["Problem"] = JSON.parse(event.data);
-            throw new Refused(problem, problem.status, 1_000);
+            throw refusal(JSON.parse(event.data));
           } else if (event.name === "stale") {
             const problem: Schemas["Problem"] = JSON.parse(event.data);
             // If no other region has ranks either, the stream returns to its home region at once.
@@ -338,8 +339,8 @@ export class Transport {
       }
       if (better) {
         moves.begin(better);
-        call = new Call(this.#regions, Infinity, true, Infinity, true, better.url);
-        if (after !== undefined) lateAt = nowMs() + this.#afterMs;
+        call = this.call({ timeoutMs: Infinity, ranks: true }, better.url);
+        if (after !== undefined) lateAt = nowMs() + this.afterMs;
       } else call.failed(region, failure);
     }
   }
@@ -417,11 +418,6 @@ function redisReadOf(method: string, where: string): RedisRead | undefined {
   if (isWrite(method, where)) return undefined;
   if (REDIS_PATHS.test(where)) return "ranks";
   return LOOKUP_PATHS.test(where) ? "lookup" : undefined;
-}
-
-/** Callers of a read with `after` expect `too_stale` whenever it does not succeed in time. */
-function overloadedAfter(error: Overloaded): Refused {
-  return new Refused({ code: "too_stale", detail: error.message, definite: true }, 503, 1_000);
 }
 
 /** A current response, in which the failed reads of a batch keep their stale results. */

@@ -1,16 +1,16 @@
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
-import { Delivery, type OnLate, type OnRefused, type Outbox, VolatileOutbox } from "../outbox/delivery.js";
-import { type Entry, Refused, TallyringError } from "../errors.js";
-import type { Fetch } from "../http/fetch-http.js";
-import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
-import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
-import { type Id, withIds } from "../ids.js";
 import { BatchedRanks } from "../batching/batched-ranks.js";
-import { nowMs } from "../http/regions.js";
-import { RequestDelivery } from "../outbox/request-delivery.js";
 import { Sender } from "../batching/sender.js";
 import { SharedPages } from "../batching/shared-pages.js";
+import { type Entry, Refused, TallyringError } from "../errors.js";
+import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
+import { nowMs } from "../host/timer.js";
+import type { Fetch } from "../http/fetch-http.js";
+import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
 import { type Options, type Query, Transport, isWrite } from "../http/transport.js";
+import { type Id, withIds } from "../ids.js";
+import { Delivery, type OnLate, type OnRefused, type Outbox, VolatileOutbox } from "../outbox/delivery.js";
+import { RequestDelivery } from "../outbox/request-delivery.js";
 import type { Reading } from "../types.js";
 
 export const PAGE = 1_000;
@@ -46,8 +46,6 @@ export type Settings = {
 /** The part of `Client` that is independent of the API's routes. */
 export class BaseClient {
   private readonly delivery: Delivery;
-  protected readonly timeoutMs: number;
-  protected readonly afterMs: number;
   protected readonly transport: Transport;
   protected readonly sender: Sender;
   /** Whether a call that begins now may share a request. */
@@ -65,8 +63,6 @@ export class BaseClient {
     this.mayMerge = () => merge ?? !isFetchCustomized(fetch);
     this.sender = new Sender(this.transport, this.mayMerge, given.retryRateLimited);
     this.batchedRanks = new BatchedRanks(this.transport);
-    this.timeoutMs = timeoutMs;
-    this.afterMs = afterMs;
     this.hasOutbox = outbox !== undefined;
     const send = this.sender.sendQueued.bind(this.sender);
     const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;
@@ -119,11 +115,11 @@ export class BaseClient {
   async close(): Promise<void> {
     this.sender.release();
     this.batchedRanks.release();
-    const endsAt = nowMs() + this.timeoutMs;
+    const { activeCalls, timeoutMs } = this.transport;
+    const endsAt = nowMs() + timeoutMs;
     const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => {});
-    const { activeCalls } = this.transport;
     // The outbox does not wait for slow calls, and those may queue more entries for the last flush.
-    if (activeCalls.count) await Promise.all([activeCalls.drain(this.timeoutMs + CLOSE_GRACE_MS), flush()]);
+    if (activeCalls.count) await Promise.all([activeCalls.drain(timeoutMs + CLOSE_GRACE_MS), flush()]);
     await flush();
     await this.delivery.close(this.hasOutbox);
   }

@@ -1,7 +1,7 @@
 /** Definitions of boards, and their windows. Changes require the admin scope. */
-import { ModerationMethods } from "./moderation.js";
 import { path } from "../http/transport.js";
 import type { Schemas, Scored } from "../types.js";
+import { ModerationMethods } from "./moderation.js";
 
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows"> & {

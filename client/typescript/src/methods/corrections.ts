@@ -1,11 +1,11 @@
 /** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
 import { defaultTimes } from "../default-times.js";
-import { randomKey } from "../outbox/delivery.js";
+import { path, sought } from "../http/transport.js";
 import { type Id, type WithAnyIds, type WithIds, toId } from "../ids.js";
 import { type Imported, type Rows, importRows } from "../importing.js";
-import { LeagueMethods } from "./leagues.js";
-import { path, sought } from "../http/transport.js";
+import { randomKey } from "../outbox/delivery.js";
 import type { After, Schemas, Score, Scored } from "../types.js";
+import { LeagueMethods } from "./leagues.js";
 
 /** The result of setting or removing a score. Pass it as `after` like any other write. */
 export type Corrected<S = number> = Scored<Schemas["CorrectionAnswer"], S> & { region: string };

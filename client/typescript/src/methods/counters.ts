@@ -1,8 +1,8 @@
 /** Feeds, histories and lists of counts, and changes of counters other than increments. */
-import { type Correction, CorrectionMethods } from "./corrections.js";
-import { type Id, toId, withIds } from "../ids.js";
 import { path } from "../http/transport.js";
+import { type Id, toId, withIds } from "../ids.js";
 import type { After, Read, Reading, Schemas, Scored } from "../types.js";
+import { type Correction, CorrectionMethods } from "./corrections.js";
 
 export type Lookup<S = number> = Scored<Schemas["LookupAnswer"], S> & Read;
 export type PeriodScore<S = number> = Scored<Schemas["PeriodScore"], S>;

@@ -1,11 +1,11 @@
 /** Reads and revisions of certified final standings. */
-import { PAGE } from "./base.js";
 import { type FinalResult, type Store, consume } from "../consumer.js";
 import { refusal } from "../errors.js";
-import { type Id, toId } from "../ids.js";
-import { ReadMethods } from "./reads.js";
 import { path } from "../http/transport.js";
+import { type Id, toId } from "../ids.js";
 import type { Schemas, Scored } from "../types.js";
+import { PAGE } from "./base.js";
+import { ReadMethods } from "./reads.js";
 
 export type FinalRank<S = number> = Scored<Schemas["FinalMemberAnswer"], S>;
 export type FinalPage<S = number> = Scored<Schemas["FinalAnswer"], S>;

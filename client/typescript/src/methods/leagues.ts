@@ -1,9 +1,9 @@
 /** Reads and writes of the tiers of leagues. `league` is the name of a grouping with `tiers`. */
+import { path } from "../http/transport.js";
 import { type Id, type WithIds, toId, withIds } from "../ids.js";
 import { type Rows, batches, rejectedRows } from "../importing.js";
-import { ProfileMethods } from "./profiles.js";
-import { path } from "../http/transport.js";
 import type { After, Schemas } from "../types.js";
+import { ProfileMethods } from "./profiles.js";
 
 type Summary = Schemas["TierSummary"];
 export type MemberTier = Schemas["TierAnswer"];

@@ -1,9 +1,9 @@
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
+import { path } from "../http/transport.js";
+import { type Id, toId } from "../ids.js";
+import type { Read, Reading, Schemas, Scored } from "../types.js";
 import { nullIf } from "./base.js";
 import { CounterMethods } from "./counters.js";
-import { type Id, toId } from "../ids.js";
-import { path } from "../http/transport.js";
-import type { Read, Reading, Schemas, Scored } from "../types.js";
 
 export type Explanation<S = number> = Scored<Schemas["ExplainAnswer"], S>;
 export type Jumps<S = number> = Scored<Schemas["JumpsAnswer"], S> & Read;

@@ -1,10 +1,10 @@
 /** Reads and writes of profiles. */
-import { nullIf } from "./base.js";
-import { FinalMethods } from "./finals.js";
+import { path } from "../http/transport.js";
 import { type Id, type WithIds, toId } from "../ids.js";
 import { type Rows, batches, rejectedRows } from "../importing.js";
-import { path } from "../http/transport.js";
 import type { After, Schemas } from "../types.js";
+import { nullIf } from "./base.js";
+import { FinalMethods } from "./finals.js";
 
 type Summary = Schemas["ProfileSummary"];
 export type Profile = Schemas["Profile"];

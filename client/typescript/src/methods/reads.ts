@@ -1,11 +1,11 @@
 /** Reads of current ranks, counters, likes and stored results. */
-import { PAGE } from "./base.js";
-import { type Refused, invalid, late, refusal } from "../errors.js";
-import type { FinalRank } from "./finals.js";
-import { type Id, type WithAnyIds, type WithIds, toId, withIds } from "../ids.js";
 import { isMergeable } from "../batching/batched-ranks.js";
+import { type Refused, invalid, late, refusal } from "../errors.js";
 import { MAY_CHANGE, type Query, READS_PATH, path, search } from "../http/transport.js";
+import { type Id, type WithAnyIds, type WithIds, toId, withIds } from "../ids.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "../types.js";
+import { PAGE } from "./base.js";
+import type { FinalRank } from "./finals.js";
 import { WriteMethods } from "./writes.js";
 
 export type Rank<S = number> = Scored<Schemas["MemberAnswer"], S> & Read;

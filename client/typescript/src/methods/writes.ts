@@ -1,13 +1,13 @@
 /** Writes of entries: immediate, queued and tallied. */
-import { BaseClient } from "./base.js";
-import { type Tally, made } from "../outbox/delivery.js";
-import { type Entry, Refused, TallyringError, Unreachable, passes } from "../errors.js";
-import { type Id, type WithIds, toId } from "../ids.js";
-import { nowMs } from "../http/regions.js";
 import { PendingWrite, type WrittenEntries } from "../batching/sender.js";
-import { path, sought } from "../http/transport.js";
-import type { After, Score, Written } from "../types.js";
 import { type Ranking, addRanks, fitsInWrite, rankOf } from "../batching/write-ranks.js";
+import { type Entry, Refused, TallyringError, Unreachable, passes } from "../errors.js";
+import { nowMs } from "../host/timer.js";
+import { path, sought } from "../http/transport.js";
+import { type Id, type WithIds, toId } from "../ids.js";
+import { type Tally, made } from "../outbox/delivery.js";
+import type { After, Score, Written } from "../types.js";
+import { BaseClient } from "./base.js";
 
 /** With `ack: "replicated"`, a write waits for a second region and is never queued. */
 export type Writing = { ack?: "local" | "replicated" | undefined };
@@ -73,7 +73,7 @@ export class WriteMethods extends BaseClient {
     const method = present === false ? "DELETE" : "PUT";
     return this.transport.activeCalls.track(async () => {
       const written = { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
-      if (rank) await this.readRanks({ ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
+      if (rank) await addRanks(this.transport, { ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
       return written;
     });
   }
@@ -99,14 +99,14 @@ export class WriteMethods extends BaseClient {
     if (!entries.length) throw new TypeError("at least one entry is required");
     const { ack = "local" } = options;
     const rank = rankOf(options);
-    const endsAt = nowMs() + this.timeoutMs;
-    const needsRead = rank && !fitsInWrite(entries, this.timeoutMs);
+    const endsAt = nowMs() + this.transport.timeoutMs;
+    const needsRead = rank && !fitsInWrite(entries, this.transport.timeoutMs);
     const write = new PendingWrite(entries, needsRead ? false : rank);
     try {
       return await this.transport.activeCalls.track(async () => {
         await this.sendOrQueue(write, ack);
         const result = write.result();
-        if (needsRead) await this.readRanks(result, entries, rank, endsAt);
+        if (needsRead) await addRanks(this.transport, result, entries, rank, endsAt);
         return Array.isArray(given) ? result : result.entries[0];
       });
     } catch (error) {
@@ -114,15 +114,6 @@ export class WriteMethods extends BaseClient {
       if (error instanceof TallyringError) Object.assign(error, { entries: pending, entry: pending[0] });
       throw error;
     }
-  }
-
-  private readRanks(
-    written: WrittenEntries<unknown>,
-    entries: Pick<Entry, "board" | "member">[],
-    rank: boolean | string,
-    endsAt: number,
-  ): Promise<void> {
-    return addRanks(this.transport, written, entries, rank, Math.min(this.afterMs, endsAt - nowMs()));
   }
 
   private async sendOrQueue(write: PendingWrite, ack: string): Promise<void> {

@@ -5,9 +5,9 @@
 import { defaultTimes } from "../default-times.js";
 import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "../errors.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
-import { type Id, type WithIds, toId, withIds } from "../ids.js";
-import { nowMs } from "../http/regions.js";
+import { nowMs, sleep } from "../host/timer.js";
 import type { Guard } from "../http/transport.js";
+import { type Id, type WithIds, toId, withIds } from "../ids.js";
 import type { Score, Written } from "../types.js";
 
 export const ENTRIES_MAX = 100_000;
@@ -213,7 +213,6 @@ export class Tally {
   }
 }
 
-export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const nameOf = ({ board, member, actor }: Entry): string => JSON.stringify([board, member, actor]);
 
 /** Divide rows where an actor changes its word: a request may have the first refused alone. */

@@ -2,7 +2,7 @@
 /** A lock between processes. Node has no `flock`, so it is a file whose holder updates its time. */
 import { type FileHandle, open, rename, rm, stat } from "node:fs/promises";
 import { setTimeout as wait } from "node:timers/promises";
-import { nowMs } from "../http/regions.js";
+import { nowMs } from "../host/timer.js";
 
 const BEAT_MS = 1_000; // between two updates by the holder
 const DEAD_MS = 5_000; // without an update, the lock is free

@@ -1,7 +1,7 @@
 /** Delivery on hosts that drop a request's timers and connections when it ends: see host/request-scope.ts. */
-import { Delivery, POLL_MS, TALLY_MS, sleep } from "./delivery.js";
 import { type Entry, TallyringError } from "../errors.js";
-import { nowMs } from "../http/regions.js";
+import { nowMs, sleep } from "../host/timer.js";
+import { Delivery, POLL_MS, TALLY_MS } from "./delivery.js";
 
 const LEASE_MS = 2_000; // without a renewal, after which the sender's request is presumed to have ended
 const RENEWAL_MS = 500;
