@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 from agent.errors import ConfigError, StoreError
-from agent.processes import CANNOT_START
-from agent.standard_error import mark_plain_text_as_errors
+from agent.host.processes import CANNOT_START
+from agent.host.standard_error import mark_plain_text_as_errors
 from agent.supervisor import run
 
 

@@ -65,7 +65,7 @@ from agent.retention.changed_boards import ChangedBoards
 from agent.retention.collector import Collector
 from agent.retention.cutoff import Cutoff
 from agent.retention.rewrite_schedule import Schedule
-from agent.ring_clock import RingClock
+from agent.scheduling.ring_clock import RingClock
 from agent.service.admin.alarms import region_alarms
 from agent.service.admin.history import take_samples
 from agent.service.services import Services
@@ -79,7 +79,7 @@ from agent.store.manual_clock import ManualClock
 from agent.store.sqlite import SqliteStore
 
 if TYPE_CHECKING:  # optional at run time
-    from agent.tracing import Tracing
+    from agent.host.tracing import Tracing
 
 log = structlog.get_logger("tallyring.node")
 

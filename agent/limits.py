@@ -85,7 +85,7 @@ BODY_FREE_BYTES = 64 * 2**10  # of each: what is smaller gets through, whatever 
 BODY_TIME_S = 30.0  # within which a body has to arrive: one that does not end holds memory
 
 # --- batching ------------------------------------------------------------------------------
-# The widest gaps between batches of writes (agent/batching.py), which `tallyring size` assumes.
+# The widest gaps between batches of writes (scheduling/batching.py). `tallyring size` assumes them.
 # They are a small part of the 100 ms that a write may take. With shards, it takes longer to gather
 # several entries for each.
 WRITE_GAP_MAX_S, SHARDED_WRITE_GAP_MAX_S = 0.02, 0.03

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import structlog
 from aiohttp import web
 
-from agent import event_loop
 from agent.api.frontend import Frontend
 from agent.api.http.listener import Listener
 from agent.api.server import AgentServer
@@ -30,11 +29,14 @@ from agent.config_variables import unknown_variables
 from agent.crdt import hybrid_clock
 from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
-from agent.log import configure_logging
+from agent.host import event_loop
+from agent.host.log import configure_logging
+from agent.host.stopping import cancelled_by_signals, ignore_stray_signals, run_loops
+from agent.host.text_files import TextFileError, parse_toml, read_text
 from agent.ranks.rank_store import RankStore
 from agent.ranks.saved_copy import save
 from agent.region.reader_reports import ReaderReports
-from agent.ring_clock import RingClock
+from agent.scheduling.ring_clock import RingClock
 from agent.service.admin.readiness import wait_for_leaving_shards
 from agent.service.services import Services
 from agent.startup.begin import begin
@@ -42,7 +44,6 @@ from agent.startup.bootstrap import any_seed_responds, bootstrap
 from agent.startup.joining import begin_joining
 from agent.startup.restored import complete_restore, plan_merge, restore_empty
 from agent.startup.saved_ranks import SavedRanks
-from agent.stopping import cancelled_by_signals, ignore_stray_signals, run_loops
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Committer
 from agent.store.disk import Disk
@@ -52,11 +53,10 @@ from agent.store.manual_clock import ManualClock
 from agent.store.private import UMASK, exposed, make_private
 from agent.store.sqlite import SqliteStore
 from agent.store.token import Token, file_id, read_token, write_token
-from agent.text_files import TextFileError, parse_toml, read_text
 from agent.tls import tls_of
 
 if TYPE_CHECKING:  # optional at run time
-    from agent.tracing import Tracing
+    from agent.host.tracing import Tracing
 
 log = structlog.get_logger("tallyring.node")
 
@@ -312,7 +312,7 @@ def start_tracing(agent: str) -> Tracing | None:
     if not wanted or os.environ.get("OTEL_TRACES_EXPORTER") == "none":
         return None
     try:
-        from agent.tracing import Tracing  # noqa: PLC0415 -- its libraries are optional
+        from agent.host.tracing import Tracing  # noqa: PLC0415 -- its libraries are optional
     except ImportError:
         log.warning("no_traces", hint="install the 'otel' extra")
         return None

@@ -14,12 +14,12 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from agent import systemd
 from agent.config import EMBEDDED, Config, load
 from agent.config_check import check_references
 from agent.errors import NotAdmitted
+from agent.host import systemd
+from agent.host.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes, Role
 from agent.node import Machine, log_flush_wait, prepare, run_agent, warn_of_agent_settings
-from agent.processes import CANNOT_START, ENDS, OTHERS_ENDED, Child, Processes, Role
 from agent.ranks.embedded import EmbeddedValkey, as_agent
 from agent.ranks.saved_copy import save
 from agent.ranks.saved_files import delete_copies

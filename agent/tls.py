@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from agent.config import TlsSection
 from agent.errors import ConfigError, words_of
-from agent.text_files import TextFileError, read_limited, read_text
+from agent.host.text_files import TextFileError, read_limited, read_text
 
 T = TypeVar("T")
 

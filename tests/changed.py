@@ -30,7 +30,7 @@ COVERED_BY = {
     "agent/service": "api scoring shards",
     "agent/startup": "backups compatibility ring shards",
     "agent/store": "compatibility store",
-    "agent/systemd.py": "commands machines",
+    "agent/host/systemd.py": "commands machines",
     "agent/workers": "workers",
     "bench": "shards",
     "client": "clients",

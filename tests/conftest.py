@@ -12,7 +12,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from agent import pace
+from agent.scheduling import pace
 from tests import durations, tiers, waiting
 from tests.delays import inject_delays
 from tests.virtual_time import use_virtual_time

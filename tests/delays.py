@@ -12,9 +12,9 @@ from functools import wraps
 from inspect import unwrap
 from random import Random
 
-from agent.background_loop import BackgroundLoop
 from agent.gossip.client import Client
 from agent.projection.follower import Follower
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 

@@ -18,12 +18,12 @@ from random import Random
 
 from redis.asyncio import Redis
 
-from agent import batching, pace
 from agent.gossip.incidents import Incidents
-from agent.job import Job
 from agent.ranks.client import RankClient
 from agent.ranks.embedded import EmbeddedValkey
 from agent.retention.cutoff import Cutoff
+from agent.scheduling import batching, pace
+from agent.scheduling.job import Job
 from agent.store.brief_reader import BriefReader
 from agent.store.commit_queue import CommitQueue
 from tests import delays

@@ -24,10 +24,10 @@ from agent.api.http.bodies import JSON, encode
 from agent.api.http.connections import send
 from agent.api.http.response import Stream
 from agent.api.live_channels import Channel, problem_event
-from agent.background_loop import is_set_within
 from agent.entry import rfc3339
 from agent.errors import Refused, Unauthorized
 from agent.limits import LIVE_URL_S
+from agent.scheduling.background_loop import is_set_within
 from agent.service.answers import PageAnswer
 from agent.service.dispatch import RankRead, dispatch
 from agent.service.groups import selected

@@ -16,12 +16,12 @@ from aiohttp import web
 from agent.api.http.bodies import JSON, encode
 from agent.api.http.problem import problem_of
 from agent.api.http.shares import Shares
-from agent.background_loop import is_set_within
 from agent.errors import Refused, StoreError, TallyringError, Unavailable
 from agent.limits import LISTENERS_MAX, LIVE_BOARDS_MAX
 from agent.ranks.sorted_sets import Watermarks
 from agent.ranks.staleness import Staleness
 from agent.region.overload import Overload, Reads
+from agent.scheduling.background_loop import is_set_within
 
 READ_EVERY_S = 0.2  # minimum interval between reads of a page
 READ_UNDER_LOAD_EVERY_S = 5.0

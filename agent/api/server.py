@@ -36,15 +36,15 @@ from agent.api.probes import HealthAnswer, ReadyAnswer
 from agent.api.public_pages import PUBLIC, public_headers
 from agent.api.routes import ROUTES
 from agent.api.while_joining import check_joined
-from agent.background_loop import is_set_within
 from agent.errors import Forbidden, Malformed, Unauthorized, Unavailable, drop_frames
 from agent.region.counts import Counts, Durations
+from agent.scheduling.background_loop import is_set_within
 from agent.service.services import Services
 from agent.service.tokens import Token
 from agent.tls import TLS_REQUIRED
 
 if TYPE_CHECKING:  # optional at run time
-    from agent.tracing import Tracing
+    from agent.host.tracing import Tracing
 
 log = structlog.get_logger("tallyring.api")
 

@@ -14,12 +14,12 @@ from agent.archive.coverage import Run
 from agent.archive.objects import HOUR_MS
 from agent.archive.spool import Accepted, Spool
 from agent.archive.upload import UploadTask, expire_results, upload
-from agent.background_loop import BackgroundLoop
 from agent.config import Config
 from agent.errors import StoreError, words_of
 from agent.replica.entries import CountedWrite, Write
 from agent.replica.membership import Ring
 from agent.replica.operation import Answer, Operation, Written
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.shards import ring_name
 from agent.workers.runner import run_task
 

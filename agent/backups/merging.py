@@ -28,11 +28,11 @@ from agent.config import Config
 from agent.crdt.incarnation import began_ms
 from agent.entry import rfc3339
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError
-from agent.job import Job, run_job
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.exchange import ChunkLimits, Cursor, build_chunk
 from agent.replica.received import Merge
 from agent.replica.state import State
+from agent.scheduling.job import Job, run_job
 from agent.shards import ring_name
 from agent.store.backup import SCHEDULED_FOLDER
 from agent.store.backup_format import Backup, unpack, verify

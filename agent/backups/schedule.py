@@ -14,7 +14,6 @@ from itertools import count
 import structlog
 from msgspec.structs import replace
 
-from agent.background_loop import BackgroundLoop
 from agent.backups.catalog import Lineage, ShardBackup
 from agent.backups.erasure_list import upload_erasures
 from agent.backups.merging import NOT_MERGED, BackupMerge, own_lineage, own_part
@@ -25,8 +24,9 @@ from agent.backups.upload import Report, Task, check_position, list_regions, upl
 from agent.boards.erasures import Erasures
 from agent.config import S3, Config
 from agent.errors import StoreError
-from agent.job import Job
 from agent.replica.checkpoints import Checkpoint
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.job import Job
 from agent.shards import ring_name
 from agent.store.async_store import AsyncStore
 from agent.store.backup import SCHEDULED_FOLDER

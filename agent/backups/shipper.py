@@ -19,7 +19,6 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from agent.background_loop import BackgroundLoop
 from agent.backups.catalog import Chain, ShardBackup
 from agent.backups.kept_times import REPLAY_BYTES_MAX
 from agent.backups.merging import own_lineage
@@ -32,6 +31,7 @@ from agent.entry import rfc3339
 from agent.errors import StoreError, words_of
 from agent.limits import CLOCK_OFF_MS
 from agent.replica.state import State
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.shards import ring_name
 from agent.store.backup_format import AsOf
 from agent.store.commit_queue import CommitQueue

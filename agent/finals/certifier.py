@@ -22,7 +22,6 @@ from typing import Protocol, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
-from agent.agenda import Revision, Rotation, Schedule
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import Certificate, Final, Step, kind_in, shared_series
 from agent.boards.windows.retention_marks import window_fields
@@ -67,6 +66,7 @@ from agent.replica.state import State, Watch
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.cutoff import Cutoff
 from agent.retention.due import SharedExpiry, series_of_all
+from agent.scheduling.agenda import Revision, Rotation, Schedule
 from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import final_in, held_in

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from agent.agenda import ChangeLog
 from agent.boards.finals.protocol import FINAL_KINDS
 from agent.crdt.cell import Row
 from agent.crdt.space import MARKS_SPACE
+from agent.scheduling.agenda import ChangeLog
 from agent.store.committer import Commit
 
 TRACKED_MAX = 20_000

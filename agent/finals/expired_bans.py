@@ -16,9 +16,9 @@ from agent.boards.finals.protocol import Final
 from agent.crdt.fingerprint import is_value
 from agent.crdt.space import BANS_SPACE
 from agent.finals.supply import Supply
-from agent.job import Job
 from agent.projection.expected import intact_after
 from agent.replica.moderation import ContinueBans
+from agent.scheduling.job import Job
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder

@@ -7,8 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
-from agent.agenda import Agenda
-from agent.background_loop import BackgroundLoop
 from agent.boards.bans import ban_in
 from agent.boards.catalog import BoardWindow
 from agent.boards.windows.retention_marks import series_window_of
@@ -21,11 +19,13 @@ from agent.finals.shard_calls import SHARD_CHUNK, LateCount
 from agent.finals.standings import NOTHING_LATE, LateList, differences, entry_writers
 from agent.finals.steps import gets_final
 from agent.finals.supply import Supply
-from agent.job import Job
 from agent.region.shard_client import Shards
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
+from agent.scheduling.agenda import Agenda
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.job import Job
 from agent.shards import shard_of
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue

@@ -10,7 +10,6 @@ from functools import partial
 
 import structlog
 
-from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import KEY_BYTES
 from agent.errors import TallyringError
 from agent.finals import obstacles
@@ -24,12 +23,13 @@ from agent.finals.peer_calls import FinalCalls
 from agent.finals.shard_calls import SHARD_SURVEY, other_parts
 from agent.finals.supply import Supply
 from agent.gossip.peers import Peers
-from agent.pace import ScanTimer
 from agent.region.shard_client import Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.cutoff import Cutoff
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.pace import ScanTimer
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList

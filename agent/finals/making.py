@@ -31,9 +31,9 @@ from agent.finals.shard_calls import (
 from agent.finals.steps import Copied, CopyStandings
 from agent.finals.supply import Supply
 from agent.finals.worker import run_work
-from agent.job import Job, run_job
 from agent.region.shard_client import Shards
 from agent.replica.state import State
+from agent.scheduling.job import Job, run_job
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import StoredList

@@ -16,8 +16,6 @@ from typing import NamedTuple
 
 import structlog
 
-from agent.agenda import Rotation
-from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.rows import Ranked
 from agent.boards.windows.retention_marks import window_fields
@@ -35,10 +33,12 @@ from agent.finals.shard_calls import (
 from agent.finals.sorted_pages import SortedPages, sort_members
 from agent.finals.standings import Summed
 from agent.finals.steps import PendingWindow, follow
-from agent.job import Job
 from agent.replica.final_marks import MarkUnchanged, changed_since
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
+from agent.scheduling.agenda import Rotation
+from agent.scheduling.background_loop import BackgroundLoop, is_set_within
+from agent.scheduling.job import Job
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import Final
 from agent.boards.finals.rows import FinalHash, FinalRow, Ranked
@@ -25,6 +24,7 @@ from agent.finals.merging import DryRun
 from agent.finals.removed import changes_prizes
 from agent.finals.shard_calls import SHARD_SEATED
 from agent.region.shard_client import Shards
+from agent.scheduling.background_loop import BackgroundLoop, is_set_within
 from agent.store.lists.list_file import Paced, StoredList
 
 Result = TypeVar("Result")

@@ -10,8 +10,6 @@ from typing import TypeVar
 
 from cachetools import TTLCache
 
-from agent.agenda import Agenda, Rotation
-from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.space import decode_space
@@ -24,9 +22,11 @@ from agent.finals.reviews import Review, Reviews, progress_of
 from agent.finals.shard_calls import SHARD_MODERATED, SHARD_PROGRESS, Moderated, Progress
 from agent.finals.supply import Need
 from agent.finals.unrevisable import moderated_after
-from agent.pace import rest_after
 from agent.region.shard_client import Shards
 from agent.retention.changed_boards import ChangedBoards
+from agent.scheduling.agenda import Agenda, Rotation
+from agent.scheduling.background_loop import BackgroundLoop, is_set_within
+from agent.scheduling.pace import rest_after
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import ListReader, StoredList
 

@@ -19,7 +19,6 @@ from typing import Protocol, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
-from agent.agenda import Schedule
 from agent.boards.finals.protocol import Final
 from agent.boards.windows.retention_marks import window_fields
 from agent.finals.deadline import deadline_ms, left_out, waits_until_ms
@@ -29,6 +28,7 @@ from agent.finals.shard_calls import PartQuery, Progress
 from agent.replica.final_marks import AddMarks, OverrideFinal, approval_cell
 from agent.replica.operation import Operation
 from agent.replica.state import State
+from agent.scheduling.agenda import Schedule
 from agent.store.lists.marks import final_in
 from agent.store.reads import Snapshot
 

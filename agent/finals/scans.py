@@ -21,8 +21,8 @@ from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.total import NEVER_MS
 from agent.errors import StoreError
 from agent.finals.worker import run_work
-from agent.job import Job
 from agent.replica.state import State
+from agent.scheduling.job import Job
 from agent.store.async_store import AsyncStore
 from agent.store.lists.list_file import Paced
 from agent.store.lock import file_ids

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from agent.agenda import Revision
 from agent.boards.finals.rows import Ranked
 from agent.finals.parts import WindowShare
 from agent.finals.standings import Late
 from agent.region.shard_client import ShardCall, Shards
+from agent.scheduling.agenda import Revision
 from agent.store.lists.list_file import StoredList
 
 PAGE_ROWS = 1_000

@@ -16,13 +16,13 @@ from functools import partial
 
 import structlog
 
-from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.finals.rows import FinalRow, ListHeader
 from agent.boards.windows.retention_marks import window_fields
 from agent.errors import Unavailable
 from agent.finals.peer_calls import ChunkMissing, FinalCalls
 from agent.finals.scans import is_large
-from agent.job import Job, run_job
+from agent.scheduling.background_loop import BackgroundLoop, is_set_within
+from agent.scheduling.job import Job, run_job
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.list_file import StoredList, chunk_count, rows_in

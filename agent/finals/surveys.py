@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
 
-from agent.agenda import Revision
 from agent.boards.finals.protocol import shared_series
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
@@ -21,6 +20,7 @@ from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.due import SharedExpiry
 from agent.retention.list_expiry import applied_by_all
+from agent.scheduling.agenda import Revision
 from agent.store.reads import Snapshot
 
 UNKNOWN = BoardReport()  # it lets nothing expire

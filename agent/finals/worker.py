@@ -10,7 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 from agent.child_process import reject_older_agent
-from agent.job import Job
+from agent.scheduling.job import Job
 from agent.store.lists.list_file import Paced, unpaced
 from agent.workers.runner import Worker
 

@@ -17,7 +17,6 @@ import structlog
 
 from agent.config import SHARDS
 from agent.errors import DamagedCell, ExchangeRefused, TallyringError
-from agent.failure_log import FailureLog
 from agent.gossip import wire
 from agent.gossip.bridge_state import Bridge
 from agent.gossip.client import Client
@@ -39,6 +38,7 @@ from agent.gossip.peers import Peers
 from agent.gossip.unpacking import unpacked
 from agent.replica import bridge
 from agent.replica.exchange import Chunk, ChunkLimits, Cursor, LogSnapshot, Sender
+from agent.scheduling.failure_log import FailureLog
 from agent.shards import ShardId, moved_url
 from agent.store.paced_merge import commit_merge
 

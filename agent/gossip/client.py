@@ -21,7 +21,7 @@ from agent.shards import url_of
 from agent.tls import TLS_REQUIRED, Tls, describe, tls_of
 
 if TYPE_CHECKING:  # optional at run time
-    from agent.tracing import Tracing
+    from agent.host.tracing import Tracing
 
 # A firewall may silently drop connections to a shard's own port, so the first attempt is short.
 DIRECT_CONNECT_S = 1.0

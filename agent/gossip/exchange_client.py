@@ -17,13 +17,13 @@ from agent.gossip.peers import Peers
 from agent.gossip.unpacking import unpacked
 from agent.gossip.zone_check import PERIOD_MS, ZoneReport, zone_report
 from agent.limits import CLOCK_OFF_MS
-from agent.pace import is_busy
-from agent.pauses import PAUSE_S
 from agent.replica import exchange
 from agent.replica.admission import check_process
 from agent.replica.catch_up import awaited_peer, next_chunks, reads_ahead
 from agent.replica.exchange import Chunk, ChunkLimits, PeerView, Reply, Request
 from agent.replica.received import Merge
+from agent.scheduling.pace import is_busy
+from agent.scheduling.pauses import PAUSE_S
 from agent.store.paced_merge import commit_merge
 
 logger = structlog.get_logger()

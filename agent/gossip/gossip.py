@@ -13,8 +13,6 @@ from random import Random
 
 import structlog
 
-from agent import batching
-from agent.background_loop import is_set_within
 from agent.crdt.member_status import Status
 from agent.errors import DamagedCell, ExchangeRefused, Indefinite, Refused, TallyringError
 from agent.gossip import schedule
@@ -26,6 +24,8 @@ from agent.replica.exchange import ChunkLimits
 from agent.replica.membership import Ring
 from agent.replica.ring_changes import CaughtUp
 from agent.replica.state import State
+from agent.scheduling import batching
+from agent.scheduling.background_loop import is_set_within
 from agent.store.committer import Commit
 
 logger = structlog.get_logger()

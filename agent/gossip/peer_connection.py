@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from agent.errors import ExchangeRefused, TallyringError
-from agent.failure_log import FailureLog
 from agent.gossip.bridge_state import Bridge
 from agent.gossip.peer_call import Endpoint
 from agent.gossip.zone_check import ZoneReport
 from agent.replica.catch_up import Progress, Transfer
 from agent.replica.exchange import Boot, Cursor, Reply, Request
 from agent.replica.received import Merge
+from agent.scheduling.failure_log import FailureLog
 
 SUSPECT_S = 5.0
 DOWN_S = 30.0

@@ -22,7 +22,6 @@ from agent.gossip.incidents import AlarmName, Incidents, Restarts
 from agent.gossip.peer_connection import DOWN_S, Joiner, PeerConnection
 from agent.gossip.ring_secret import Secrets
 from agent.gossip.seeds import Seeds
-from agent.pauses import Pauses
 from agent.replica.admission import RESEED, CopyRuns, Removed, consequence_of, yields_to_copy
 from agent.replica.exchange import (
     Boot,
@@ -40,7 +39,8 @@ from agent.replica.exchange import (
 from agent.replica.membership import Cause, RingAgent, uploads_of
 from agent.replica.ring_changes import Announce, RetireIncarnation
 from agent.replica.state import State
-from agent.ring_clock import RingClock
+from agent.scheduling.pauses import Pauses
+from agent.scheduling.ring_clock import RingClock
 from agent.shards import ShardId
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
@@ -404,7 +404,7 @@ class Peers:
         return self.clock.hear(agent, its_ms, took_ms, self._peer_names())
 
     def confirmed_ms(self) -> int | None:
-        """The time if it is confirmed, otherwise None; see agent/ring_clock.py."""
+        """The time if it is confirmed, otherwise None; see agent/scheduling/ring_clock.py."""
         return self.clock.confirmed_ms(self._peer_names())
 
     def _peer_names(self) -> list[str]:

@@ -18,7 +18,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from agent.errors import ConfigError
-from agent.text_files import TextFileError, decode_text, read_limited
+from agent.host.text_files import TextFileError, decode_text, read_limited
 
 RECHECK_S = 1.0  # minimum interval between checks of the secret file
 SECRET_BYTES_MIN = 16

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import structlog
 
-from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError, Unavailable
 from agent.gossip.frame import Call, array, integer, octets, pack
 from agent.gossip.peer_connection import Joiner
 from agent.gossip.peers import Peers
 from agent.gossip.wire import LOOK, PART_BYTES_MAX, SNAPSHOT_ID_BYTES, Offer, pack_offer
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.store.backup import write_backup
 from agent.store.backup_format import verify
 

@@ -31,7 +31,6 @@ from functools import partial
 from itertools import chain
 from typing import NamedTuple, Protocol, TypeVar
 
-from agent.agenda import Schedule
 from agent.boards.due_marks import DueMark
 from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.windows.series import Window
@@ -51,6 +50,7 @@ from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.list_expiry import retentions_of
+from agent.scheduling.agenda import Schedule
 from agent.store.committer import Commit
 from agent.store.lists.list_file import StoredList
 from agent.store.reads import Snapshot

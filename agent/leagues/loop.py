@@ -10,12 +10,10 @@ from typing import TypeVar
 
 from cachetools import TTLCache
 
-from agent.background_loop import BackgroundLoop, is_set_within
 from agent.crdt.space import board_name
 from agent.errors import Unavailable
 from agent.finals.supply import Need, Supply
 from agent.gossip.peers import Peers
-from agent.job import Job, run_job
 from agent.leagues.keeper import Keeper
 from agent.leagues.moves import (
     Decision,
@@ -25,11 +23,13 @@ from agent.leagues.moves import (
     decisions_in,
     moves_in,
 )
-from agent.pace import Pace
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
+from agent.scheduling.background_loop import BackgroundLoop, is_set_within
+from agent.scheduling.job import Job, run_job
+from agent.scheduling.pace import Pace
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.list_file import StoredList

@@ -7,7 +7,6 @@ until then the meta hash records what the old set includes.
 
 from __future__ import annotations
 
-from agent.agenda import Schedule
 from agent.boards.catalog import BoardWindow
 from agent.crdt.fingerprint import is_value
 from agent.crdt.sketch import SKETCH_MEMBER
@@ -16,6 +15,7 @@ from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
 from agent.projection.window import Filling, MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
+from agent.scheduling.agenda import Schedule
 from agent.store.snapshot import SqliteSnapshot
 
 CONCURRENT_REFRESHES_MAX = 4  # each refresh briefly doubles its window's memory

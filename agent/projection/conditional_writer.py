@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TypeVar, cast
 
-from agent.background_loop import is_set_within
 from agent.ranks.client import RankClient
 from agent.ranks.keys import (
     ABSENT,
@@ -24,6 +23,7 @@ from agent.ranks.keys import (
     watermark_in,
 )
 from agent.ranks.scripts import Change
+from agent.scheduling.background_loop import is_set_within
 
 Result = TypeVar("Result")
 SCAN_KEYS = 1_000  # keys examined per SCAN call

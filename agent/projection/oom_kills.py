@@ -12,7 +12,7 @@ import time
 
 import structlog
 
-from agent.machine_memory import oom_kills
+from agent.host.machine_memory import oom_kills
 
 logger = structlog.get_logger()
 

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from agent import batching
-from agent.background_loop import is_set_within
 from agent.config import ProjectionSection
 from agent.projection.conditional_writer import RENEWALS_PER_LEASE
+from agent.scheduling import batching
+from agent.scheduling.background_loop import is_set_within
 
 SUSTAINED_PAUSE_S = 0.15  # well below the limit of the rank age
 # While a request waits, in case the projecting agent does not report its turn: it may be

@@ -11,7 +11,6 @@ from collections.abc import Collection, Container, Iterable, Iterator, Mapping, 
 from itertools import groupby
 from operator import attrgetter
 
-from agent.agenda import Schedule
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.boards.score_encoding import WEIGHTS_SUFFIX
@@ -57,6 +56,7 @@ from agent.ranks.keys import (
     texts,
 )
 from agent.ranks.scripts import Change
+from agent.scheduling.agenda import Schedule
 
 BOARDS_DUE_MAX = 10  # boards updated without yielding to requests, at about 0.6 ms each
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agent.config import MEMORY_UNITS, Config
-from agent.machine_memory import usable_bytes
+from agent.host.machine_memory import usable_bytes
 
 # For a shard and its workers. 80% of the rest is at least what `tallyring size` plans for Redis.
 SHARD_BYTES = 512 * 2**20

@@ -17,11 +17,11 @@ from typing import NoReturn
 
 from redis.exceptions import RedisError
 
-from agent.background_loop import is_set_within
 from agent.config import ProjectionSection
 from agent.errors import Unavailable
-from agent.pauses import Pauses
 from agent.ranks.sorted_sets import SortedSets
+from agent.scheduling.background_loop import is_set_within
+from agent.scheduling.pauses import Pauses
 
 POLL_S, STARTING_POLL_S = 1.0, 0.05
 STALE_S = 5.0

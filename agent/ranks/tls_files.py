@@ -9,7 +9,7 @@ from typing import Any
 
 from redis.asyncio.connection import SSLConnection
 
-from agent.text_files import read_limited
+from agent.host.text_files import read_limited
 from agent.tls import Reloading
 
 _FILE_OPTIONS = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")

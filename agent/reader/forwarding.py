@@ -14,8 +14,8 @@ from agent.api.call import RankCall
 from agent.api.http.connections import TAKE_S, send
 from agent.api.http.headers import REQUEST_HEADERS
 from agent.api.http.response import AnyResponse, Response, Stream
+from agent.api.http.send_once import send_once
 from agent.errors import Indefinite, Malformed, Unavailable, words_of
-from agent.send_once import send_once
 
 WRITE_SILENCE_S, OTHER_SILENCE_S = 30.0, 120.0  # after which an agent counts as not responding
 _PASSED_ON = (*REQUEST_HEADERS, hdrs.ACCEPT, hdrs.CACHE_CONTROL, "traceparent", "tracestate")

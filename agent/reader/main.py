@@ -11,11 +11,13 @@ from pathlib import Path
 
 import structlog
 
-from agent import event_loop, systemd
 from agent.api.frontend import Frontend
 from agent.config import EMBEDDED, Config, load, parse_listen
 from agent.config_check import check_references
 from agent.errors import ConfigError
+from agent.host import event_loop, systemd
+from agent.host.processes import Child, Processes, Role
+from agent.host.stopping import cancelled_by_signals, run_loops
 from agent.node import (
     LISTEN_BACKLOG,
     prepare,
@@ -23,11 +25,9 @@ from agent.node import (
     start_tracing,
     tune_interpreter,
 )
-from agent.processes import Child, Processes, Role
 from agent.reader.services import reader_services
 from agent.reader.site import ReaderSite
 from agent.region.reader_reports import ReaderReports
-from agent.stopping import cancelled_by_signals, run_loops
 
 log = structlog.get_logger("tallyring.reader")
 

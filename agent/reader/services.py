@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 from redis.exceptions import RedisError
 
-from agent.background_loop import BackgroundLoop
 from agent.config import Config
 from agent.errors import TallyringError
 from agent.gossip.ring_secret import Secrets
@@ -23,6 +22,7 @@ from agent.region.profiles import ProfileLookup
 from agent.region.reader_policy import PolicyFollower, PolicyVersion
 from agent.region.shard_client import Shards
 from agent.region.standings import Standings
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.service.services import RankServices
 
 POLL_S = 0.5

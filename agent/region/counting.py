@@ -9,7 +9,6 @@ from typing import Any, NamedTuple, cast
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent import pace
 from agent.boards.rules.base import BoardEntries, Note
 from agent.crdt.body import Undecoded
 from agent.entry import Entry, Score, rfc3339
@@ -27,6 +26,7 @@ from agent.region.region import Region
 from agent.region.shard_client import ShardCall
 from agent.replica.entries import Write
 from agent.replica.operation import Written
+from agent.scheduling import pace
 from agent.store.commit_queue import Receipt
 
 

@@ -5,7 +5,7 @@ write, whose outcome is divided among them. A rejected write has stored nothing,
 sent again apart from those at fault. A part is only ever rejected when it was sent alone, which
 gives each request the atomicity and the errors that it would have without merging.
 
-When the parts are sent follows the rule in agent/batching.py.
+When the parts are sent follows the rule in agent/scheduling/batching.py.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from typing import TypeAlias
 
 import msgspec
 
-from agent import batching
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.errors import Refused, copy_of
 from agent.limits import write_gap_max_s
 from agent.region.counting import Counted, EntryAnswer, WriteOptions
+from agent.scheduling import batching
 from agent.store.commit_queue import SMALL_COST_MAX
 
 Outcome: TypeAlias = Counted | BaseException

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from agent.background_loop import BackgroundLoop
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import POLICY_SPACES
@@ -20,6 +19,7 @@ from agent.region.shard_client import ShardCall, Shards
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.received import Import
 from agent.replica.state import State, Watch
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit

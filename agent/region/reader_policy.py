@@ -18,7 +18,6 @@ from typing import NamedTuple
 import msgspec
 from cachetools import TTLCache
 
-from agent.background_loop import BackgroundLoop
 from agent.boards.bans import BanIndex
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures, HashChanges
@@ -29,6 +28,7 @@ from agent.limits import CLOCK_OFF_MS
 from agent.ranks.coalesce import Coalescer
 from agent.region.rank_region import Policy
 from agent.region.shard_client import ShardCall, Shards
+from agent.scheduling.background_loop import BackgroundLoop
 
 VERSIONS_MAX, VERSION_KEPT_S = 64, 30.0
 REFRESHES_MAX = 1_000  # per call to shard 0

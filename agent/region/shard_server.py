@@ -6,7 +6,6 @@ import asyncio
 
 import msgspec
 
-from agent import pace
 from agent.backups.region_wait import wait_for_regions
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
@@ -18,6 +17,7 @@ from agent.region.region import Region
 from agent.region.shard_client import CALLS, ShardCall
 from agent.region.shard_wire import LAG, VERSION
 from agent.region.standings import SHARD_STANDINGS
+from agent.scheduling import pace
 
 SHARD_LAG = ShardCall[None, dict[str, int | None]](LAG, None, dict[str, int | None])
 _requests = msgspec.msgpack.Decoder(list[msgspec.Raw])

@@ -18,9 +18,9 @@ from agent.api.http.response import AnyResponse
 from agent.api.probes import HealthAnswer, ReadyAnswer
 from agent.config import Config
 from agent.errors import Unavailable
+from agent.host.stopping import cancelled_by_signals
 from agent.node import listening_sockets, start_server
 from agent.shards import config_of
-from agent.stopping import cancelled_by_signals
 
 logger = structlog.get_logger()
 

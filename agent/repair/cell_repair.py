@@ -9,7 +9,6 @@ from typing import TypeAlias
 
 import structlog
 
-from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import REDACTED, Erasures
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored, is_intact
@@ -22,6 +21,7 @@ from agent.limits import INT64_MAX, MEMBER_BYTES_MAX, SLOT_BYTES_MAX
 from agent.repair.page_compare import Pair
 from agent.repair.range_calls import Ranges
 from agent.repair.verdict import PeerCell, Verdict, Wanted, judge, repair_of
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
 

@@ -15,14 +15,12 @@ from collections.abc import Sequence
 
 import structlog
 
-from agent.background_loop import BackgroundLoop
 from agent.boards.erasures import REDACTED
 from agent.crdt.cell import Key
 from agent.crdt.space import is_own
 from agent.errors import ExchangeRefused, StoreError
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
-from agent.pace import Pace, is_serving, slowdown
 from agent.repair.cell_repair import CellRepair, cell_name, log_fields
 from agent.repair.page_compare import (
     PAGE_CELLS,
@@ -40,6 +38,8 @@ from agent.repair.range_calls import CELLS_MAX, Ranges
 from agent.repair.recount import Recount, Recounting
 from agent.replica.collection import DeleteCells
 from agent.replica.received import RepairCorrupt, RepairMissing
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.pace import Pace, is_serving, slowdown
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit
 from agent.store.own_spaces import impossible_in

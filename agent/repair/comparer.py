@@ -19,9 +19,9 @@ from functools import partial
 from random import Random
 from typing import Generic, TypeAlias, TypeVar
 
-from agent.pace import Pace
 from agent.ranks.client import RankClient
 from agent.ranks.keys import Watermark, watermark_in
+from agent.scheduling.pace import Pace
 from agent.store.async_store import AsyncStore
 
 Entry = TypeVar("Entry")

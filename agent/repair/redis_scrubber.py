@@ -2,9 +2,9 @@
 
 Each round compares every window once: its metadata, the expiry of its keys, its size, its best
 members, and some random ones. The windows are spread over `projection.patrol_s`. A round takes
-longer with over ROUND_WINDOWS windows, or if their comparisons are slow (agent/pace.py). Once a
-day, at 03:00 UTC, a scan compares every member. The size of a window with many unflushed members is
-not compared, because counting them is too expensive.
+longer with over ROUND_WINDOWS windows, or if their comparisons are slow (agent/scheduling/pace.py).
+Once a day, at 03:00 UTC, a scan compares every member. The size of a window with many unflushed
+members is not compared, because counting them is too expensive.
 
 Members and metadata that differ are rewritten and compared again; a window with many differences is
 rebuilt. Each round ends with a sweep that removes keys that belong to no window.
@@ -25,10 +25,8 @@ from dataclasses import dataclass, field, replace
 import structlog
 from redis.exceptions import RedisError
 
-from agent.background_loop import BackgroundLoop, is_set_within
 from agent.boards.erasures import REDACTED, Erasures
 from agent.errors import StoreError
-from agent.pace import rest_after
 from agent.projection.profiles import PROFILES_ID
 from agent.projection.projector import Projector
 from agent.projection.status import Phase
@@ -37,6 +35,8 @@ from agent.ranks.client import RankClient
 from agent.repair.comparer import Comparison, Difference
 from agent.repair.profile_compare import ProfileComparer
 from agent.repair.redis_compare import WindowComparer, compare_keys
+from agent.scheduling.background_loop import BackgroundLoop, is_set_within
+from agent.scheduling.pace import rest_after
 from agent.store.async_store import AsyncStore
 
 logger = structlog.get_logger()

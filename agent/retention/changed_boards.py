@@ -11,12 +11,12 @@ from collections import defaultdict
 from collections.abc import Iterable
 from heapq import heappop, heappush
 
-from agent.agenda import Agenda, ChangeLog
 from agent.boards.catalog import Catalog
 from agent.boards.finals.protocol import PASSING_KINDS
 from agent.crdt.slot import Kind
 from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, board_name
 from agent.replica.state import State
+from agent.scheduling.agenda import Agenda, ChangeLog
 from agent.store.committer import Commit
 
 

@@ -17,14 +17,11 @@ from functools import partial
 
 import structlog
 
-from agent.agenda import Rotation
-from agent.background_loop import BackgroundLoop
 from agent.boards.due_marks import DueMark
 from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.cell import Key
 from agent.crdt.space import BANS_SPACE
 from agent.errors import Conflict, TallyringError, TooLarge
-from agent.pace import Pace, ScanTimer, rest_after
 from agent.replica.collection import DeleteCells
 from agent.replica.operation import Operation
 from agent.replica.state import State, Watch
@@ -36,6 +33,9 @@ from agent.retention.expiry import Expiry
 from agent.retention.heard_time import HeardTime
 from agent.retention.rewrite_schedule import Schedule
 from agent.retention.vacuum import Vacuum
+from agent.scheduling.agenda import Rotation
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.pace import Pace, ScanTimer, rest_after
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit
@@ -88,7 +88,7 @@ class Collector:
     Args:
         async_store: of its own, so that it never delays exchanges and the API.
         confirmed_ms: the time that decides about windows; None while it is not confirmed
-            (agent/ring_clock.py).
+            (agent/scheduling/ring_clock.py).
         interval_s: the time between two turns without a wake-up.
         shown: whether the region's Redis includes this agent's log up to an lsn; an erasure is
             confirmed only then.

@@ -10,13 +10,13 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 
-from agent.agenda import Schedule
 from agent.boards.due_marks import DueMark
 from agent.boards.finals.protocol import PASSING_KINDS
 from agent.crdt.space import MARKS_SPACE, board_name, board_prefix
 from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.due import DueWork, SharedExpiry, find_due
+from agent.scheduling.agenda import Schedule
 from agent.store.committer import Commit
 from agent.store.reads import Snapshot
 

@@ -24,7 +24,7 @@ from agent.crdt.slot import KINDS_OF_KEY, TALLIED_KINDS, Kind
 from agent.crdt.space import ERASED_SPACE, is_own, shape_prefix
 from agent.crdt.tier import is_tiers_space
 from agent.limits import SLOT_BYTES_MAX
-from agent.pace import Pace
+from agent.scheduling.pace import Pace
 from agent.store.lists.folder import ListFolder
 from agent.store.lists.old_rows import OldChunk, old_chunk_after
 from agent.store.reads import Snapshot

@@ -17,13 +17,13 @@ from typing import NoReturn, TypeVar
 
 import structlog
 
-from agent.background_loop import BackgroundLoop
 from agent.entry import rfc3339
 from agent.errors import StoreError
-from agent.pace import rest_after
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.retention.rewrite_schedule import Schedule, rest_end_ms, turn_ms
 from agent.retention.waits import Wait, Waits
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.pace import rest_after
 from agent.store import rewrite
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent import pace
 from agent.boards.catalog import BoardWindow
 from agent.entry import Name, Numbers, Whole, name_bytes
 from agent.errors import Malformed, Refused, TooLarge
@@ -18,6 +17,7 @@ from agent.ranks.reads import AMONG_MAX
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
 from agent.region.waiting import shown_after
+from agent.scheduling import pace
 from agent.service.answers import ComparedWindow, RankedEntry, WindowAnswer, window_fields
 from agent.service.dispatch import RankContext, RankRead, ReadAfter, action, run_in
 from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show_final_member

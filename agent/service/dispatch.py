@@ -17,13 +17,13 @@ from typing import Any, Generic, Literal, TypeAlias, TypeVar, cast, get_type_hin
 
 import msgspec
 
-from agent import pace
 from agent.errors import Indefinite, Malformed, Refused, StoreError, TallyringError
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
 from agent.region.waiting import deadline, read_after, stored_after
+from agent.scheduling import pace
 from agent.service.answers import WindowAnswer
 from agent.service.profile_rows import add_profiles
 from agent.service.services import RankServices, Services

@@ -18,9 +18,9 @@ from agent.crdt.cell import Key
 from agent.entry import Name, name_bytes
 from agent.errors import Malformed
 from agent.limits import REMOVAL_ACTORS_MAX
-from agent.pace import Pace
 from agent.region.consistency import AsOf, Freshness, least_fresh
 from agent.replica.unlikes import Unlike
+from agent.scheduling.pace import Pace
 from agent.service.actors import check_distinct
 from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.like_scan import LikeScan

@@ -13,7 +13,6 @@ from agent.boards.catalog import BoardWindow
 from agent.entry import Name, Score, check_in_path, name_bytes
 from agent.errors import Indefinite, Malformed, Refused
 from agent.limits import BOARDS_MAX
-from agent.pace import Pace
 from agent.region.consistency import AsOf
 from agent.region.shard_client import ShardCall
 from agent.replica.member_merges import (
@@ -26,6 +25,7 @@ from agent.replica.member_merges import (
     slidings_over,
 )
 from agent.replica.merge_plans import Plan, Planner, TierPlan, Transfer, unsearched
+from agent.scheduling.pace import Pace
 from agent.service.dispatch import Context, ReadAfter, action
 from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot

@@ -17,8 +17,8 @@ from typing import Literal, TypeAlias
 
 from agent.crdt.transfer import CREDIT, OPPOSITE, TARGET, flags_of
 from agent.errors import Refused
-from agent.pace import Pace
 from agent.region.shard_client import ShardCall
+from agent.scheduling.pace import Pace
 from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from agent.boards.score_text import SCORE_HINT, from_text
 from agent.entry import Score
 from agent.errors import Malformed, OutOfRange
 from agent.region.overload import Reads
-from agent.score_text import SCORE_HINT, from_text
 from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import RankContext, RankRead, action
 
@@ -24,7 +24,7 @@ class ScoreRankAnswer(WindowAnswer):
 
 
 class ShowScoreRank(RankRead):
-    """The score to rank, in the notation of agent/score_text.py. It is required."""
+    """The score to rank, in the notation of agent/boards/score_text.py. It is required."""
 
     score: str | None = None
 

@@ -21,7 +21,7 @@ import structlog
 
 from agent.boards.definition import COUNTERS
 from agent.errors import ConfigError, Forbidden, Unauthorized
-from agent.text_files import TextFileError, parse_toml, read_text
+from agent.host.text_files import TextFileError, parse_toml, read_text
 
 Scope = Literal["read", "submit", "write", "admin"]
 Boards = Literal["all", "counters", "any"]

@@ -23,7 +23,7 @@ from agent.ranks.identity_marker import read_identity_marker, write_identity_mar
 from agent.replica.admission import HEARD_LATELY_S, RESEED
 from agent.replica.exchange import Boot, Sender
 from agent.replica.membership import Confirmation, Ring
-from agent.ring_clock import RingClock
+from agent.scheduling.ring_clock import RingClock
 from agent.startup.identity import (
     Answer,
     Evidence,

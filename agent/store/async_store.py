@@ -11,10 +11,10 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError
-from agent.job import Job
 from agent.replica.exchange import LogSnapshot
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.job import Job
 from agent.store.brief_reader import BriefReader
 from agent.store.schema import describe_error, is_corruption, open_reader
 from agent.store.snapshot import BeyondTail, SqliteSnapshot

@@ -20,13 +20,13 @@ from dataclasses import dataclass, field
 import msgspec
 import structlog
 
-from agent import batching
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError, Unavailable
 from agent.limits import WRITE_GAP_MAX_S
 from agent.replica.entries import Write
 from agent.replica.operation import Answer, Merged, Operation, StoreOperation
 from agent.replica.received import Merge, RepairCorrupt
 from agent.replica.state import State
+from agent.scheduling import batching
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit, Committer
 
@@ -41,7 +41,8 @@ LANE_COST_MAX = 100_000
 SMALL_COST_MAX = 100
 # Writes above this cost are applied on a reader thread; the writer only commits the result.
 OFFLOADED_COST_MIN = 1_000
-# While CPU time is short, commits of fewer client entries than this keep a gap (agent/batching.py).
+# While CPU time is short, commits of fewer client entries than this keep a gap; see
+# agent/scheduling/batching.py.
 GATHERED_COST_MAX = 16
 COST_PER_S = 20_000  # approximate throughput, used to compute Retry-After
 # A batch counts as stalled after this many checks: 5 s, by when clients have timed out. Counting

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from agent.crdt.cell import Row
-from agent.pace import Pace, is_busy, is_serving
 from agent.replica.exchange import is_same_entry
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
+from agent.scheduling.pace import Pace, is_busy, is_serving
 from agent.store.commit_queue import CommitQueue
 
 SLICE_ROWS = 64

@@ -27,13 +27,13 @@ from agent.boards.rules.base import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE
 from agent.errors import StoreError
-from agent.pace import is_serving
 from agent.replica.exchange import Boot
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
 from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
+from agent.scheduling.pace import is_serving
 from agent.store import rewrite
 from agent.store.backup_format import Progress
 from agent.store.commit_tap import CommitTap

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 if TYPE_CHECKING:  # a flush process does not need asyncio
-    from agent.job import Job
+    from agent.scheduling.job import Job
 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")

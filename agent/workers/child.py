@@ -10,7 +10,7 @@ from threading import Thread
 from typing import NoReturn
 
 from agent.errors import StoreError, TallyringError
-from agent.standard_error import EventLog, mark_plain_text_as_errors
+from agent.host.standard_error import EventLog, mark_plain_text_as_errors
 from agent.workers.channel import RAISE, RETURN, Channel, Closed, channel_to_agent
 
 

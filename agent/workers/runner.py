@@ -17,7 +17,7 @@ from typing import TypeVar, cast
 
 from agent.child_process import child_command, exit_reason, import_environment
 from agent.errors import StoreError
-from agent.job import run_job
+from agent.scheduling.job import run_job
 from agent.workers.channel import CALL, RAISE, Channel, Closed
 from agent.workers.priority import IdlePriority, cpu_time_s, lower_priority
 

@@ -17,9 +17,9 @@ from itertools import count
 from math import isfinite
 from pathlib import Path
 
-from agent.background_loop import is_set_within
 from agent.crdt.cell import Row
 from agent.gossip.ring_secret import shard_token
+from agent.scheduling.background_loop import is_set_within
 from bench import finals, requests, workload
 from bench.design_load import shares
 from bench.design_load.large_shard import DEFINITION, SETTINGS, shard_rows

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import aiohttp
 
-from agent.send_once import send_once
+from agent.api.http.send_once import send_once
 from cluster.chaos.boards import BESTS, BOARDS, COLUMNS, COUNTERS, DECIMALS, LATEST, POINT, SUMS
 from cluster.chaos.ledger import Key, Ledger, Outcome
 from cluster.local_ring.ring import RingError

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from agent.standard_error import mark_plain_text_as_errors
+from agent.host.standard_error import mark_plain_text_as_errors
 from cluster.commands.check import check_before_start
 from cluster.commands.terminal import config_option, file_errors
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from agent.score_text import to_text
+from agent.boards.score_text import to_text
 from cluster.commands.api import Api, Command, api_options
 from cluster.commands.backup_env import credentials_option
 from cluster.commands.terminal import (

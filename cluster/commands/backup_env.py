@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from agent.text_files import TextFileError, read_text
+from agent.host.text_files import TextFileError, read_text
 
 FILE = "backup.env"
 # The variables of each group are alternatives or belong together, so they have one source.

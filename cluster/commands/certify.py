@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from agent.score_text import to_text
+from agent.boards.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.certify_all import certify_all
 from cluster.commands.terminal import Table, safe, say, show_table

@@ -15,8 +15,8 @@ from redis.exceptions import RedisError
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
-from agent import event_loop
 from agent.errors import first_error
+from agent.host import event_loop
 from cluster.chaos import run as story
 from cluster.chaos.faults import available
 from cluster.chaos.ledger import Outcome

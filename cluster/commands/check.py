@@ -45,7 +45,7 @@ def check(config_file: Path) -> None:
 
 def check_before_start(config_file: Path) -> None:
     """Raise CommandError for an invalid configuration, which systemd then does not restart."""
-    from agent import systemd
+    from agent.host import systemd
 
     try:
         with _located_errors(config_file):
@@ -92,7 +92,7 @@ def _line_of(path: Path, field: str) -> int | None:
     """
     import tomllib
 
-    from agent.text_files import TextFileError, read_text
+    from agent.host.text_files import TextFileError, read_text
 
     section, _, key = field.partition("[")[0].partition(".")
     try:

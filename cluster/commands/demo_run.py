@@ -15,7 +15,7 @@ from redis.exceptions import RedisError
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
-from agent import event_loop
+from agent.host import event_loop
 from cluster.commands.demo_report import TIMEOUT_HINT, day, document, summary
 from cluster.commands.terminal import CommandError, lag_text, plural, safe, say
 from cluster.demo import replay

@@ -32,7 +32,7 @@ from agent.finals.export_lines import (
     value_of,
 )
 from agent.finals.signing import is_signed
-from agent.text_files import encoding_of
+from agent.host.text_files import encoding_of
 from cluster.commands.final_order import MergedOrder
 from cluster.commands.final_places import Places
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from agent.score_text import to_text
+from agent.boards.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.display_names import display_name, profiles_option
 from cluster.commands.merge_status import LABELS, with_merges

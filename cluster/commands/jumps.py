@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from agent.score_text import to_text
+from agent.boards.score_text import to_text
 from cluster.commands.api import Api, api_options, segment
 from cluster.commands.groups import window_option
 from cluster.commands.terminal import Table, plural, safe, say

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
 from agent.config import EMBEDDED, S3, Config, backup_location, check_url, load, parse
-from agent.text_files import read_text
+from agent.host.text_files import read_text
 from cluster.commands.credential_files import replace_file
 from cluster.commands.ring_add_checks import check_files_exist
 from cluster.commands.ring_joining import check_joining, toml_text

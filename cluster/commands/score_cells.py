@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from agent.score_text import SCORE_HINT, from_text, to_text
+from agent.boards.score_text import SCORE_HINT, from_text, to_text
 from cluster.commands.terminal import CommandError, safe
 
 CLAMPED_NOTE = "clamped to the limit of Redis; the true score may lie beyond it"

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from agent.errors import ConfigError
 from agent.gossip.ring_secret import name_of_secret, read_secrets
-from agent.text_files import encoding_of
+from agent.host.text_files import encoding_of
 from cluster.commands.api import Api
 from cluster.commands.credential_files import replace_file
 from cluster.commands.terminal import CommandError, safe

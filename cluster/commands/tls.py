@@ -140,7 +140,7 @@ def _read_authority(folder: Path, now: datetime) -> KeyPair | None:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    from agent.text_files import TextFileError, read_text
+    from agent.host.text_files import TextFileError, read_text
     from agent.tls import read_certificates
     from cluster.certificate_authority import KeyPair
 

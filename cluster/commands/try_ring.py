@@ -47,7 +47,7 @@ def try_ring(folder: Path | None, no_browser: bool) -> None:
 def _run(folder: Path | None, *, browser: bool) -> None:
     from multiprocessing import forkserver
 
-    from agent import event_loop
+    from agent.host import event_loop
     from cluster.local_ring.ring import RingError
     from cluster.processes import safe_imports
     from cluster.small_game import run

@@ -33,7 +33,7 @@ import msgspec
 from agent.boards.definition import Definition, check
 from agent.crdt.space import BOARD_NAME
 from agent.errors import TallyringError
-from agent.text_files import TextFileError, decode_text
+from agent.host.text_files import TextFileError, decode_text
 from cluster.expected import BoardSpec, Entry
 from cluster.tables.errors import InputError
 from cluster.tables.fields import Field

@@ -27,7 +27,6 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import structlog
 
-from agent.agenda import Revision
 from agent.boards.bans import Ban
 from agent.boards.catalog import BoardWindow
 from agent.boards.erasures import KEY_BYTES
@@ -57,6 +56,7 @@ from agent.replica.state import State
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.cutoff import GRID_MAX_S, Cutoff
 from agent.retention.expiry import Expiry
+from agent.scheduling.agenda import Revision
 from agent.store.committer import Commit
 from agent.store.lists.list_file import ListReader, StoredList, chunk_count, rows_in, unpaced
 from agent.store.lists.marks import final_in

@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from agent.text_files import encoding_of
+from agent.host.text_files import encoding_of
 from cluster.tables.aligned import BAR, Frame, announced_rows, find_frames
 from cluster.tables.errors import InputError, LayoutError, MissingColumnError, Options
 from cluster.tables.fields import Field

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.agenda import Agenda, ChangeLog, Rotation
+from agent.scheduling.agenda import Agenda, ChangeLog, Rotation
 
 
 def test_agenda_keeps_items_that_fail_or_change_during_their_turn():

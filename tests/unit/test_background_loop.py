@@ -7,8 +7,8 @@ import asyncio
 import pytest
 import structlog
 
-from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError
+from agent.scheduling.background_loop import BackgroundLoop
 
 
 class Turns:

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent import batching, pace
 from agent.limits import WRITE_GAP_MAX_S
+from agent.scheduling import batching, pace
 
 RUN_S = 10
 FIXED_S, PER_WRITE_S = 0.001, 0.0001  # the CPU time of a batch

@@ -11,7 +11,7 @@ from contextlib import suppress
 import pytest
 from click.testing import CliRunner
 
-from agent import event_loop
+from agent.host import event_loop
 from cluster.cli import main
 
 

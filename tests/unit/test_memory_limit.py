@@ -5,9 +5,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from agent import machine_memory
 from agent.config import parse
 from agent.errors import ConfigError
+from agent.host import machine_memory
 from agent.ranks import memory_limit
 from cluster.sizing import MEMORY_USED_MAX, Workload, size_of
 from cluster.unit_costs import measured_costs

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.job import Job, run_job
-from agent.pace import Pace, RequestRate, ScanTimer, slowdown
 from agent.replica.catch_up import Transfer
 from agent.replica.exchange import Chunk
+from agent.scheduling.job import Job, run_job
+from agent.scheduling.pace import Pace, RequestRate, ScanTimer, slowdown
 
 
 @pytest.mark.parametrize(
@@ -37,8 +37,8 @@ async def test_a_job_takes_short_steps_once_requests_arrive(
 ):
     slept, times = [], iter([0, step_s, step_s])
     clock = SimpleNamespace(monotonic=times.__next__, sleep=slept.append)
-    monkeypatch.setattr("agent.job.time", clock)
-    monkeypatch.setattr("agent.pace.requests.per_s", lambda _: requests_per_s)
+    monkeypatch.setattr("agent.scheduling.job.time", clock)
+    monkeypatch.setattr("agent.scheduling.pace.requests.per_s", lambda _: requests_per_s)
     Job().rest()
     assert slept == pytest.approx(rests)
 
@@ -46,8 +46,8 @@ async def test_a_job_takes_short_steps_once_requests_arrive(
 async def test_an_urgent_job_limits_its_rests(monkeypatch):
     slept, times = [], iter([0, 0.001, 0.001])
     clock = SimpleNamespace(monotonic=times.__next__, sleep=slept.append)
-    monkeypatch.setattr("agent.job.time", clock)
-    monkeypatch.setattr("agent.pace.requests.per_s", lambda _: 10_000)
+    monkeypatch.setattr("agent.scheduling.job.time", clock)
+    monkeypatch.setattr("agent.scheduling.pace.requests.per_s", lambda _: 10_000)
     await run_job(Job.rest, times_max=1.0)
     assert slept == pytest.approx([0.001])
 
@@ -71,7 +71,7 @@ def test_live_replication_cannot_wait():
 
 @pytest.mark.parametrize(("per_s", "times"), [(0, 1), (100, 1), (250, 2.5), (10_000, 4)])
 def test_work_without_a_deadline_slows_down_with_the_request_rate(monkeypatch, per_s, times):
-    monkeypatch.setattr("agent.pace.requests.per_s", lambda _: per_s)
+    monkeypatch.setattr("agent.scheduling.pace.requests.per_s", lambda _: per_s)
     assert slowdown() == times
 
 
@@ -89,8 +89,8 @@ def test_a_scan_rests_before_it_repeats(
     monkeypatch, scan_s, requests_per_s, is_requested, due_in_s
 ):
     clock = SimpleNamespace(now_s=100.0, monotonic=lambda: clock.now_s)
-    monkeypatch.setattr("agent.pace.time", clock)
-    monkeypatch.setattr("agent.pace.requests.per_s", lambda _now_s: requests_per_s)
+    monkeypatch.setattr("agent.scheduling.pace.time", clock)
+    monkeypatch.setattr("agent.scheduling.pace.requests.per_s", lambda _now_s: requests_per_s)
     timer = ScanTimer(interval_s=1.0)
     assert timer.due_in_s() == 0
     with timer.scanning():

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from agent import batching
 from agent.config import ProjectionSection
 from agent.projection.pace import SUSTAINED_PAUSE_S, Pace
+from agent.scheduling import batching
 
 pytestmark = pytest.mark.virtual_time
 

@@ -7,7 +7,6 @@ from itertools import pairwise
 import pytest
 from structlog.testing import capture_logs
 
-from agent.agenda import Schedule
 from agent.boards.bans import ban_in, ban_key
 from agent.boards.catalog import Board, Catalog, board_of
 from agent.boards.definition import Definition, Results, check, to_body
@@ -25,6 +24,7 @@ from agent.projection.policy import Policy
 from agent.projection.schedule import AHEAD_MS, next_update_ms, open_windows
 from agent.projection.window import EXPIRY_MARGIN_MS, Clock, MaterialisedWindow
 from agent.ranks.keys import Keys
+from agent.scheduling.agenda import Schedule
 
 NOW_MS = 1_760_000_000_000  # Thursday, 2025-10-09 08:53:20 UTC
 MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from agent.ring_clock import RingClock
+from agent.scheduling.ring_clock import RingClock
 
 DAY = 86_400_000
 MINUTE = 60_000

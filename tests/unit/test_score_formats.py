@@ -10,11 +10,11 @@ import pytest
 from agent.boards.definition import Definition, changeable, check, from_body, shape_of, to_body
 from agent.boards.score_encoding import check_budget
 from agent.boards.score_format import INTEGERS, ScoreFormat
+from agent.boards.score_text import from_text, to_text
 from agent.entry import Entry
 from agent.errors import Conflict, Refused
 from agent.replica.board_changes import Define, Reset
 from agent.replica.ring_changes import Announce
-from agent.score_text import from_text, to_text
 from tests.unit.core_agents import NOW_MS, meet, refusal, three
 
 POINTS = {"name": "points", "min": 0, "max": 9}

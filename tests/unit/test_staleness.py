@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent import pauses
 from agent.config import ProjectionSection
 from agent.ranks.staleness import Staleness
+from agent.scheduling import pauses
 from agent.shards import NO_SHARD
 
 pytestmark = pytest.mark.virtual_time

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from agent.errors import StoreError
-from agent.stopping import REPEAT_S, run_loops
+from agent.host.stopping import REPEAT_S, run_loops
 
 pytestmark = pytest.mark.virtual_time
 

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from agent.systemd import awaits_start, report_started
+from agent.host.systemd import awaits_start, report_started
 
 SCRIPT = """
 import os, time
-from agent.processes import Child, Processes
+from agent.host.processes import Child, Processes
 
 orphan = os.fork()
 if not orphan:
@@ -43,7 +43,7 @@ def test_unknown_child_is_reaped_and_ignored():
 # arrives just before that call begins, or before it restarts after SIGCONT.
 SIGNALED = """
 import signal, threading
-from agent.processes import Child, Processes
+from agent.host.processes import Child, Processes
 
 processes = Processes()
 processes.start(Child("idle", signal.pause))
@@ -58,7 +58,7 @@ def test_sigterm_stops_the_children_even_if_it_interrupts_no_system_call():
 
 STARTING = """
 import os, signal, sys
-from agent.processes import Child, Processes
+from agent.host.processes import Child, Processes
 
 def start():
     processes.report_started()

@@ -7,8 +7,8 @@ import pytest
 from agent.config import TlsSection
 from agent.errors import ConfigError
 from agent.gossip.ring_secret import read_secrets
+from agent.host.text_files import TextFileError, read_text
 from agent.ranks.tls_files import RedisTls
-from agent.text_files import TextFileError, read_text
 from agent.tls import Tls
 
 

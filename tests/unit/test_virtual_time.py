@@ -6,7 +6,7 @@ import time
 import aiohttp
 import pytest
 
-from agent.job import run_job
+from agent.scheduling.job import run_job
 from tests.integration.fixtures.scripted_region import scripted_region
 from tests.virtual_time import Gate, sampling
 

@@ -21,9 +21,9 @@ from aiohttp.http_exceptions import HttpProcessingError
 from agent.api.http.response import Response
 from agent.api.http.shares import Holding
 from agent.errors import Malformed, TooLarge, UnsupportedMedia
+from agent.host.text_files import TextFileError, decode_text
 from agent.limits import BODY_FREE_BYTES, BODY_TIME_S
 from agent.service.validation import refuse
-from agent.text_files import TextFileError, decode_text
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"

@@ -15,8 +15,6 @@ from typing import NamedTuple
 
 import structlog
 
-from agent.agenda import Revision
-from agent.background_loop import BackgroundLoop
 from agent.boards.finals.protocol import order_of
 from agent.boards.finals.rows import hash_of_shards, split_chunk, unpack_chunk
 from agent.crdt.slot import Kind
@@ -35,11 +33,13 @@ from agent.finals.conversion.rows import OldRows, merged_rows
 from agent.finals.parts import part_of
 from agent.finals.peer_calls import ChunkMissing, FinalCalls
 from agent.finals.supply import Content, Supply
-from agent.job import Job
 from agent.region.shard_client import ShardCall, Shards
 from agent.replica.features import ONE_LIST
 from agent.replica.final_marks import AddMarks
 from agent.replica.state import State
+from agent.scheduling.agenda import Revision
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.job import Job
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.list_file import StoredList

@@ -11,9 +11,9 @@ from typing import NamedTuple, NoReturn
 
 import msgspec
 
-from agent.background_loop import BackgroundLoop
 from agent.entry import rfc3339
 from agent.region.counts import SAMPLE_S, Counts, Sample, answered_within_ms
+from agent.scheduling.background_loop import BackgroundLoop
 from agent.service.dispatch import Context, Request, action
 from agent.service.services import Services
 

@@ -12,11 +12,11 @@ from functools import partial
 
 import msgspec
 
-from agent.agenda import Revision
 from agent.boards.finals.protocol import Final
 from agent.crdt.space import decode_space
 from agent.finals.feed_cursor import parse_feed_cursor, read_feed
 from agent.limits import PAGE_DEFAULT
+from agent.scheduling.agenda import Revision
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.certificates import Mode, certificate_answer
 from agent.service.finals.lookup import board_of, check_converted

@@ -14,7 +14,7 @@ from agent.entry import Score
 from agent.finals.shard_calls import SHARD_LATE
 from agent.finals.standings import LATE_SHOWN_MAX
 from agent.limits import PAGE_DEFAULT
-from agent.pace import Pace
+from agent.scheduling.pace import Pace
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, action
 from agent.service.finals.list_reads import read_list

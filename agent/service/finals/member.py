@@ -10,7 +10,6 @@ import msgspec
 from cachetools import LRUCache
 from msgspec import UNSET, UnsetType
 
-from agent.agenda import Revision
 from agent.boards.catalog import Catalog
 from agent.boards.finals.protocol import Certificate
 from agent.boards.finals.rewards import GroupPlace, Rewards
@@ -22,6 +21,7 @@ from agent.entry import Score, name_bytes
 from agent.errors import NotRanked
 from agent.ranks.coalesce import Coalescer
 from agent.region.overload import Reads
+from agent.scheduling.agenda import Revision
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, action
 from agent.service.finals.groups import requested_group

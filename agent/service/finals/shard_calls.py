@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from agent.agenda import Revision
 from agent.boards.finals.rows import Ranked
 from agent.finals import shard_calls as calls
 from agent.finals.conversion import converter
@@ -12,6 +11,7 @@ from agent.finals.parts import WindowShare
 from agent.finals.reviews import progress_of
 from agent.finals.standings import Late
 from agent.finals.unrevisable import moderated_after
+from agent.scheduling.agenda import Revision
 from agent.service.services import Services
 from agent.store.lists.list_file import StoredList
 

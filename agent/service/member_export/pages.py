@@ -14,10 +14,10 @@ import msgspec
 from agent.crdt.cell import Key
 from agent.entry import name_bytes
 from agent.errors import Malformed
-from agent.pace import Pace
 from agent.region.consistency import Freshness, least_fresh
 from agent.region.overload import Reads
 from agent.region.shard_client import ShardCall
+from agent.scheduling.pace import Pace
 from agent.service.dispatch import Context, Request, action
 from agent.service.member_export.cells import CellsSearch
 from agent.service.member_export.document import MemberData, MemberExport, Unsearched

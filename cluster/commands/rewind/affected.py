@@ -8,8 +8,8 @@ from pathlib import Path
 
 from agent.boards.rules.base import ScoringRule
 from agent.boards.rules.history import Cells, with_history_of
+from agent.boards.score_text import to_text
 from agent.entry import Score
-from agent.score_text import to_text
 from cluster.commands.api import Api, segment
 from cluster.commands.rewind.job import RewindJob
 from cluster.commands.rewind.states import LiveState, by_slot

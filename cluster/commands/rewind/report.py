@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from agent.score_text import to_text
+from agent.boards.score_text import to_text
 from cluster.commands.rewind.job import Summary, WindowSummary
 from cluster.commands.terminal import plural, safe
 

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from agent.boards.bands import Band
+from agent.boards.score_text import to_text
 from agent.crdt.space import holds_items
 from agent.entry import rfc3339
 from agent.limits import PAGE_MEMBERS_MAX
-from agent.score_text import to_text
 from cluster.commands.api import Api, segment
 from cluster.commands.display_names import display_name
 from cluster.commands.final_export import verify

@@ -14,11 +14,11 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from agent.boards.definition import Definition
+from agent.boards.score_text import to_text
 from agent.boards.windows.series import Calendar, Series, Window
 from agent.boards.windows.spec import all_series
 from agent.boards.windows.zones import DAY_MS
 from agent.entry import rfc3339
-from agent.score_text import to_text
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, say
 from cluster.commands.transfer.exporting import GROUPS_OMITTED, describe

@@ -7,10 +7,10 @@ from urllib.parse import urlencode
 import pytest
 import pytest_asyncio
 
-from agent import pace
 from agent.ranks.reads import Ranks
 from agent.ranks.sorted_sets import SortedSets
 from agent.region.overload import Overload, Reads
+from agent.scheduling import pace
 from tests.integration.fixtures.api_rig import running_api
 from tests.waiting import eventually
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from agent import event_loop
 from agent.config import TlsSection
+from agent.host import event_loop
 from agent.node import start_server
 from tests.integration.fixtures.api_rig import config_of
 from tests.integration.fixtures.command_rig import Cli

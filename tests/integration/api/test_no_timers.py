@@ -12,7 +12,6 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from agent import batching
 from agent.api.frontend import Frontend
 from agent.api.server import AgentServer
 from agent.config import parse
@@ -26,6 +25,7 @@ from agent.projection.follower import Follower
 from agent.projection.status import Phase
 from agent.ranks.embedded import EmbeddedValkey, as_agent
 from agent.reader.services import reader_services
+from agent.scheduling import batching
 from agent.service.dispatch import dispatch
 from agent.service.entries import WriteEntries, write_entries
 from agent.service.services import Services

@@ -86,7 +86,7 @@ async def test_requests_and_calls_to_peers_are_traced(
 def test_without_a_collector_there_are_no_traces(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in TRACES_TO:
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setitem(sys.modules, "agent.tracing", None)  # it is not asked for
+    monkeypatch.setitem(sys.modules, "agent.host.tracing", None)  # it is not asked for
     with capture_logs() as logs:
         assert start_tracing("eu") is None
     assert logs == []
@@ -96,7 +96,7 @@ def test_missing_tracing_extra_disables_traces_and_is_logged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv(TRACES_TO[0], "http://127.0.0.1:9")
-    monkeypatch.setitem(sys.modules, "agent.tracing", None)
+    monkeypatch.setitem(sys.modules, "agent.host.tracing", None)
     with capture_logs() as logs:
         assert start_tracing("eu") is None
     assert [line["event"] for line in logs] == ["no_traces"]

@@ -17,11 +17,11 @@ from agent.errors import StoreError
 from agent.finals.making import ListMaker
 from agent.finals.scans import Scans, portable
 from agent.finals.sorted_pages import SortedPages, sort_members
-from agent.job import Job
 from agent.replica.board_changes import Define
 from agent.replica.exchange import ChunkLimits
 from agent.replica.moderation import Erase
 from agent.retention import cutoff
+from agent.scheduling.job import Job
 from agent.store.lists import folder as list_folder
 from agent.workers.channel import Callback
 from tests.integration.fixtures.finals_rig import (

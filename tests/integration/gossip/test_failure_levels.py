@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from agent.background_loop import BackgroundLoop
 from agent.errors import StoreError, Unavailable
-from agent.failure_log import RESTART_S
+from agent.scheduling.background_loop import BackgroundLoop
+from agent.scheduling.failure_log import RESTART_S
 from tests.integration.fixtures.gossip_rig import running
 from tests.virtual_time import idle
 from tests.waiting import eventually

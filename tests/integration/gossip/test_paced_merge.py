@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent import pace
 from agent.crdt.cell import Row
 from agent.errors import Unavailable
 from agent.replica import exchange
 from agent.replica.catch_up import Transfer
 from agent.replica.exchange import Chunk
 from agent.replica.received import Merge
+from agent.scheduling import pace
 from agent.store import paced_merge
 from agent.store.paced_merge import commit_merge
 from tests.integration.fixtures import gossip_rig

@@ -118,7 +118,9 @@ async def test_container_keeps_its_total_through_a_stop_and_a_kill(shell):
     await shell(build)
     token = (await shell(start)).splitlines()[-1]
     assert await shell("docker exec tallyring id -u") == "10001"
-    await shell("docker exec tallyring python -c 'import agent.backups.s3_store, agent.tracing'")
+    await shell(
+        "docker exec tallyring python -c 'import agent.backups.s3_store, agent.host.tracing'"
+    )
 
     async with aiohttp.ClientSession(URL, headers={"Authorization": f"Bearer {token}"}) as session:
         await eventually(lambda: is_ready(session))

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from redis.exceptions import ConnectionError as RedisConnectionError
 
-from agent import event_loop
+from agent.host import event_loop
 from agent.ranks.client import RankClient
 from cluster.chaos.ranks import RankServer
 

@@ -27,7 +27,7 @@ NAME, MB = "the-name-of-somebody-9f31", 1_000_000
 @pytest.fixture
 async def api(tmp_path, monkeypatch):
     monkeypatch.setattr("agent.retention.waits.GRACE_S", 0.2)
-    monkeypatch.setattr("agent.pace.SCAN_REST_TIMES", 0)
+    monkeypatch.setattr("agent.scheduling.pace.SCAN_REST_TIMES", 0)
     monkeypatch.setattr("agent.store.schema.CHECKPOINT_WAIT_MS", 10)
     async with running_api(tmp_path, keeps=True, stopped=["disk_room"]) as api:
         await api.define("b", rule="sum")

@@ -11,8 +11,8 @@ from agent.child_process import import_environment
 
 EVENTS = """
 import logging, structlog, warnings
-from agent.log import configure_logging
-from agent.standard_error import mark_plain_text_as_errors
+from agent.host.log import configure_logging
+from agent.host.standard_error import mark_plain_text_as_errors
 
 mark_plain_text_as_errors()
 configure_logging("debug")

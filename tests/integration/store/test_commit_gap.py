@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from agent import batching
 from agent.boards.rules.base import BoardEntries
 from agent.entry import Entry
 from agent.limits import WRITE_GAP_MAX_S
 from agent.replica.entries import Write
+from agent.scheduling import batching
 from agent.store import commit_queue
 from tests.integration.fixtures.api_rig import running_api
 from tests.virtual_time import idle

@@ -137,7 +137,7 @@ def test_a_small_flush_leaves_the_process_once_requests_arrive(
     beside, on_disk, monkeypatch, requests_per_s, is_separate
 ):
     monkeypatch.setattr(sqlite_module, "SMALL_BYTES_MAX", 2 * on_disk.store._memtable.size)
-    monkeypatch.setattr("agent.pace.requests.per_s", lambda _: requests_per_s)
+    monkeypatch.setattr("agent.scheduling.pace.requests.per_s", lambda _: requests_per_s)
     beside.flush()
     assert (beside._flusher.process is not None) == is_separate
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 # All work needs a worker, and the first one of each name is stopped as it starts.
 PROGRAM = """
 import signal, sys
-from agent import pace
+from agent.scheduling import pace
 from agent.__main__ import main
 from agent.finals import scans
 from agent.retention import vacuum

@@ -18,7 +18,7 @@ import pytest
 
 from agent.child_process import CODE_CHANGED
 from agent.errors import AccessDenied, StoreError, Unavailable
-from agent.job import Job
+from agent.scheduling.job import Job
 from agent.workers import priority, runner
 from agent.workers.channel import Callback
 from agent.workers.runner import CannotStart, Worker, recently_stalled, run_task

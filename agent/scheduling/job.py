@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from typing import Any, Self, TypeVar
 
-from agent import pace
+from agent.scheduling import pace
 
 Result = TypeVar("Result")
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from agent.errors import TallyringError, words_of
-from agent.failure_log import FailureLog
+from agent.scheduling.failure_log import FailureLog
 
 SETTLE_S = 0.02  # after a wake-up, so that what follows it shares the next turn
 

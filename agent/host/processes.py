@@ -15,8 +15,8 @@ from types import FrameType
 
 import structlog
 
-from agent import systemd
 from agent.errors import ConfigError, Rejoining, StoreError
+from agent.host import systemd
 
 logger = structlog.get_logger("tallyring.supervisor")
 

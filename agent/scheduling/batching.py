@@ -22,7 +22,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from agent import pace
+from agent.scheduling import pace
 
 RESERVE_MIN, RESERVE_PER_READ, RESERVE_MAX = 0.1, 0.035, 0.45  # shares of the time
 REQUESTS_MIN = 0.1  # arrivals per batch; with fewer, there is nobody to share a batch with

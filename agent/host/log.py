@@ -6,7 +6,7 @@ import logging
 
 import structlog
 
-from agent.standard_error import EventLog
+from agent.host.standard_error import EventLog
 
 
 def configure_logging(level: str) -> None:
