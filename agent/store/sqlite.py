@@ -2,8 +2,8 @@
 
 It is a log-structured merge tree on SQLite (O'Neil et al., 1996). A commit appends one record to
 the journal (journal.py) and syncs it before it is acknowledged. Its changes stay in a memtable
-(memtable.py) until a flush (flush.py) has written them to the tables. One thread commits. Another,
-the tables' thread, runs every job that writes the tables, one at a time.
+(memtable.py) until a flush has written them to the tables. One thread commits. Another, the tables'
+thread, runs every job that writes the tables: flushes (tables_writer.py) and VACUUM (rewriter.py).
 """
 
 from __future__ import annotations
@@ -13,13 +13,12 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from itertools import chain
 from pathlib import Path
-from typing import NamedTuple, NoReturn, TypeVar
+from typing import TypeVar
 
 import structlog
 
@@ -33,34 +32,29 @@ from agent.replica.log_stamps import LogStamps
 from agent.replica.membership import Cause, Retirement, pack_retirement, unpack_retirement
 from agent.replica.received import SumsFix
 from agent.replica.state import Outcome, State, WorkingSet
-from agent.scheduling.pace import is_serving
-from agent.store import rewrite
 from agent.store.backup_format import Progress
 from agent.store.commit_tap import CommitTap
 from agent.store.disk_reserve import missing_bytes
-from agent.store.flush import SWEEP_ROWS, Merged, end_journal, flush, flush_segments, recover, write
+from agent.store.flush import SWEEP_ROWS, end_journal, recover
 from agent.store.identity import Identity, LastProcess
-from agent.store.journal import Changes, Journal, Numbers, Segment, remove_unused, segments
+from agent.store.journal import Changes, Journal, remove_unused
 from agent.store.key_index import KeyIndex
 from agent.store.lists.folder import ListFolder, lists_folder
 from agent.store.lists.marks import mark_unchanged
-from agent.store.lock import file_ids, flush_lock
 from agent.store.lookup import columns_of
 from agent.store.memtable import Memtable, View
 from agent.store.repair import correct, repair_cell
+from agent.store.rewriter import Rewriter
 from agent.store.runs import Runs, garbage, record_counts, stored_sums, sweep
 from agent.store.schema import (
-    checkpoint,
     describe_error,
-    force_sync,
     is_corruption,
     open_reader,
     open_writer,
 )
 from agent.store.snapshot import SqliteSnapshot, TailSnapshot, view_of
+from agent.store.tables_writer import Sealed, TablesWriter, numbers_of
 from agent.store.working_set import load
-from agent.store.writeback import SyncFailed, checked_sync, is_wal_full, try_checkpoint
-from agent.workers.runner import CannotStart, Worker
 
 log = structlog.get_logger("tallyring.store")
 
@@ -73,33 +67,11 @@ MEMTABLE_BYTES_MAX = 124 * 2**20
 # The next memtable fills during a flush. Commits wait once all together exceed this many full ones.
 MEMTABLES_MAX = 2
 LOAD_CACHE_KIB = 16 * 1024  # for the writer's lookups: holds the inner pages of `cells`
-# Up to this size the thread flushes by itself; a larger flush would block the event loop, with
-# which it shares the interpreter lock. The limit is lower while requests arrive.
-SMALL_BYTES_MAX = 2**20
-SERVING_DIVISOR = 16
-NICE = 5  # of the workers, relative to the agent
 # A flush may be idle for this share of the time that its memtable took to fill, up to a limit. Even
 # if it gets no CPU time meanwhile, the next memtable then fills only a little further.
 IDLE_SHARE, IDLE_S_MAX = 0.05, 12.0
 VACUUM_WAIT_S = 2.0  # after that, a reader of the feed is better served by another region
 RESERVED_S = 1.0  # time allowed for an operation to get from `tables_written` to the writer
-# After writes have interrupted a VACUUM, they are slowed down to give the next one this many times
-# as long.
-VACUUM_TIME_GROWTH = 4
-STORE_FAILED = 2  # the exit code, as for a StoreError
-
-
-class _Sealed(NamedTuple):
-    """A memtable that waits for its flush, and the journal segment with the same commits.
-
-    view: the state after the newest of those commits.
-    idle_s: how long its flush may run at idle priority.
-    """
-
-    memtable: Memtable
-    segment: Segment
-    view: View
-    idle_s: float
 
 
 class SqliteStore:
@@ -115,34 +87,29 @@ class SqliteStore:
     def __init__(self, path: Path, identity: Identity, free_min_bytes: int = 0) -> None:
         self.path = path
         self._memtable = Memtable()
-        self._sealed: list[_Sealed] = []
+        self._sealed: list[Sealed] = []
         self._memtable_began_s = time.monotonic()
         self._index = KeyIndex()
         self._stamps = LogStamps()
-        self._vacuum_began = self._vacuum_needs_s = self._reserved_until = 0.0
+        self._reserved_until = 0.0
         self._deleted_lsn = -1  # the lsn of the newest commit that deleted cells
         self._journal: Journal | None = None
         # `_committing` serializes commits and sealing; `_viewing` briefly guards the view.
         self._committing, self._viewing = threading.RLock(), threading.Lock()
-        self._tables = ThreadPoolExecutor(1, "tallyring-tables")
-        errors, lock = (SyncFailed, sqlite3.Error), partial(flush_lock, path.parent)
-        self._flusher = Worker("agent.store.flush", NICE, errors, outlives_agent=True, lock=lock)
-        self._rewriter = Worker("agent.store.rewrite", NICE, errors, lock=lock)
-        self._is_stopping = self._is_closed = self._is_vacuuming = self._is_interrupted = False
+        self._is_closed = False
         with ExitStack() as on_failure:
             self._db = open_writer(path, _migration_log(path))
             on_failure.callback(self._db.close)
             try:
                 self._claim(identity)
-                self._db.execute("PRAGMA wal_autocheckpoint = 0")  # see `_checkpoint_if_due`
-                self._wal = os.open(f"{path.resolve()}-wal", os.O_RDONLY)
-                on_failure.callback(os.close, self._wal)
-                self._ids = file_ids(path)
-                self._replay_in_child()
+                self._tables = TablesWriter(path, self._db)
+                on_failure.callback(os.close, self._tables.wal_file)
+                self._rewriter = Rewriter(self._tables)
+                self._tables.replay_in_child()
                 # The previous process's journal is kept until this one has its own.
                 self._journal_problem, self._old_journal = recover(self._db, path)
                 if len(self._old_journal) > 1:  # it exited during a flush, perhaps unsynced
-                    self._sync_unconfirmed()
+                    self._tables.sync_unconfirmed()
                 if self._journal_problem:
                     retired = pack_retirement(Retirement(Cause.BEHIND, self._journal_problem))
                     self._db.execute("UPDATE state SET burnt = ?, complete = 0", (retired,))
@@ -209,7 +176,7 @@ class SqliteStore:
 
     def index_keys(self, added: Collection[bytes], removed: Collection[bytes]) -> None:
         """Change which buckets are indexed in memory. Does not wait: loads work either way."""
-        self._tables.submit(self._index.select, self._db, added, removed)
+        self._tables.thread.submit(self._index.select, self._db, added, removed)
 
     def changed_after(self, lsn: int) -> Iterable[Key] | None:
         """The cells that have changed above an lsn; None if unknown. For the writer thread."""
@@ -258,8 +225,8 @@ class SqliteStore:
             with self._viewing:
                 recent = self.view.recent.after(before, outcome)
                 self.view = View(state, changes.number, cells, self._memtables(), recent)
-        if self._is_vacuuming:
-            time.sleep(self._vacuum_needs_s * (memtable.size - size) / (MEMTABLE_BYTES_MAX or 1))
+        if self._rewriter.is_running:
+            time.sleep(self._rewriter.needs_s * (memtable.size - size) / (MEMTABLE_BYTES_MAX or 1))
 
     def drop_spaces(self, spaces: Sequence[bytes]) -> int:
         """Remove whole spaces in one commit, whatever their size; returns how many cells they had.
@@ -280,7 +247,7 @@ class SqliteStore:
             sums = stored_sums(self._reader, runs)
             state = replace(view.state, records=view.state.records - sums.records)
             number, cells = view.number + 1, view.cells - sums.cells
-            changes = Changes(number, state.lsn, _numbers(state, cells), dropped=[*spaces])
+            changes = Changes(number, state.lsn, numbers_of(state, cells), dropped=[*spaces])
             self._append(changes, state)
             self._deleted_lsn = state.lsn
             memtable = self._memtable
@@ -319,15 +286,12 @@ class SqliteStore:
         size = sum([memtable.size for memtable in self.view.memtables])
         if size > MEMTABLES_MAX * MEMTABLE_BYTES_MAX:
             self._reserved_until = 0.0
-            if self._is_vacuuming:
-                spent_s = time.monotonic() - self._vacuum_began
-                self._vacuum_needs_s = VACUUM_TIME_GROWTH * max(spent_s, self._vacuum_needs_s)
-                self._interrupt_vacuum()  # it can take minutes, and is retried later
-            self._tables.submit(self._flush).result()
+            self._rewriter.interrupt()  # it can take minutes, and is retried later
+            self._tables.thread.submit(self._flush).result()
         if self._memtable.size > MEMTABLE_BYTES_MAX and not self.tables_are_reserved:
             with self._committing:
                 self._seal(is_routine=True)
-            self._tables.submit(self._flush)
+            self._tables.thread.submit(self._flush)
 
     # --- writing the tables ---------------------------------------------------------------------
 
@@ -339,7 +303,7 @@ class SqliteStore:
         """
         if not self._sealed:
             return False
-        self._tables.submit(self._flush).result()
+        self._tables.thread.submit(self._flush).result()
         return True
 
     def flush(self, *, is_routine: bool = False) -> None:
@@ -354,7 +318,7 @@ class SqliteStore:
         self.flush_sealed()  # after a failure, one more memtable would not help
         with self._committing:
             self._seal(is_routine=is_routine)
-        self._tables.submit(self._flush).result()
+        self._tables.thread.submit(self._flush).result()
 
     def _seal(self, *, is_routine: bool = False) -> None:
         """Start the next memtable and the next journal segment.
@@ -369,7 +333,7 @@ class SqliteStore:
         try:
             journal.begin(self.view.number + 1)
         except OSError:
-            if not self._is_stopping:
+            if not self._tables.is_stopping:
                 raise
             self._journal = None  # the folder was removed; `copy_to` saves the data
         began_s, self._memtable_began_s = self._memtable_began_s, time.monotonic()
@@ -377,7 +341,7 @@ class SqliteStore:
         idle_s = min(IDLE_S_MAX, IDLE_SHARE * filled_s) if is_routine else 0.0
         with self._viewing:
             newest = View(*self.view[:3])
-            self._sealed.append(_Sealed(self._memtable, segment, newest, idle_s))
+            self._sealed.append(Sealed(self._memtable, segment, newest, idle_s))
             self._memtable = Memtable()
             self.view = self.view._replace(memtables=self._memtables())
 
@@ -388,15 +352,7 @@ class SqliteStore:
         if not sealed:
             return
         began = time.monotonic()
-        parts = [each.segment for each in sealed]
-        size = sum(each.memtable.size for each in sealed)
-        if (
-            size <= SMALL_BYTES_MAX // (SERVING_DIVISOR if is_serving() else 1)
-            or self._is_stopping
-            or not self._flush_in_child(parts, sealed[-1].view.number, sealed[-1].idle_s)
-        ):
-            self._flush_in_thread(sealed)
-            self._checkpoint_if_due()
+        self._tables.flush(sealed)
         for memtable, *_ in sealed:  # the index must know their keys before they are released
             keyed = {
                 space for space, in_space in memtable.spaces.items() if in_space.record_suffixes
@@ -406,78 +362,10 @@ class SqliteStore:
             self._sealed = self._sealed[len(sealed) :]
             is_idle = self.view.number == sealed[-1].view.number  # then `recent` is released too
             self._change_runs(sealed[-1].view if is_idle else self.view)
-        for segment in parts:
-            segment.remove()
+        for each in sealed:
+            each.segment.remove()
         changes = sum(len(each.memtable.log) for each in sealed)
         log.debug("flushed", changes=changes, ms=round((time.monotonic() - began) * 1_000))
-
-    def _flush_in_thread(self, sealed: Sequence[_Sealed]) -> None:
-        """Flush on this thread, from the journal or, if that is unreadable, from memory."""
-        newest, error = sealed[-1].view, "its last record is corrupt"
-        if self._flushed_to() >= newest.number:  # by a process that did not confirm its sync
-            self._sync_unconfirmed()
-            return
-        try:
-            flush(self._db, chain.from_iterable(each.segment.changes() for each in sealed))
-        except (OSError, StoreError) as caught:
-            error = str(caught)
-        if self._flushed_to() < newest.number:
-            log.error("journal_unreadable", error=error, effect="none: flushed from memory")
-            with self._db:
-                self._db.execute("BEGIN IMMEDIATE")
-                self._db.execute("UPDATE finals SET late = 1")  # only the journal lists lifted bans
-                write(self._db, _merged(sealed), _numbers(newest.state, newest.cells))
-
-    def _flushed_to(self) -> int:
-        """The newest commit that is in the tables."""
-        (commits,) = self._db.execute("SELECT commits FROM state").fetchone()
-        return int(commits)
-
-    def _flush_in_child(self, segments: Sequence[Segment], number: int, idle_s: float = 0) -> bool:
-        """Flush in a child process, so that the work does not hold this one's interpreter lock.
-
-        Returns whether the commits up to `number` are durable in the tables. If not, the caller
-        repeats the flush itself, which raises any persistent error.
-        """
-        task = partial(flush_segments, self.path, self._ids, [each.path for each in segments])
-        try:
-            self._flusher.run(task, idle_s=idle_s)
-        except SyncFailed:
-            self._exit_unsynced()
-        except (StoreError, sqlite3.Error) as error:
-            log.warning("no_flushing_process", error=str(error))
-            return False
-        return self._flushed_to() >= number
-
-    def _sync_unconfirmed(self) -> None:
-        """Make a flush durable whose process did not report success."""
-        with self._exit_if_sync_fails():
-            force_sync(self._db)
-            with suppress(sqlite3.OperationalError), checked_sync():  # a full disk is tolerated
-                checkpoint(self._db, "RESTART")
-
-    def _checkpoint_if_due(self) -> None:
-        """Keep the write-ahead log short. Call after each transaction, on the tables' thread."""
-        with self._exit_if_sync_fails():
-            if is_wal_full(self._wal):
-                try_checkpoint(self._db)
-
-    @contextmanager
-    def _exit_if_sync_fails(self) -> Iterator[None]:
-        try:
-            with checked_sync():
-                yield
-        except SyncFailed:
-            self._exit_unsynced()
-
-    def _exit_unsynced(self) -> NoReturn:
-        """Exit as a crash would; see SyncFailed."""
-        try:
-            hint = "check whether the disk is full or faulty, then restart the agent"
-            log.critical("sync_failed", path=str(self.path), hint=hint)
-            self._flusher.close()  # it would otherwise close SQLite last
-        finally:
-            os._exit(STORE_FAILED)
 
     def _on_tables(
         self, job: Callable[[sqlite3.Connection], Done], *, after_flush: bool = False
@@ -487,19 +375,11 @@ class SqliteStore:
         Raises:
             sqlite3.Error: nothing was changed; also during a vacuum, which would block the caller.
         """
-        if self._is_vacuuming:
+        if self._rewriter.is_running:
             raise sqlite3.OperationalError("a VACUUM is in progress")
         if after_flush:
             self.flush()
-
-        def run() -> Done:
-            with self._db:
-                self._db.execute("BEGIN IMMEDIATE")
-                result = job(self._db)
-            self._checkpoint_if_due()
-            return result
-
-        return self._tables.submit(run).result()
+        return self._tables.thread.submit(self._tables.transaction, job).result()
 
     def sweep(self) -> set[int]:
         """Delete one slice of the rows of dropped runs; returns the runs that still have rows.
@@ -510,13 +390,10 @@ class SqliteStore:
 
         def run() -> set[int]:
             if garbage(self._db):
-                with self._db:
-                    self._db.execute("BEGIN IMMEDIATE")
-                    sweep(self._db, SWEEP_ROWS)
-                self._checkpoint_if_due()
+                self._tables.transaction(lambda db: sweep(db, SWEEP_ROWS))
             return garbage(self._db)
 
-        return self._tables.submit(run).result()
+        return self._tables.thread.submit(run).result()
 
     def vacuum(self) -> bool:
         """Rewrite the database (rewrite.py), so that no file contains what was deleted before.
@@ -528,60 +405,11 @@ class SqliteStore:
         """
         self.flush()
         remove_unused(self.path)
-        return self._tables.submit(self._rewrite, "rewrite").result()
+        return self._tables.thread.submit(self._rewriter.run, "rewrite").result()
 
     def truncate_wal(self) -> bool:
         """Empty the write-ahead log; returns False if a reader still needs it."""
-        return self._tables.submit(self._rewrite, "truncate").result()
-
-    def _rewrite(self, task: rewrite.Task) -> bool:
-        """Run a task on the tables' thread, or in a child process if it has much to write."""
-        size = os.fstat(self._wal).st_size
-        if task == "rewrite":
-            size += rewrite.used_bytes(self._db)
-        elif size <= rewrite.LARGE_BYTES:
-            return self._truncate_wal()
-        self._is_interrupted = False
-        self._vacuum_began, self._is_vacuuming = time.monotonic(), True
-        try:
-            is_large = size > rewrite.LARGE_BYTES
-            is_empty = self._rewrite_in_child(task) if is_large else self._rewrite_here(task)
-            if task == "rewrite":
-                self._vacuum_needs_s = 0.0
-            return is_empty
-        finally:
-            self._is_vacuuming = False
-
-    def _rewrite_in_child(self, task: rewrite.Task) -> bool:
-        function = partial(rewrite.rewrite_in_worker, self.path, self._ids, task)
-        try:
-            with self._exit_if_sync_fails(), closing(self._rewriter):
-                return self._rewriter.run(function, self._check_interrupt)
-        except CannotStart as error:
-            log.warning("no_flushing_process", error=str(error))
-            return self._rewrite_here(task)
-
-    def _rewrite_here(self, task: rewrite.Task) -> bool:
-        if task == "rewrite":
-            rewrite.delete_leftovers(self._db, self._check_interrupt)
-            self._checkpoint_if_due()
-            self._check_interrupt()
-            self._db.execute("VACUUM")
-        return self._truncate_wal()
-
-    def _check_interrupt(self, *_progress: object) -> None:
-        """SQLite forgets an interrupt between two statements."""
-        if self._is_interrupted or self._is_stopping:
-            raise sqlite3.OperationalError("interrupted")
-
-    def _interrupt_vacuum(self) -> None:
-        self._is_interrupted = True
-        if self._rewriter.process is None:
-            self._db.interrupt()
-
-    def _truncate_wal(self) -> bool:
-        with self._exit_if_sync_fails():
-            return checkpoint(self._db, "TRUNCATE")
+        return self._tables.thread.submit(self._rewriter.run, "truncate").result()
 
     def repair(self, rows: Sequence[Row], fix: SumsFix | None = None) -> int:
         """Replace corrupt cells with rows and correct sums, in one transaction.
@@ -605,7 +433,7 @@ class SqliteStore:
             spaces, state = {key[0] for key in keys}, self.view.state
             bans = None if BANS_SPACE in spaces else state.bans
             erased = None if ERASED_SPACE in spaces else state.erased
-            view = self._tables.submit(view_of, self._db, bans, erased).result()
+            view = self._tables.thread.submit(view_of, self._db, bans, erased).result()
             with self._viewing:
                 self._change_runs(view)
         return changed
@@ -620,7 +448,7 @@ class SqliteStore:
         def reserve() -> None:
             self._reserved_until = time.monotonic() + RESERVED_S
 
-        return self._tables.submit(reserve)
+        return self._tables.thread.submit(reserve)
 
     @property
     def tables_are_reserved(self) -> bool:
@@ -644,8 +472,8 @@ class SqliteStore:
         Raises:
             StoreError: nothing was changed; also if a vacuum outlasts `VACUUM_WAIT_S`.
         """
-        if self._is_vacuuming:
-            wait([self._tables.submit(lambda: None)], VACUUM_WAIT_S)
+        if self._rewriter.is_running:
+            wait([self._tables.thread.submit(lambda: None)], VACUUM_WAIT_S)
         try:
             return self._on_tables(job)
         except sqlite3.Error as error:
@@ -669,20 +497,6 @@ class SqliteStore:
                 f"{self.path}: belongs to ring {row[0]!r}, agent {row[1]!r}, region {row[2]!r},"
                 f" not to {expected}; give each agent its own data_dir"
             )
-
-    def _replay_in_child(self) -> None:
-        """Replay a large journal in the flush process, which can hold all of it in memory.
-
-        `recover` then skips those commits, or replays them itself if this failed.
-        """
-        boot = self._db.execute("SELECT boot, nonce FROM state").fetchone()
-        journal = segments(self.path)
-        for segment in journal:
-            os.close(segment.file)
-        own = [segment for segment in journal if segment.boot == boot]
-        if sum(segment.size for segment in own) > SMALL_BYTES_MAX and own:
-            with closing(self._flusher):
-                self._flush_in_child(own, own[-1].first)
 
     @property
     def life(self) -> LastProcess:
@@ -737,9 +551,8 @@ class SqliteStore:
 
         A concurrent commit stays in the journal for the next start, and the shutdown is not clean.
         """
-        self._is_stopping = True  # flush on the thread: no event loop needs the interpreter lock
-        if self._is_vacuuming:
-            self._interrupt_vacuum()
+        self._tables.is_stopping = True
+        self._rewriter.interrupt()
         self.flush()
         with self._committing:
             if self._journal is not None and not self._journal.segment.is_empty:
@@ -756,16 +569,12 @@ class SqliteStore:
         self._is_closed = True
         with suppress(OSError, StoreError, sqlite3.Error):
             self.flush()
-        self._tables.shutdown()
+        self._tables.thread.shutdown()
         for segment in (*self._old_journal, *([self._journal.segment] if self._journal else [])):
             os.close(segment.file)
-        self._flusher.close()
         self.lists.close()
         self._reader.close()
-        with self._exit_if_sync_fails():
-            try_checkpoint(self._db)
-        self._db.close()
-        os.close(self._wal)
+        self._tables.close()
 
     def copy_to(self, path: Path) -> None:
         """Copy the database durably into a new file, even if its own file was removed."""
@@ -800,7 +609,7 @@ def _changes(
     changes = Changes(
         number,
         before.lsn,
-        _numbers(state, cells),
+        numbers_of(state, cells),
         outcome.rows,
         [
             (*member, total and columns_of(total))
@@ -822,29 +631,6 @@ def _changes(
         changes.cursors = _changed_entries(before.cursors, state.cursors)
         changes.forgotten = [*(before.cursors.keys() - state.cursors.keys())]
     return changes
-
-
-def _numbers(state: State, cells: int) -> Numbers:
-    return Numbers(
-        state.inc,
-        state.log,
-        state.seq,
-        state.lsn,
-        state.hlc,
-        pack_retirement(state.retired_because),
-        state.caught_up,
-        state.records,
-        cells,
-    )
-
-
-def _merged(sealed: Sequence[_Sealed]) -> Merged:
-    """Build a flush's input from memtables and the state after them."""
-    merged, newest = Merged([each.memtable for each in sealed]), sealed[-1].view
-    state, merged.number = newest.state, newest.number
-    merged.vv, merged.seen = dict(state.vv), dict(state.seen)
-    merged.fences, merged.cursors = dict(state.fences), dict(state.cursors)
-    return merged
 
 
 def _changed_entries(before: Mapping[int, Known], now: Mapping[int, Known]) -> dict[int, Known]:

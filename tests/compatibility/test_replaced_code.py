@@ -17,7 +17,7 @@ from tests.compatibility.finals_history import MONDAY, WEDNESDAY, noon
 PROGRAM = """
 import sys
 from agent.__main__ import main
-sys.modules["agent.store.sqlite"].SMALL_BYTES_MAX = 0
+sys.modules.get("agent.store.tables_writer", sys.modules["agent.store.sqlite"]).SMALL_BYTES_MAX = 0
 if "agent.finals.worker" in sys.modules:
     sys.modules["agent.finals.scans"].LARGE_ROWS = 0
 sys.exit(main())

@@ -16,7 +16,7 @@ from agent.retention import vacuum
 from agent.retention.rewrite_schedule import Schedule
 from agent.service.admin.alarms import raised
 from agent.service.erasures import receipt_of
-from agent.store.sqlite import SqliteStore
+from agent.store.rewriter import Rewriter
 from tests.integration.fixtures.file_damage import bytes_of
 from tests.integration.fixtures.ring_rig import DAY, NOON, entry, ring_of, same_state
 from tests.waiting import eventually
@@ -31,14 +31,14 @@ SIZE, TURN_MS = 70_000_000, 8_000
 @pytest.fixture
 def rewrites(monkeypatch):
     """Lists the agent of each rewrite, and calls `before` on the tables' thread."""
-    spy, run = SimpleNamespace(agents=[], before=lambda: None), SqliteStore._rewrite_here
+    spy, run = SimpleNamespace(agents=[], before=lambda: None), Rewriter._rewrite_here
 
-    def recorded(store, task):
-        spy.agents.append(store.state().agent)
+    def recorded(rewriter, task):
+        spy.agents.append(rewriter._tables.db.execute("SELECT agent FROM state").fetchone()[0])
         spy.before()
-        return run(store, task)
+        return run(rewriter, task)
 
-    monkeypatch.setattr(SqliteStore, "_rewrite_here", recorded)
+    monkeypatch.setattr(Rewriter, "_rewrite_here", recorded)
     return spy
 
 

@@ -52,7 +52,7 @@ AGENT = f"""
 import sqlite3, sys
 from functools import partial
 from pathlib import Path
-from agent.store import schema, sqlite
+from agent.store import schema, tables_writer
 from tests.integration.fixtures.store_rig import SqliteBench, cell
 
 path, faulty_disk, fault = sys.argv[1:]
@@ -62,8 +62,8 @@ store.begin(7)
 bench.begin_anew()
 bench.put(*(cell(f"m{{number}}", 1) for number in range({MEMBERS})))
 schema.checkpoint(store._db, "TRUNCATE")
-sqlite.SMALL_BYTES_MAX = -1
-store._flusher.run(partial(exec, faulty_disk, dict(fault=fault, database=store.path)))
+tables_writer.SMALL_BYTES_MAX = -1
+store._tables._flusher.run(partial(exec, faulty_disk, dict(fault=fault, database=store.path)))
 
 def fail(_):
     error = sqlite3.OperationalError("disk I/O error")
@@ -71,7 +71,7 @@ def fail(_):
     raise error
 
 if fault == "sync after a crash":
-    sqlite.force_sync = fail
+    tables_writer.force_sync = fail
 store.flush()
 bench.close_readers()
 store.close()

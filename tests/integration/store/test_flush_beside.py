@@ -28,6 +28,7 @@ from agent.errors import StoreError
 from agent.replica.entries import Write
 from agent.replica.final_marks import MarkUnchanged
 from agent.store import async_store as async_store_module
+from agent.store import rewriter, tables_writer
 from agent.store import sqlite as sqlite_module
 from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
@@ -45,7 +46,7 @@ from tests.waiting import eventually
 @pytest.fixture
 def beside(on_disk: SqliteBench, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqliteStore]:
     """A store whose flushes all run in another process, with one cell that is not flushed."""
-    monkeypatch.setattr(sqlite_module, "SMALL_BYTES_MAX", -1)
+    monkeypatch.setattr(tables_writer, "SMALL_BYTES_MAX", -1)
     assert isinstance(on_disk.store, SqliteStore)
     on_disk.store.begin(7)
     on_disk.begin_anew()
@@ -65,8 +66,8 @@ def test_the_tables_are_written_by_another_process(
 ) -> None:
     for member in "bc":
         beside.flush()
-        assert beside._flusher.process is not None
-        assert beside._flusher.process.poll() is None
+        assert beside._tables._flusher.process is not None
+        assert beside._tables._flusher.process.poll() is None
         on_disk.put(cell(member, 1))
     assert in_tables(beside.path) == [b"a", b"b"]
 
@@ -74,14 +75,14 @@ def test_the_tables_are_written_by_another_process(
 def test_the_flusher_yields_to_the_agent(beside):
     """Linux compares priorities only within a session."""
     beside.flush()
-    pid = beside._flusher.process.pid
+    pid = beside._tables._flusher.process.pid
     assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.nice(0) + 5)
     assert (os.getsid(pid), os.getpgid(pid)) == (os.getsid(0), pid)
 
 
 def test_the_flusher_runs_where_its_priority_may_not_change(beside, monkeypatch):
     monkeypatch.setattr(os, "setpriority", denied := Mock(side_effect=PermissionError))
-    monkeypatch.setattr(beside, "_flush_in_thread", None)  # no fallback
+    monkeypatch.setattr(beside._tables, "_flush_in_thread", None)  # no fallback
     beside.flush()
     assert denied.called
     assert in_tables(beside.path) == [b"a"]
@@ -97,7 +98,7 @@ async def test_a_routine_flush_that_makes_no_progress_leaves_the_idle_class(
     beside, on_disk, monkeypatch
 ):
     beside.flush()
-    pid, policies, set_policy = beside._flusher.process.pid, [], os.sched_setscheduler
+    pid, policies, set_policy = beside._tables._flusher.process.pid, [], os.sched_setscheduler
 
     def record(*arguments):
         set_policy(*arguments)
@@ -117,7 +118,10 @@ async def test_a_routine_flush_that_makes_no_progress_leaves_the_idle_class(
     finally:
         os.kill(pid, signal.SIGCONT)
         await flushing
-    assert (beside._flusher.process.pid, in_tables(beside.path)) == (pid, [b"a", b"b", b"c"])
+    assert (beside._tables._flusher.process.pid, in_tables(beside.path)) == (
+        pid,
+        [b"a", b"b", b"c"],
+    )
     assert os.getpriority(os.PRIO_PROCESS, pid) == min(19, os.nice(0) + 5)
 
 
@@ -136,10 +140,10 @@ def test_a_flush_is_not_idle_where_that_cannot_be_undone(beside, on_disk, monkey
 def test_a_small_flush_leaves_the_process_once_requests_arrive(
     beside, on_disk, monkeypatch, requests_per_s, is_separate
 ):
-    monkeypatch.setattr(sqlite_module, "SMALL_BYTES_MAX", 2 * on_disk.store._memtable.size)
+    monkeypatch.setattr(tables_writer, "SMALL_BYTES_MAX", 2 * on_disk.store._memtable.size)
     monkeypatch.setattr("agent.scheduling.pace.requests.per_s", lambda _: requests_per_s)
     beside.flush()
-    assert (beside._flusher.process is not None) == is_separate
+    assert (beside._tables._flusher.process is not None) == is_separate
 
 
 def test_without_another_process_this_one_writes_the_tables(
@@ -156,7 +160,7 @@ def test_a_flush_that_a_full_memtable_starts_is_logged(
     monkeypatch.setattr(sqlite_module, "MEMTABLE_BYTES_MAX", 0)
     with structlog.testing.capture_logs() as logs:
         on_disk.put(cell("b", 1))
-        beside._tables.submit(lambda: None).result()
+        beside._tables.thread.submit(lambda: None).result()
     assert [entry["changes"] for entry in logs if entry["event"] == "flushed"] == [1]
 
 
@@ -177,14 +181,14 @@ def test_a_vacuum_ends_where_writes_would_have_to_wait_for_it(
 ) -> None:
     monkeypatch.setattr(sqlite_module, "MEMTABLE_BYTES_MAX", 0)
     runs, waited_for = threading.Event(), threading.Event()
-    submit = beside._tables.submit
+    submit = beside._tables.thread.submit
 
     def flush_later(job: Callable[[], None]) -> Future[None]:
         waited_for.set()
         return submit(job)
 
     def hold() -> int:
-        if beside._is_vacuuming:
+        if beside._rewriter.is_running:
             runs.set()
             assert waited_for.wait(30)
         return 0
@@ -193,7 +197,7 @@ def test_a_vacuum_ends_where_writes_would_have_to_wait_for_it(
     with ThreadPoolExecutor(1) as others:
         vacuum = others.submit(beside.vacuum)
         assert runs.wait(30)
-        monkeypatch.setattr(beside._tables, "submit", flush_later)
+        monkeypatch.setattr(beside._tables.thread, "submit", flush_later)
         for member in "bcd":
             on_disk.put(cell(member, 1))
         with pytest.raises(sqlite3.OperationalError, match="interrupted"):
@@ -204,11 +208,11 @@ def test_writes_are_slowed_down_for_the_retry_of_an_interrupted_vacuum(
     beside, on_disk, monkeypatch
 ):
     pauses = []
-    monkeypatch.setattr(
-        sqlite_module, "time", SimpleNamespace(monotonic=lambda: 10, sleep=pauses.append)
-    )
+    clock = SimpleNamespace(monotonic=lambda: 10, sleep=pauses.append)
+    monkeypatch.setattr(sqlite_module, "time", clock)
+    monkeypatch.setattr(rewriter, "time", clock)
     monkeypatch.setattr(sqlite_module, "MEMTABLE_BYTES_MAX", 5_000)
-    beside._is_vacuuming = True  # for 10 s so far
+    beside._rewriter.is_running = True  # for 10 s so far
     on_disk.put(*(cell(f"m{number}", 1) for number in range(100)))
     assert not any(pauses)
     on_disk.put(cell("interrupts", 1))
@@ -254,7 +258,7 @@ def test_a_killed_one_is_replaced_and_nothing_is_missing(
     beside: SqliteStore, on_disk: SqliteBench
 ) -> None:
     beside.flush()
-    first = beside._flusher.process
+    first = beside._tables._flusher.process
     assert first is not None
     first.kill()
     on_disk.put(cell("b", 1))
@@ -263,7 +267,7 @@ def test_a_killed_one_is_replaced_and_nothing_is_missing(
     on_disk.put(cell("c", 1))
     beside.flush()
     assert in_tables(beside.path) == [b"a", b"b", b"c"]
-    assert beside._flusher.process is not first
+    assert beside._tables._flusher.process is not first
 
 
 @pytest.mark.parametrize("is_replaced", [True, False])
@@ -272,9 +276,9 @@ def test_it_writes_to_no_other_file_where_the_database_was_removed(
 ) -> None:
     beside.flush()
     copy = beside.path.read_bytes()
-    assert beside._flusher.process is not None
-    beside._flusher.process.kill()
-    beside._flusher.process.wait()
+    assert beside._tables._flusher.process is not None
+    beside._tables._flusher.process.kill()
+    beside._tables._flusher.process.wait()
     on_disk.put(cell("b", 1))
     beside.path.unlink()
     if is_replaced:
@@ -296,14 +300,14 @@ def test_a_vacuum_removes_journals_that_were_set_aside(beside: SqliteStore) -> N
 
 def test_a_vacuum_holds_up_no_writer(beside: SqliteStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only commits go on without the tables; what needs them is refused, and tried again later."""
-    beside._is_vacuuming = True
+    beside._rewriter.is_running = True
     monkeypatch.setattr(beside, "flush", lambda: pytest.fail("this would wait for the vacuum"))
     with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
         beside.repair([])
     with pytest.raises(sqlite3.OperationalError, match="VACUUM"):
         beside.mark_unchanged(MarkUnchanged(b"s", b"hash", 0, 0, beside.state().bans))
     monkeypatch.undo()
-    beside._is_vacuuming = False
+    beside._rewriter.is_running = False
     assert beside.repair([]) == 0
 
 
@@ -325,7 +329,7 @@ async def test_a_copy_of_a_final_holds_up_no_writer_while_a_flush_runs(
     queue = CommitQueue(committer, lambda: NOW_MS, lambda _: None, async_store)
     queue.start()
     flushed = threading.Event()
-    flush_running = beside._tables.submit(flushed.wait)
+    flush_running = beside._tables.thread.submit(flushed.wait)
     mark = MarkUnchanged(b"s", b"hash", 0, queue.state.lsn, queue.state.bans)
     async with asyncio.TaskGroup() as tasks:
         kept = tasks.create_task(queue.submit(mark))
@@ -409,7 +413,9 @@ def test_one_that_outlives_its_agent_does_not_write_for_the_next(
 
 
 def test_the_database_file_alone_has_a_finished_flush(beside, tmp_path, monkeypatch):
-    monkeypatch.setattr(beside, "_flush_in_thread", lambda _: pytest.fail("the process failed"))
+    monkeypatch.setattr(
+        beside._tables, "_flush_in_thread", lambda _: pytest.fail("the process failed")
+    )
     beside.flush()
     subprocess.run(["/bin/cp", beside.path, tmp_path / "alone.db"], check=True)  # keeps our locks
     assert in_tables(tmp_path / "alone.db") == [b"a"]
@@ -420,10 +426,10 @@ def test_a_flush_that_died_before_its_sync_is_synced(beside, monkeypatch, by_rec
     dies = (
         "import os; from agent.store import writeback; writeback.write_out = lambda _: os._exit(9)"
     )
-    beside._flusher.run(partial(exec, dies, {}))
-    process = beside._flusher.process
+    beside._tables._flusher.run(partial(exec, dies, {}))
+    process = beside._tables._flusher.process
     segment, wal, sizes = beside._journal.segment, Path(f"{beside.path}-wal"), []
-    flush_beside = beside._flush_in_child
+    flush_beside = beside._tables._flush_in_child
 
     def observed(*arguments):
         is_durable = flush_beside(*arguments)
@@ -431,7 +437,7 @@ def test_a_flush_that_died_before_its_sync_is_synced(beside, monkeypatch, by_rec
         sizes.append(wal.stat().st_size)
         return is_durable
 
-    monkeypatch.setattr(beside, "_flush_in_child", observed)
+    monkeypatch.setattr(beside._tables, "_flush_in_child", observed)
     if by_recovery:
         observed([segment], segment.first)
         flush(beside._db, segment.changes())

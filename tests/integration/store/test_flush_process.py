@@ -21,22 +21,22 @@ from tests.integration.store.test_flush_beside import can_raise_priority
 KILLED_AGENT = """
 import signal, sys
 from pathlib import Path
-from agent.store import sqlite
+from agent.store import tables_writer
 from agent.workers.channel import Channel
 from tests.integration.fixtures.store_rig import SqliteBench, cell
 
 def wait_to_be_killed(_channel):
-    print(bench.store._flusher.process.pid, flush=True)
+    print(bench.store._tables._flusher.process.pid, flush=True)
     signal.pause()
 
-sqlite.SMALL_BYTES_MAX = -1
+tables_writer.SMALL_BYTES_MAX = -1
 bench = SqliteBench(Path(sys.argv[1]))
 bench.store.begin(7)
 bench.begin_anew()
 bench.put(cell("m1", 1))
 bench.store.flush()
 bench.put(cell("m2", 1))
-bench.store._flusher.process.send_signal(signal.SIGSTOP)
+bench.store._tables._flusher.process.send_signal(signal.SIGSTOP)
 Channel.receive = wait_to_be_killed
 bench.store.flush()
 """

@@ -44,14 +44,16 @@ def store(on_disk, monkeypatch):
         db.execute("INSERT INTO padding VALUES (?)", (NAME * 1_000,))
         db.execute("DELETE FROM padding WHERE length(body) > 128")
     assert has_name(store)
-    monkeypatch.setattr(store, "_rewrite_here", lambda _: pytest.fail("not in a child process"))
+    monkeypatch.setattr(
+        store._rewriter, "_rewrite_here", lambda _: pytest.fail("not in a child process")
+    )
     return store
 
 
 @pytest.fixture
 def suspended(store, monkeypatch):
     """Suspends the next rewrite process as it starts; the event is set then."""
-    start, is_suspended = store._rewriter._start, Event()
+    start, is_suspended = store._rewriter._worker._start, Event()
 
     def start_suspended():
         child = start()
@@ -60,7 +62,7 @@ def suspended(store, monkeypatch):
             is_suspended.set()
         return child
 
-    monkeypatch.setattr(store._rewriter, "_start", start_suspended)
+    monkeypatch.setattr(store._rewriter._worker, "_start", start_suspended)
     return is_suspended
 
 
@@ -72,7 +74,7 @@ def has_name(store):
 def test_rewrite_removes_deleted_bytes_and_empties_the_log(store):
     assert store.vacuum()
     assert not has_name(store)
-    assert os.fstat(store._wal).st_size == 0
+    assert os.fstat(store._tables.wal_file).st_size == 0
     assert store._db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
     assert store._db.execute("SELECT count(*) FROM cells").fetchone() == (1,)
 
@@ -93,7 +95,7 @@ def test_log_is_emptied_after_a_reader_has_ended(store):
         reader.execute("BEGIN")
         reader.execute("SELECT 1 FROM state").fetchone()
         assert not store.vacuum()
-        assert os.fstat(store._wal).st_size > PADDING_BYTES
+        assert os.fstat(store._tables.wal_file).st_size > PADDING_BYTES
     assert store.truncate_wal()
     assert not has_name(store)
 
@@ -101,8 +103,8 @@ def test_log_is_emptied_after_a_reader_has_ended(store):
 def test_log_shrinks_in_steps(store):
     sizes = []
     with closing(open_flusher(store.path)) as db:
-        db.set_trace_callback(lambda _: sizes.append(os.fstat(store._wal).st_size))
-        assert rewrite._truncate_gradually(db, store._wal)
+        db.set_trace_callback(lambda _: sizes.append(os.fstat(store._tables.wal_file).st_size))
+        assert rewrite._truncate_gradually(db, store._tables.wal_file)
     assert sizes[0] > PADDING_BYTES
     assert max(map(int.__sub__, sizes, [*sizes[1:], 0])) <= STEP_BYTES
 
@@ -145,14 +147,14 @@ def test_process_is_interrupted_when_it_would_block(store, on_disk, suspended, m
 
 
 def test_error_of_the_process_is_raised(store):
-    store._ids = "other files"
+    store._tables.file_ids = "other files"
     with pytest.raises(StoreError, match="removed or replaced"):
         store.vacuum()
 
 
 def test_rewrite_runs_on_the_thread_if_no_process_can_start(store, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.delattr(store, "_rewrite_here")
+        patch.delattr(store._rewriter, "_rewrite_here")
         patch.setattr(sys, "executable", "/nonexistent")
         assert store.vacuum()
     assert not has_name(store)
@@ -169,7 +171,7 @@ assert ctypes.CDLL(None).prctl(36, 1, 0, 0, 0) == 0  # inherit orphans, as proce
 rewrite.LARGE_BYTES = 0
 store = SqliteBench(Path(sys.argv[1])).store
 store.begin(7)
-store._rewrite_here = None
+store._rewriter._rewrite_here = None
 assert store.vacuum()
 assert not psutil.Process().children()
 """

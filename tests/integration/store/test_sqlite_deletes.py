@@ -64,7 +64,7 @@ def tables_of(bench: SqliteBench) -> SqliteStore:
 def test_a_flush_of_deletions_that_fails_is_repeated(on_disk: SqliteBench, word: str) -> None:
     rows, member = some_spaces(on_disk)
     store = tables_of(on_disk)
-    store._db = failing = FailingOnce(store._db, word)  # type: ignore[assignment]
+    store._tables.db = failing = FailingOnce(store._db, word)  # type: ignore[assignment]
     new = cell("n", 1, space=SPACE + b"new")
     on_disk.put(new, dropped=rows[member[0]], totals={member: None})
     expected = {row.key: row for row in (new, *rows[SPACE + b"b"], *rows[SPACE + b"c"])}

@@ -81,7 +81,7 @@ def test_a_flush_that_fails_at_any_statement_changes_nothing_and_is_repeated(
     state, log = on_disk.committer.state, log_of(on_disk.snapshot())
     tables = log_of(on_disk.snapshot().tables())
     failing = FailingOnce(store._db, word)
-    store._db = failing  # type: ignore[assignment]
+    store._tables.db = failing  # type: ignore[assignment]
     with pytest.raises(sqlite3.OperationalError):
         store.flush()
     assert failing.failed

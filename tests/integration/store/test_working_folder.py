@@ -14,12 +14,12 @@ MODULES = ["agent", "cluster", "json", "msgspec", "multiprocessing", "selectors"
 PROGRAMS = {
     "flush": """
 from pathlib import Path
-from agent.store import sqlite
+from agent.store import tables_writer
 from tests.integration.fixtures.store_rig import SqliteBench, cell
 
-sqlite.SMALL_BYTES_MAX = -1
+tables_writer.SMALL_BYTES_MAX = -1
 bench = SqliteBench(Path("tallyring.db"))
-bench.store._flush_in_thread = None  # no fallback
+bench.store._tables._flush_in_thread = None  # no fallback
 bench.store.begin(7)
 bench.begin_anew()
 bench.put(cell("a", 1))

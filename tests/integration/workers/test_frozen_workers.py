@@ -19,10 +19,10 @@ from agent.scheduling import pace
 from agent.__main__ import main
 from agent.finals import scans
 from agent.retention import vacuum
-from agent.store import rewrite, sqlite
+from agent.store import rewrite, tables_writer
 from agent.workers import runner
 
-sqlite.SMALL_BYTES_MAX = scans.LARGE_ROWS = rewrite.LARGE_BYTES = 0
+tables_writer.SMALL_BYTES_MAX = scans.LARGE_ROWS = rewrite.LARGE_BYTES = 0
 runner.STALL_S, vacuum.RETRY_S, pace.SCAN_REST_TIMES = 3, 1, 0
 start, names = runner.Worker._start, set()
 
