@@ -22,7 +22,8 @@ from agent.boards import definition as definitions
 from agent.boards.bans import board_scope, window_scope
 from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, overruled_of
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, fits_counters
-from agent.boards.rules.base import CountedBoard, ScoringRule
+from agent.boards.rules.base import ScoringRule
+from agent.boards.rules.counting import CountedBoard
 from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of
 from agent.boards.windows.past import past_ranges
 from agent.boards.windows.routing import CountedSeries

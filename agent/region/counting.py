@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.rules.base import BoardEntries, Note
+from agent.boards.rules.counting import BoardEntries, Note
 from agent.crdt.body import Undecoded
 from agent.entry import Entry, Score, rfc3339
 from agent.errors import (

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol, Self, TypeVar, cast
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import DamagedCell, Indefinite, Refused, StoreError
 from agent.region.consistency import Freshness, least_fresh

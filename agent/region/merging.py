@@ -18,7 +18,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import Refused, copy_of
 from agent.limits import write_gap_max_s

@@ -16,7 +16,7 @@ from cachetools import LRUCache
 
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Rate
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import EntryError, RateLimited
 from agent.limits import BATCH_ERRORS_SHOWN_MAX, MEMBER_BYTES_MAX

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import EntryError, Indefinite, NotReplicated, Refused
 from agent.region.consistency import least_fresh

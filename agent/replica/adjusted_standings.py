@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from agent.boards.rules.base import ReadSet, Standing
+from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.adjustment import OVERLAY_SLOT
 from agent.crdt.cell import Row, Value
 from agent.replica.state import Outcome

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.slot import Kind
 from agent.errors import Refused
 from agent.replica.adjusted_standings import adjusted_standings

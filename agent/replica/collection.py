@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from agent.boards import erasures
 from agent.boards.due_marks import DueMark
 from agent.boards.possible import ASIDE, is_possible
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.windows.retention_marks import cell_of
 from agent.crdt import heavy_hitters
 from agent.crdt.cell import Key, Row

@@ -8,15 +8,8 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import (
-    BoardEntries,
-    Effect,
-    Note,
-    ReadSet,
-    Writer,
-    errors_of,
-    refusal,
-)
+from agent.boards.rules.counting import BoardEntries, Effect, Note, ReadSet, Writer
+from agent.boards.rules.rejections import errors_of, refusal
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key
 from agent.entry import Entry

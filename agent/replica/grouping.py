@@ -14,7 +14,8 @@ from typing import TypeAlias
 from agent.boards.catalog import Board
 from agent.boards.groupings import Grouping, find_grouping, value_bytes
 from agent.boards.leagues import BoardLeague, leagues_of
-from agent.boards.rules.base import BoardEntries, Counting, Effect, ReadSet, Writer, count_each
+from agent.boards.rules.base import count_each
+from agent.boards.rules.counting import BoardEntries, Counting, Effect, ReadSet, Writer
 from agent.boards.windows.routing import Route
 from agent.boards.windows.series import Window
 from agent.crdt import group as groups

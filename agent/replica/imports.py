@@ -14,9 +14,11 @@ from itertools import product
 from typing import NamedTuple, TypeAlias
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import BoardEntries, Effect, Note, ReadSet, Standing, errors_of
+from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.counting import BoardEntries, Effect, Note, ReadSet
 from agent.boards.rules.history import stored_history
+from agent.boards.rules.rejections import errors_of
 from agent.crdt import body, past_sums
 from agent.crdt.adjustment import (
     ADJUSTMENT_SLOT,

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from agent.boards.bans import ban_in, ban_of
 from agent.boards.finals.protocol import FINAL_KINDS
 from agent.boards.possible import is_possible, set_aside
-from agent.boards.rules.base import read_results
+from agent.boards.rules.counting import read_results
 from agent.boards.windows.record_buckets import duplicate_groups, is_redated
 from agent.boards.windows.series import RECORD_BUCKET_MS
 from agent.crdt import compensation, discount, hybrid_clock, hyperloglog, idempotency_record, result

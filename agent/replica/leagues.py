@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from agent.boards.leagues import BoardLeague, find_league, leagues_of
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.windows.series import Window
 from agent.crdt import tier
 from agent.crdt.cell import Key, Value

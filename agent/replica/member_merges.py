@@ -14,7 +14,7 @@ from typing import NamedTuple
 from agent.boards.bans import window_scope
 from agent.boards.catalog import BoardWindow, SlidingWindow
 from agent.boards.leagues import leagues_of
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.rules.merge import Cells
 from agent.boards.windows.routing import WindowRouting
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT, REMOVALS_MARKER, adjustment_in

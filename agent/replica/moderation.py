@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from agent.boards import bans, erasures
 from agent.boards.possible import dismissed
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt import flag
 from agent.crdt.cell import Key, Value
 from agent.entry import ERASED_ACTOR

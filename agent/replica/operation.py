@@ -13,7 +13,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from agent.boards.rules.base import Note, ReadSet, Standing
+from agent.boards.rules.base import Standing
+from agent.boards.rules.counting import Note, ReadSet
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARDS_SPACE
 from agent.entry import Score

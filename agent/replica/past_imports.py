@@ -15,7 +15,8 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from agent.boards.catalog import Board, board_of
-from agent.boards.rules.base import Counting, Effect, ReadSet, errors_of
+from agent.boards.rules.counting import Counting, Effect, ReadSet
+from agent.boards.rules.rejections import errors_of
 from agent.boards.rules.sum import Sum, SumCounting, only_grows
 from agent.boards.windows.routing import Route, WindowRouting
 from agent.boards.windows.spec import name_of_id

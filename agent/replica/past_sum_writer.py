@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.rules.history import Source, rewind_for_history, source_of
 from agent.boards.rules.sum import Sum
 from agent.boards.windows.routing import Route

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt import profile
 from agent.errors import EntryError, MemberErased, Refused
 from agent.replica.features import PROFILES

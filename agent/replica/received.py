@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from agent.boards.possible import is_possible
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.windows.record_buckets import duplicate_groups
 from agent.crdt.cell import Key, MemberKey, Row
 from agent.crdt.result import retraction_slot

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from agent.boards.catalog import Board
 from agent.boards.groupings import Grouping
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.windows.routing import WindowRouting
 from agent.replica.grouping import GroupWriter
 from agent.replica.operation import Imported, Operation

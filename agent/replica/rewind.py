@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import ReadSet, Standing
+from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.counting import ReadSet
 from agent.boards.rules.history import after_rewind, rewind_for_history
 from agent.boards.rules.rewind import Cells, Interval, Plan, finished_rewinds, plan
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, OFFSET_MAX, Adjustment

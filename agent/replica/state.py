@@ -12,7 +12,8 @@ from agent.boards.bans import Bans
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.possible import Aside, aside_in
-from agent.boards.rules.base import Buckets, EntryKey, ReadSet, Standing
+from agent.boards.rules.base import Standing
+from agent.boards.rules.counting import Buckets, EntryKey, ReadSet
 from agent.boards.windows.retention_marks import RetentionMarks, series_window_of
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup
 from agent.crdt.own_counter import (

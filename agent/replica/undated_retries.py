@@ -12,7 +12,7 @@ from hashlib import blake2b
 from msgspec.structs import replace
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import BoardEntries, Cells, Effect, Writer
+from agent.boards.rules.counting import BoardEntries, Cells, Effect, Writer
 from agent.crdt import body, recent_keys
 from agent.crdt.cell import Key
 from agent.crdt.slot import Kind

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from agent.boards.catalog import Board
-from agent.boards.rules.base import BoardEntries, ReadSet, count_each
+from agent.boards.rules.base import count_each
+from agent.boards.rules.counting import BoardEntries, ReadSet
 from agent.entry import Entry
 from agent.replica.entries import write_effect
 from agent.replica.operation import Operation

@@ -12,7 +12,7 @@ import msgspec
 
 from agent.boards.finals.protocol import PASSING_KINDS
 from agent.boards.possible import ASIDE
-from agent.boards.rules.base import Buckets, EntryKey, ReadSet, Writer
+from agent.boards.rules.counting import Buckets, EntryKey, ReadSet, Writer
 from agent.boards.windows.retention_marks import KINDS
 from agent.crdt import idempotency_record
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value, row_of

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.definition import COUNTERS
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.total import saturated
 from agent.entry import Amount, Entry, KeyText, Time, name_bytes
 from agent.errors import Refused

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.rules.base import BoardEntries, errors_of
+from agent.boards.rules.counting import BoardEntries
+from agent.boards.rules.rejections import errors_of
 from agent.entry import BoardEntry, Entry
 from agent.errors import EntryError, Malformed, Refused
 from agent.region.consistency import AsOf

@@ -13,7 +13,7 @@ import msgspec
 
 from agent.boards.catalog import Board, SlidingWindow
 from agent.boards.finals.protocol import certifies
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry, load_time_ms, rfc3339
 from agent.errors import Indefinite, Malformed, Unavailable
 from agent.region.importing import PLAN_ROWS_MAX, ImportReceipt, import_for_shard, import_rows

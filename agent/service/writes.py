@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from msgspec import UNSET, UnsetType
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.body import undecoded
 from agent.entry import Entry
 from agent.errors import EntryError, Malformed, Refused, TooLarge

@@ -13,7 +13,7 @@ from typing import Protocol
 import msgspec
 
 from agent.boards.possible import is_possible
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.errors import DamagedCell, Refused, StoreError, Unavailable, copy_of
 from agent.limits import INT64_MAX

@@ -17,7 +17,7 @@ from agent.boards.bans import Ban, Bans, bans_in
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.possible import ASIDE_PREFIX, Aside, aside_in
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Key, MemberKey, Row, Value, row_of
 from agent.crdt.fingerprint import fingerprint, is_row, is_value

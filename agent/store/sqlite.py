@@ -22,7 +22,7 @@ from typing import TypeVar
 
 import structlog
 
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.space import BANS_SPACE, ERASED_SPACE
 from agent.errors import StoreError

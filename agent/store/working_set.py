@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from typing import Any
 
-from agent.boards.rules.base import Buckets, EntryKey, ReadSet
+from agent.boards.rules.counting import Buckets, EntryKey, ReadSet
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, row_of
 from agent.crdt.fingerprint import fingerprint_of
 from agent.crdt.group import GROUP_KINDS

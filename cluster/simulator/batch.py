@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition
-from agent.boards.rules.base import BoardEntries, Note
+from agent.boards.rules.counting import BoardEntries, Note
 from agent.crdt.cell import Key, Value
 from agent.entry import Entry
 from agent.replica.entries import Write

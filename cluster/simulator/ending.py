@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.member_status import Status
 from agent.replica.catch_up import STALL_S
 from agent.replica.exchange import Reply, Request

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 
 from agent.boards.due_marks import DueMark
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import board_prefix

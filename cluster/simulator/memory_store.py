@@ -18,7 +18,7 @@ from agent.boards.bans import Bans, board_in
 from agent.boards.catalog import Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.possible import ASIDE_PREFIX, aside_in, is_possible
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.fingerprint import Stored, fingerprint, fits

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import msgpack
 
 from agent.boards.definition import Definition
-from agent.boards.rules.base import Note
+from agent.boards.rules.counting import Note
 from agent.crdt.cell import Key, MemberKey, Value
 from agent.errors import Indefinite, Refused
 from agent.replica.operation import Answer, Imported, Written

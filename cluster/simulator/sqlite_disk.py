@@ -24,7 +24,7 @@ import msgspec
 
 from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import FinalRow, ListHeader
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.fingerprint import Stored
 from agent.errors import DamagedCell, StoreError

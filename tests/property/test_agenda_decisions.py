@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.finals.certifier import Certifier

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from agent.boards.definition import Definition
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.adjustment import Action, Adjustment, adjustment_in
 from agent.crdt.slot import Kind

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from agent.boards import definition as definitions
 from agent.boards.definition import Definition, Order, Rule
-from agent.boards.rules.base import Counting
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.counting import Counting
 from agent.crdt import counter, flag, hybrid_clock, hyperloglog, result
 from agent.crdt.cell import Value, join
 from agent.crdt.slot import Kind, slot_of_replica

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.rules.rewind import Interval
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.total import total_of

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.past import PastRange
 from agent.boards.windows.series import Calendar
 from agent.boards.windows.spec import GRACE_MS_MAX

@@ -7,7 +7,8 @@ from random import Random
 import pytest
 
 from agent.boards.definition import Definition
-from agent.boards.rules.base import BoardEntries, Standing
+from agent.boards.rules.base import Standing
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.rules.rewind import Interval, finished_rewinds
 from agent.crdt.adjustment import adjustment_in
 from agent.crdt.total import NEVER_MS

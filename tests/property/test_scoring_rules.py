@@ -11,7 +11,9 @@ from hypothesis import strategies as st
 
 from agent.boards.catalog import Board, Catalog
 from agent.boards.definition import Definition, ScoreRange, to_body
-from agent.boards.rules.base import BoardEntries, Effect, ReadSet, Writer, count_each, refusal
+from agent.boards.rules.base import count_each
+from agent.boards.rules.counting import BoardEntries, Effect, ReadSet, Writer
+from agent.boards.rules.rejections import refusal
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.cell import Row
 from agent.entry import Entry
 from agent.replica.entries import Write

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from agent.boards import score_encoding as scales
 from agent.boards.definition import Definition, Order, Rule, ScoreRange, Ties
-from agent.boards.rules.base import Counting
 from agent.boards.rules.best_latest import Register
+from agent.boards.rules.counting import Counting
 from agent.boards.score_encoding import ScoreEncoding
 from agent.boards.windows.spec import WindowSpec, series_of
 from agent.crdt import counter

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 from hypothesis import strategies as st
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.projection.expected import read_standings
 from agent.replica.board_changes import Define

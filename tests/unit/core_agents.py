@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries, Note
+from agent.boards.rules.counting import BoardEntries, Note
 from agent.boards.windows.series import Window
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.cell import Key, Row, Value

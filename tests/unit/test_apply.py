@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from agent.boards.definition import COUNTERS, Definition, ScoreRange
-from agent.boards.rules.base import BoardEntries, ReadSet
+from agent.boards.rules.counting import BoardEntries, ReadSet
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hyperloglog
 from agent.crdt.cell import Row, Value

@@ -9,7 +9,7 @@ import pytest
 from agent.boards.definition import Definition
 from agent.boards.erasures import confirmation_cell, id_of, pseudonym
 from agent.boards.finals.rows import NO_HEADER, FinalRow
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import ERASED_SPACE

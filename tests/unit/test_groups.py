@@ -10,7 +10,7 @@ import pytest
 
 from agent.boards.definition import Definition, changeable, check
 from agent.boards.groupings import Grouping, groups_in, parse_group
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import body, group, recent_keys
 from agent.crdt.slot import Kind

@@ -10,7 +10,7 @@ import pytest
 
 from agent.boards.definition import Definition
 from agent.boards.due_marks import DueMark
-from agent.boards.rules.base import BoardEntries, Note
+from agent.boards.rules.counting import BoardEntries, Note
 from agent.boards.windows.record_buckets import keys_series, keys_space
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import idempotency_record

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.boards.rules.base import BoardEntries, Note
+from agent.boards.rules.counting import BoardEntries, Note
 from agent.entry import Entry
 from agent.replica.imports import ImportResults
 from tests.unit.core_agents import DAY_MS, NOW_MS, TODAY, WEEK, three

@@ -9,7 +9,8 @@ import pytest
 
 from agent.boards.definition import Definition, ScoreRange, changeable, check
 from agent.boards.rules import mean
-from agent.boards.rules.base import ExplainedCell, Note, Standing
+from agent.boards.rules.base import ExplainedCell, Standing
+from agent.boards.rules.counting import Note
 from agent.crdt.slot import Kind
 from agent.crdt.total import Total
 from agent.entry import Entry

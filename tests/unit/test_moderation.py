@@ -11,7 +11,7 @@ import pytest
 from agent.boards.bans import Bans, ban_key, ban_of, history_of
 from agent.boards.due_marks import DueMark
 from agent.boards.erasures import Erasures
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind

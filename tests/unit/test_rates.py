@@ -9,7 +9,7 @@ import pytest
 from agent.boards import definition_changes as change
 from agent.boards.catalog import Catalog
 from agent.boards.definition import Definition, Rate
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.cell import Row
 from agent.entry import Entry
 from agent.errors import RateLimited

@@ -13,7 +13,8 @@ Entries always write their usual cells as well, so sliding windows never see an 
 
 from __future__ import annotations
 
-from agent.boards.rules.base import Counting, ExplainedCell, Standing
+from agent.boards.rules.base import ExplainedCell, Standing
+from agent.boards.rules.counting import Counting
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, Action, Adjustment, adjustment_in
 from agent.crdt.cell import Row
 from agent.crdt.own_counter import (

@@ -11,19 +11,16 @@ from typing import TypeAlias
 from agent.boards.rules.adjusted import MERGE_PARTS, adjustment_parts, standing_set_by
 from agent.boards.rules.base import (
     NOT_NEGATIVE,
-    CountedBoard,
-    Counting,
     ExplainedCell,
-    ReadSet,
     ScoringRule,
     Settings,
     Slots,
     Standing,
-    Writer,
-    refuse_fields,
 )
+from agent.boards.rules.counting import CountedBoard, Counting, ReadSet, Writer
 from agent.boards.rules.history import since_ms_in
 from agent.boards.rules.kept_results import KeptResults
+from agent.boards.rules.rejections import refuse_fields
 from agent.crdt import body, hybrid_clock, max_register
 from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join

@@ -12,15 +12,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import groupby, islice
 
-from agent.boards.rules.base import (
-    CountedBoard,
-    Counting,
-    ExplainedCell,
-    ScoringRule,
-    Slots,
-    Writer,
-    refuse_fields,
-)
+from agent.boards.rules.base import ExplainedCell, ScoringRule, Slots
+from agent.boards.rules.counting import CountedBoard, Counting, Writer
+from agent.boards.rules.rejections import refuse_fields
 from agent.crdt import flag
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind, name_of

@@ -8,18 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from agent.boards.rules.base import (
-    CountedBoard,
-    Counting,
-    ExplainedCell,
-    Note,
-    ReadSet,
-    ScoringRule,
-    Slots,
-    Standing,
-    Writer,
-    result_groups,
-)
+from agent.boards.rules.base import ExplainedCell, ScoringRule, Slots, Standing
+from agent.boards.rules.counting import CountedBoard, Counting, Note, ReadSet, Writer, result_groups
 from agent.crdt import body, hybrid_clock, result
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.result import result_slot, retraction_slot

@@ -12,14 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from agent.boards.rules.base import (
-    Counting,
-    ExplainedCell,
-    ScoringRule,
-    Settings,
-    Standing,
-    refuse_range,
-)
+from agent.boards.rules.base import ExplainedCell, ScoringRule, Settings, Standing, refuse_range
+from agent.boards.rules.counting import Counting
 from agent.boards.rules.sum import KeptSum, Sum, SumCounting
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind

@@ -14,20 +14,10 @@ from itertools import groupby
 from typing import NoReturn, TypeAlias
 
 from agent.boards.rules.adjusted import MERGE_PARTS, adjustment_parts, restore_removed
-from agent.boards.rules.base import (
-    CountedBoard,
-    Counting,
-    ExplainedCell,
-    Note,
-    ReadSet,
-    ScoringRule,
-    Settings,
-    Writer,
-    records_are_full,
-    refuse_fields,
-    refuse_range,
-)
+from agent.boards.rules.base import ExplainedCell, ScoringRule, Settings, refuse_range
+from agent.boards.rules.counting import CountedBoard, Counting, Note, ReadSet, Writer
 from agent.boards.rules.kept_results import KeptResults
+from agent.boards.rules.rejections import records_are_full, refuse_fields
 from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import key_and_incarnation, keys_series, spaces_near
 from agent.boards.windows.routing import Route

@@ -14,14 +14,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from agent.boards.rules.base import (
-    CountedBoard,
-    Counting,
-    ReadSet,
-    ScoringRule,
-    Writer,
-    refuse_fields,
-)
+from agent.boards.rules.base import ScoringRule
+from agent.boards.rules.counting import CountedBoard, Counting, ReadSet, Writer
+from agent.boards.rules.rejections import refuse_fields
 from agent.boards.rules.sum import added
 from agent.crdt import heavy_hitters as heaviest
 from agent.crdt import sketch

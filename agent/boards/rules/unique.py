@@ -7,15 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from agent.boards.rules.base import (
-    Counting,
-    ExplainedCell,
-    ScoringRule,
-    Standing,
-    Writer,
-    refuse_fields,
-)
+from agent.boards.rules.base import ExplainedCell, ScoringRule, Standing
+from agent.boards.rules.counting import Counting, Writer
 from agent.boards.rules.distinct import member_and_actor
+from agent.boards.rules.rejections import refuse_fields
 from agent.crdt import hyperloglog
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind, incarnation_of, slot_of_replica

@@ -12,7 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from agent.boards.leagues import BoardLeague, leagues_of
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.space import board_name
 from agent.entry import Entry
 from agent.errors import TallyringError, Unavailable

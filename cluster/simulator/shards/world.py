@@ -10,7 +10,7 @@ from random import Random
 
 from agent.boards.bans import ban_key
 from agent.boards.definition import check
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.finals.parts import stranded
 from agent.finals.shard_calls import PartQuery

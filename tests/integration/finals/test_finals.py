@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE

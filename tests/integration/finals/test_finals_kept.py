@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.boards.finals.protocol import final_of
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind
 from agent.crdt.space import MARKS_SPACE, RING_SPACE

@@ -16,7 +16,7 @@ import pytest
 from agent.boards.definition import Definition, check
 from agent.boards.finals.protocol import Final, final_of
 from agent.boards.finals.rows import FinalRow
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.retention_marks import series_window_of
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind

@@ -19,7 +19,7 @@ from structlog.testing import capture_logs
 from agent.api.http.problem import Problem
 from agent.boards.definition import Definition, check
 from agent.boards.possible import aside_in
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.cell import Row
 from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind as SlotKind

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import BoardEntry, Entry
 from agent.errors import Indefinite, Refused
 from agent.limits import write_gap_max_s

@@ -14,7 +14,7 @@ import structlog
 from redis._parsers.base import BaseParser
 from redis.exceptions import RedisError
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.errors import ConfigError, Unavailable

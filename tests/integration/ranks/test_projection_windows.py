@@ -11,7 +11,7 @@ import pytest
 
 from agent.boards.definition import ScoreRange
 from agent.boards.due_marks import DueMark
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.slot import Kind
 from agent.entry import Entry

@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from agent.boards.definition import Definition
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.space import RING_SPACE
 from agent.entry import Entry

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 
 from agent.boards.bans import BY_ITSELF, ban_key, ban_of
 from agent.boards.finals.rows import FinalRow, pack_chunk, unpack_chunk
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind

@@ -10,7 +10,7 @@ import pytest
 from agent.boards.definition import Definition, check
 from agent.boards.erasures import PURGED, confirmation_cell
 from agent.boards.groupings import Grouping
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.crdt.space import BANS_SPACE

@@ -5,7 +5,7 @@ import pytest
 import structlog
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import DamagedCell
 from agent.repair.comparer import Difference

@@ -7,7 +7,7 @@ import asyncio
 
 import pytest
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.replica.entries import Write

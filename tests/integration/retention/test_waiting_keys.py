@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.replica.entries import Write
 from tests.integration.fixtures.ring_rig import MINUTE, NOON, ring_of, same_state

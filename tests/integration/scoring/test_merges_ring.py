@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.crdt.adjustment import MERGE_KEY, OVERLAY_SLOT, adjustment_in
 from agent.crdt.group import group_in
 from agent.crdt.slot import Kind

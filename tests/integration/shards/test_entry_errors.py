@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import EntryError, Indefinite, NotReplicated, Unavailable
 from agent.region import importing, writing

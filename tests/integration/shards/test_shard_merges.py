@@ -6,7 +6,7 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from agent.service.admin import faulty, ring, ring_changes
+from agent.service.admin import faulty, ring_changes, ring_merge, ring_response
 from agent.service.dispatch import Missing
 from cluster.commands.ring import _confirmed
 from cluster.local_ring.ring import LocalRing
@@ -35,9 +35,10 @@ async def views(regions, session):  # noqa: F811
     async def are_known():
         urls = (f"{regions['eu'].url}/v1/ring?shard={shard}" for shard in (0, 1))
         documents = [(await ask(session, "GET", url))[1] for url in urls]
-        parts[:] = [msgspec.convert(each, ring.RingAnswer) for each in documents]
+        parts[:] = [msgspec.convert(each, ring_response.RingAnswer) for each in documents]
         return (
-            len(known := lags(ring.merge_rings(IN_SHARD_0, None, parts))) == 5 and None not in known
+            len(known := lags(ring_merge.merge_rings(IN_SHARD_0, None, parts))) == 5
+            and None not in known
         )
 
     await eventually(are_known, poll_s=0.1)
@@ -49,7 +50,7 @@ def lags(merged):
 
 
 async def test_lag_is_unknown_while_a_shard_is_unreachable(views):
-    merged = ring.merge_rings(IN_SHARD_0, None, [views[0], Missing.UNKNOWN])
+    merged = ring_merge.merge_rings(IN_SHARD_0, None, [views[0], Missing.UNKNOWN])
     assert lags(merged) == [None] * 5
     assert [each.as_of for each in (merged.ranks, *merged.members)] == [None] * 3
     assert merged.unreachable_shards == [1]
@@ -60,7 +61,7 @@ async def test_lag_is_unknown_while_a_shard_is_unreachable(views):
 async def test_lag_is_unknown_while_a_shard_has_not_met_a_region(views):
     views[1].members = [each for each in views[1].members if each.name == "eu"]
     views[1].matrix = []
-    merged = ring.merge_rings(IN_SHARD_0, None, views)
+    merged = ring_merge.merge_rings(IN_SHARD_0, None, views)
     assert [(each.name, each.lag_ms is None) for each in merged.members] == [
         ("eu", False),
         ("us", True),
@@ -71,11 +72,13 @@ async def test_lag_is_unknown_while_a_shard_has_not_met_a_region(views):
 async def test_progress_adds_up_over_shards(views):
     for view, filled, rows in zip(views, (10, 90), (3, 4), strict=True):
         view.ranks.filled, view.ranks.to_fill = filled, 100
-        view.leaving = ring.LeavingAnswer("draining", [ring.WaitAnswer("us", rows)])
+        view.leaving = ring_response.LeavingAnswer(
+            "draining", [ring_response.WaitAnswer("us", rows)]
+        )
     views[1].ranks.lag_ms = views[1].ranks.as_of = None
-    merged = ring.merge_rings(IN_SHARD_0, None, views)
+    merged = ring_merge.merge_rings(IN_SHARD_0, None, views)
     assert (merged.ranks.filled, merged.ranks.to_fill, merged.ranks.lag_ms) == (100, 200, None)
-    assert merged.leaving.waits_for == [ring.WaitAnswer("us", 7)]
+    assert merged.leaving.waits_for == [ring_response.WaitAnswer("us", 7)]
 
 
 async def test_a_removal_preview_lists_the_commits_of_every_shard(regions, views):

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from agent.boards.definition import COUNTERS, Definition
-from agent.boards.rules.base import BoardEntries, ReadSet
+from agent.boards.rules.counting import BoardEntries, ReadSet
 from agent.entry import Entry
 from agent.errors import Conflict, Indefinite, Malformed, StoreError, Unavailable
 from agent.replica.board_changes import Define

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.limits import WRITE_GAP_MAX_S
 from agent.replica.entries import Write

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from agent.boards.definition import Definition, check
-from agent.boards.rules.base import BoardEntries, ReadSet
+from agent.boards.rules.counting import BoardEntries, ReadSet
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt import hybrid_clock
 from agent.crdt.idempotency_record import IdempotencyRecord, unpack

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from agent.boards.definition import COUNTERS, Definition, check
-from agent.boards.rules.base import BoardEntries, ReadSet
+from agent.boards.rules.counting import BoardEntries, ReadSet
 from agent.crdt.cell import Key, Row
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.entry import Entry

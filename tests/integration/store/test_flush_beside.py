@@ -22,7 +22,7 @@ import pytest
 import structlog
 
 from agent.boards.definition import COUNTERS
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import StoreError
 from agent.replica.entries import Write

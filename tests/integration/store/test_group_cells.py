@@ -7,7 +7,7 @@ import pytest
 
 from agent.boards.definition import Definition, check
 from agent.boards.groupings import Grouping
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import Unavailable
 from agent.replica.board_changes import Define

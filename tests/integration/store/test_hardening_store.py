@@ -10,7 +10,7 @@ import pytest
 
 from agent.boards.definition import Definition, check
 from agent.boards.due_marks import DueMark
-from agent.boards.rules.base import BoardEntries
+from agent.boards.rules.counting import BoardEntries
 from agent.boards.windows.retention_marks import cell_of
 from agent.boards.windows.series import Window
 from agent.crdt import hybrid_clock, hyperloglog

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from agent.boards.definition import COUNTERS
-from agent.boards.rules.base import BoardEntries, ReadSet
+from agent.boards.rules.counting import BoardEntries, ReadSet
 from agent.crdt.cell import Row
 from agent.crdt.slot import Kind, slot_of_replica
 from agent.crdt.total import total_of

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.cell import Row
 from agent.crdt.fingerprint import fingerprint
 from agent.crdt.slot import Kind, slot_of_key, slot_of_replica

@@ -14,7 +14,7 @@ from threading import Event
 
 import pytest
 
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt.cell import MemberKey, Row
 from agent.crdt.slot import TALLIED_KINDS, Kind, slot_of_name, slot_of_replica
 from agent.crdt.space import BANS_SPACE

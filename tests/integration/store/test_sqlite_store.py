@@ -14,7 +14,7 @@ import pytest
 import sqlite_utils
 
 from agent.boards.definition import COUNTERS, Definition
-from agent.boards.rules.base import BoardEntries, ReadSet
+from agent.boards.rules.counting import BoardEntries, ReadSet
 from agent.crdt.fingerprint import fingerprint, is_intact
 from agent.entry import Entry
 from agent.errors import DamagedCell, StoreError, Unavailable

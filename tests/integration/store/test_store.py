@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from agent.boards.rules.base import ReadSet
+from agent.boards.rules.counting import ReadSet
 from agent.crdt import flag, result
 from agent.crdt.cell import Key, MemberKey, Row, SlotGroup, Value
 from agent.crdt.fingerprint import fingerprint
