@@ -180,7 +180,7 @@ class Definition(
     def entry_format(self) -> ScoreFormat:
         """The format of the amounts in entries."""
         if self.columns:
-            return format_of(0, self.columns, GUARD_BITS if self.rule == "sum" else 0)
+            return format_of(0, self.columns, GUARD_BITS if self.rule_type.additive else 0)
         return format_of(int(self.decimals)) if self.decimals else INTEGERS
 
     @property
@@ -219,7 +219,8 @@ class Definition(
     @property
     def empty_score(self) -> int | None:
         """The stored score of a member without entries: 0 for a count, and otherwise none."""
-        return 0 if self.rule in ("sum", "distinct", "unique") and not self.columns else None
+        is_count = self.rule_type.additive or self.rule_type.has_actors
+        return 0 if is_count and not self.columns else None
 
     @property
     def repeating_windows(self) -> list[WindowSpec]:

@@ -151,7 +151,7 @@ def _next_ms(batch: WriteBatch, board: Board, owner: MemberKey) -> int:
     times = [batch.now_ms]
     if (stored := _stored_adjustment(batch, board, owner)) and stored.is_correction:
         times.append(stored.at_ms + 1)
-    if board.scoring.register is Kind.LATEST and (standing := _standing(batch, board, owner)):
+    if board.scoring.last_wins and (standing := _standing(batch, board, owner)):
         times.append(standing.reached_ms)
     return max(times)
 
@@ -205,7 +205,7 @@ def _later_best(
 ) -> Value | None:
     """The best score that is dated after a delayed correction, and therefore kept."""
     rule, stored = board.scoring, _stored_adjustment(batch, board, owner)
-    if rule.register is Kind.BEST:
+    if rule.best_wins:
         value = best_entry(stored, lambda slot: batch.value((*owner, slot)))
         key = (*owner, correction.since_slot)
         if value is not None and rule.standing_in(value).reached_ms > correction.at_ms:

@@ -15,9 +15,7 @@ from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.boards.groupings import Grouping
 from agent.boards.leagues import BoardLeague, leagues_of
-from agent.boards.rules.base import ScoringRule
 from agent.boards.rules.merge import Cells, bucket_cells, credited, debited, window_cells
-from agent.boards.rules.sum import Sum
 from agent.crdt import tier
 from agent.crdt.adjustment import MARKED
 from agent.crdt.group import group_in, is_unassigned, released_seat, tier_of_division
@@ -420,8 +418,8 @@ def _was_merged_away(cells: Cells) -> bool:
 
 def _beyond_range(window: BoardWindow, user: Cells, debit: Cells, credit: Cells) -> Skip | None:
     """Why a sum cannot move. An amount that has already left the guest must arrive."""
-    rule: ScoringRule = window.board.scoring
-    if not debit or not isinstance(rule, Sum):
+    rule = window.board.scoring
+    if not debit or not rule.counts_by_agent:
         return None
     amounts = (amount for slot, (amount, _, _) in debit.items() if slot[0] in COUNTER_KINDS)
     if max(amounts, default=0) > COUNTER_SLOT_MAX:

@@ -38,7 +38,7 @@ from agent.replica.write_batch import WriteBatch
 
 def stores_sums(board: Board) -> bool:
     """Whether a board needs past sums, because its entries are not idempotent by themselves."""
-    return type(board.scoring) is Sum
+    return board.scoring.plain_total
 
 
 def past_board(state: State, name: str) -> Board:

@@ -167,7 +167,7 @@ def result_entries(board: Board, batch: ResultImport) -> list[Entry]:
         Entry(row.member, score=row.score, at=row.at, key=row.key, data=row.data, groups=row.groups)
         for row in batch.entries
     ]
-    if board.scoring.name in ("sum", "mean"):
+    if board.scoring.has_amounts:
         for entry in entries:
             entry.add, entry.score = entry.score, None
     return entries

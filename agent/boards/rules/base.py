@@ -56,6 +56,17 @@ class Settings(NamedTuple):
     best_of: int = 0
     add_limits: AddLimits | None = None
 
+    def refuse_range(self, field: str, number: int, score: int, window: str = "") -> NoReturn:
+        """Reject an entry that would take a score out of range; a total's `window` is named."""
+        show, where = self.score_format.show, f", in window {window!r}" if window else ""
+        raise OutOfRange(
+            "out_of_range",
+            f"{self.entry_format.show(number)} would make the score {show(score)}, outside the"
+            f" range {show(self.least)}..{show(self.greatest)}{where}",
+            field=field,
+            hint="the board's definition sets the range with score.min and score.max",
+        )
+
 
 class Standing(NamedTuple):
     """A member's score, when it was reached (ms since 1970), and its data (packed)."""
@@ -102,6 +113,9 @@ class ScoringRule:
     timed: whether it keeps when a score was reached, for ties; then a score has a range, too.
     sketched: whether members have no cells of their own, and windows are computed from sketches.
     many_cells: whether a scan of all members reads their totals, as their cells are too many.
+    has_amounts: whether a result is an amount (`add`) rather than a score.
+    additive: whether a score is the sum of the member's results.
+    best_wins, last_wins: whether a score is the member's best result, or its most recent one.
     plain_total: whether a total is the score as it stands.
     estimated: whether scores and ranks are estimates.
     rounded: whether scores are counts that people show in short, such as 1.2K.
@@ -123,6 +137,10 @@ class ScoringRule:
     timed = True
     sketched = False
     many_cells = False
+    has_amounts = False
+    additive = False
+    best_wins = False
+    last_wins = False
     plain_total = False
     estimated = False
     rounded = False
@@ -189,8 +207,11 @@ class ScoringRule:
             return value
         score = self.format.parse(value, field)
         if not settings.least <= score <= settings.greatest:
-            refuse_range(field, score, score, settings)
+            settings.refuse_range(field, score, score)
         return score
+
+    def check_merge(self, total: int, amount: int, window: str) -> None:
+        """Raise OutOfRange if merging accounts may not add this amount to a total."""
 
     # --- reading scores --------------------------------------------------------------------
 
@@ -261,17 +282,3 @@ def count_each(
     counting = Counting(board, board_entries, cells, writer, hlc)
     rule.count(counting)
     return counting.effect
-
-
-def refuse_range(
-    field: str, number: int, score: int, settings: Settings, window: str = ""
-) -> NoReturn:
-    """Reject an entry that would take a score out of range; a total's `window` is named."""
-    show, where = settings.score_format.show, f", in window {window!r}" if window else ""
-    raise OutOfRange(
-        "out_of_range",
-        f"{settings.entry_format.show(number)} would make the score {show(score)}, outside the"
-        f" range {show(settings.least)}..{show(settings.greatest)}{where}",
-        field=field,
-        hint="the board's definition sets the range with score.min and score.max",
-    )

@@ -226,6 +226,7 @@ class KeptBest(KeptResults):
 
     name = "best"
     options = frozenset({"results", "decimals", "columns"})
+    best_wins = True
     default_range = NOT_NEGATIVE
 
     def __init__(self, settings: Settings) -> None:
@@ -251,6 +252,7 @@ class Best(Register):
     options = frozenset({"results", "decimals", "columns"})
     kinds = frozenset({Kind.BEST, Kind.OVERLAY, Kind.SINCE_CORRECTION})
     register = Kind.BEST
+    best_wins = True
     kept = KeptBest
     default_range = NOT_NEGATIVE
 
@@ -289,6 +291,7 @@ class Latest(Register):
     options = frozenset({"decimals", "columns"})
     kinds = frozenset({Kind.LATEST, Kind.OVERLAY, Kind.SINCE_CORRECTION})
     register = Kind.LATEST
+    last_wins = True
 
     def value(
         self, counting: Counting, current: Value | None, score: int, at_ms: int | None, data: bytes

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from agent.boards.rules.base import ExplainedCell, ScoringRule, Settings, Standing, refuse_range
+from agent.boards.rules.base import ExplainedCell, ScoringRule, Settings, Standing
 from agent.boards.rules.counting import Counting
 from agent.boards.rules.sum import KeptSum, Sum, SumCounting
 from agent.crdt.cell import Row
@@ -64,7 +64,7 @@ def check_entry(amount: int, settings: Settings) -> None:
             field="add",
         )
     if not settings.least <= amount * THOUSANDTHS <= settings.greatest:
-        refuse_range("add", amount, amount * THOUSANDTHS, settings)
+        settings.refuse_range("add", amount, amount * THOUSANDTHS)
 
 
 def check_room(total: int, window: str) -> None:
@@ -85,7 +85,7 @@ class _Average(ScoringRule):
     """How the mean is read from a counter, or from the sum of kept results."""
 
     name = "mean"
-    plain_total = False
+    additive = plain_total = False
     selective = True
     extra_decimals = 3
     unranked = "it has fewer entries than the board's `min_entries`"

@@ -14,7 +14,7 @@ from itertools import groupby
 from typing import NoReturn, TypeAlias
 
 from agent.boards.rules.adjusted import MERGE_PARTS, adjustment_parts, restore_removed
-from agent.boards.rules.base import ExplainedCell, ScoringRule, Settings, refuse_range
+from agent.boards.rules.base import ExplainedCell, ScoringRule, Settings
 from agent.boards.rules.counting import CountedBoard, Counting, Note, ReadSet, Writer
 from agent.boards.rules.kept_results import KeptResults
 from agent.boards.rules.rejections import records_are_full, refuse_fields
@@ -62,6 +62,7 @@ class KeptSum(KeptResults):
 
     name = "sum"
     options = frozenset({"add", "grow_only", "results", "decimals", "columns", "best_of"})
+    has_amounts = additive = True
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
@@ -86,7 +87,7 @@ def _check_increment(settings: Settings, total: int, amount: int, window: str) -
     if settings.score_format.columns:
         settings.score_format.check_increment(total, amount, window)
     elif (amount > 0 and score > settings.greatest) or (amount < 0 and score < settings.least):
-        refuse_range("add", amount, score, settings, window)
+        settings.refuse_range("add", amount, score, window)
 
 
 class Sum(ScoringRule):
@@ -95,6 +96,7 @@ class Sum(ScoringRule):
     name = "sum"
     options = KeptSum.options | {"key_retention"}
     kinds = COUNTER_KINDS | {Kind.COMPENSATION, Kind.ADJUSTMENT}
+    has_amounts = additive = True
     adjustable = True
     plain_total = True
     kept = KeptSum
@@ -338,7 +340,7 @@ class SumCounting:
             score += amount
             up += amount
             if score > self._greatest:
-                refuse_range("add", amount, score, self._settings, window)
+                self._settings.refuse_range("add", amount, score, window)
             if up > COUNTER_SLOT_MAX:
                 self._slot_is_full(window)
             updates.append((changed, (score, reached_ms, True, slots, up, up_ms, status)))
@@ -366,7 +368,7 @@ class SumCounting:
             down = counter.add(held, amount, at_ms)
             score -= amount
             if score < self._least:  # concurrent regions may have left it above the range
-                refuse_range("add", -amount, score, self._settings, window)
+                self._settings.refuse_range("add", -amount, score, window)
             if down[0] > COUNTER_SLOT_MAX:
                 self._slot_is_full(window)
             if not rose and down[1] > reached_ms:

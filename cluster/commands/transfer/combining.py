@@ -22,11 +22,11 @@ class Combiner:
 
     def combine(self, first: Row, second: Row) -> Row:
         """Return the row that replaces both. Raises InputError if they contradict each other."""
-        rule, sign = self._definition.rule, 1 if self._definition.low else -1
+        rule, sign = self._definition.rule_type, 1 if self._definition.low else -1
         row = max(second, first, key=_time_ms)
-        if rule == "sum":
+        if rule.additive:
             row = second._replace(score=self._sum(first, second), at_ms=row.at_ms)
-        elif rule == "best":
+        elif rule.best_wins:
             row = min(first, second, key=lambda each: (sign * each.score, _time_ms(each)))
         elif first.at_ms == second.at_ms and first.score != second.score:
             raise InputError(

@@ -24,7 +24,7 @@ def check_earlier_reading(options: FileOptions, definition: Definition, dry_run:
     Past sums need this only for midnights. Their other shapes keep the rows' times, so the agents
     notice the conflict themselves.
     """
-    if definition.rule != "sum" or not options.results or options.undo:
+    if not definition.rule_type.additive or not options.results or options.undo:
         return
     if definition.results is None:
         if options.midnights == "dates" and _is_stored({"midnights": "times"}, dry_run):

@@ -130,7 +130,7 @@ class FileOptions:
     def check_board(self, validator: Validator) -> None:
         """Raise UsageError for options that do not fit the board."""
         for name in ("sum_rows", "count_rows", "running_totals"):
-            if getattr(self, name) and validator.definition.rule != "sum":
+            if getattr(self, name) and not validator.rule.additive:
                 raise click.UsageError(f"{_flag(name)} requires a board with the rule sum")
         for name in ("columns", "count_rows"):
             if getattr(self, name) and validator.format.columns:

@@ -148,7 +148,7 @@ class Import:
         if not total and not self._problems.count:
             self._reject("the options leave no row with a score or a gain")
         self._raise_errors(self.wording.nothing_written)
-        in_file_order = self.window is None and self.definition.rule == "latest"
+        in_file_order = self.window is None and self.definition.rule_type.last_wins
         rows = spool.last_of_each_time if in_file_order else spool.__iter__
         if not dry_run and (self.window is None or spool.has_data):
             self._send(rows(), total, dry_run=True)
@@ -170,7 +170,7 @@ class Import:
         summary.no_gain = left_out["no_gain"]
         summary.excluded = left_out["excluded"]
         summary.rows = self._rows + summary.skipped + left_out.total()
-        if dry_run and self.definition.rule == "sum":
+        if dry_run and self.definition.rule_type.additive:
             summary.largest = [
                 {"member": member, "score": self._format.show(score)}
                 for member, score in spool.largest_sums(LARGEST_SHOWN)
@@ -196,7 +196,8 @@ class Import:
     def _overlap_warning(self, earlier: Row, row: Row) -> str:
         """Pages of a changing list repeat members, whose rows must not be added up."""
         first, second = (self._sources[each.source].file for each in (earlier, row))
-        if self.definition.rule != "sum" or self.sum_rows or self.pages or not (first and second):
+        may_overlap = self.definition.rule_type.additive and not (self.sum_rows or self.pages)
+        if not (may_overlap and first and second):
             return ""
         if earlier.score != row.score and first.lists.keys().isdisjoint(second.lists):
             return ""
@@ -246,7 +247,7 @@ class Import:
         newest, total = spool.newest(), len(spool)
         # This checks the agent's clock. The ID pins the window past midnight.
         self.window = self._send([newest], 1, dry_run=True).window
-        if self.definition.rule != "sum":
+        if not self.definition.rule_type.additive:
             return
         if spool.added > total and newest.line and not (self.sum_rows or self.pages):
             self._warnings.append(f"rows with the same member and score count once; {SUM_ROWS}")
@@ -305,7 +306,7 @@ class Import:
 
     def _resolve(self, spool: Spool, earlier: Row, row: Row) -> None:
         """Add up a member's rows, or keep the better on a `best` board; reject other conflicts."""
-        rule, is_dated = self.definition.rule, self._sources[row.source].is_dated(row)
+        rule, is_dated = self.definition.rule_type, self._sources[row.source].is_dated(row)
         is_in_window = self.window == "all" or not is_dated
         other = f"line {earlier.line}" if earlier.source == row.source else self._place(earlier)
         conflict = f"member {row.member!r:.60} has different values in {other}"
@@ -319,11 +320,11 @@ class Import:
         elif self.pages:
             spool.replace(row)
             return
-        elif rule == "best" and is_in_window and row.groups == earlier.groups:
+        elif rule.best_wins and is_in_window and row.groups == earlier.groups:
             self._outscored += 1
             self._combine(spool, earlier, row)
             return
-        elif rule == "sum" and row.groups == earlier.groups:
+        elif rule.additive and row.groups == earlier.groups:
             if self.sum_rows:
                 self._combine(spool, earlier, row)
                 return
@@ -332,7 +333,7 @@ class Import:
                 cause += f"; to count each row on its date, pass --results --past{others}"
             if is_dated:
                 cause += "; if each row is a total so far, pass --running-totals"
-        elif is_dated and rule in ("best", "latest"):
+        elif is_dated and (rule.best_wins or rule.last_wins):
             cause = f"{conflict}; keep one row per member, or pass --results{others}"
         else:
             cause = f"{conflict}; keep one row per member, with its current score"

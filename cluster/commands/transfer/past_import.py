@@ -64,7 +64,7 @@ class PastImport(Import):
         """Select the route."""
         super().__post_init__()
         self._kind = "past"
-        self._stores_sums = self.definition.rule == "sum" and self.definition.results is None
+        self._stores_sums = self.definition.rule_type.plain_total
         self._scores_kept = Counter[str]()
         self._running: set[str] = set()
         self._repeats_in_file = False

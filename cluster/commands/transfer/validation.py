@@ -39,13 +39,14 @@ class Validator:
     ) -> None:
         self.is_for_counters = counters
         self.prefixes = prefixes
-        self._increments = results and definition.rule in ("sum", "mean")
+        self.rule = definition.rule_type
+        self._increments = results and self.rule.has_amounts
         least, greatest = definition.score_range()
         self._range = max(least, 0) if definition.grow_only else least, greatest
         self._rounding = rounding
         self.definition = definition
         self.results = results
-        self.adds_results = past and definition.rule == "sum" and definition.results is None
+        self.adds_results = past and self.rule.plain_total
         self.format = definition.entry_format
         self.decimals = {column.name: column.decimals for column in self.format.columns} or {
             "score": self.format.decimals

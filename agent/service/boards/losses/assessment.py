@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import Board
+from agent.boards.rules.registry import RULES
 from agent.replica.board_changes import BoardChange, Define, Reset
 from agent.service.boards.losses.inventory import Inventory, StoredSeries, WindowIds, by_series
 from agent.service.boards.losses.options import option_losses, removed_tiers, tier_losses
@@ -206,7 +207,7 @@ def _advice(board: Board, items: list[Loss]) -> Iterator[str]:
     ]
     names = {each.name for each in current if each.kind == "scores"}
     export = f"tallyring board export {board.name}"
-    if board.definition.rule in ("sum", "best", "latest"):
+    if RULES[board.definition.rule].adjustable:
         for spec in board.definition.repeating_windows:
             if spec.name in names:
                 command = f"{export} --past --window {spec.name} --output FILE"

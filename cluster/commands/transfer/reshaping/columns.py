@@ -76,7 +76,7 @@ def suggest_columns(
     guess = _Guess(columns, required, missing)
     stem = records.path.stem  # as --member, the name of a column would be taken for a mistake
     member = records.path.name if Field((stem,)).matches(names) else stem
-    suggested = guess.options(member, is_sum=validator.definition.rule == "sum")
+    suggested = guess.options(member, is_sum=validator.rule.additive)
     if not suggested:
         return error
     cause = f"no column {not_among([*missing.values()], names)}"

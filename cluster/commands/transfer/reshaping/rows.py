@@ -52,7 +52,7 @@ class RowReader:
             if grouping.tiers
         }
         keeps_results = validator.results and not validator.adds_results
-        self._keeps_data = keeps_results or validator.definition.rule in ("best", "latest")
+        self._keeps_data = keeps_results or validator.rule.best_wins or validator.rule.last_wins
         self._data_ignored = 0
         self._unseen_members = dict.fromkeys(options.skip_member)
 

@@ -117,7 +117,7 @@ class Reshaper:
         table = Table(file.path, options.fields(validator), self._conventions, file.name, reader)
         source = FileSource(stage, index, table.records, is_renamed=any(validator.prefixes))
         stage.names[index] = source.name
-        times = TimeColumn(table, self._dates, options, validator.definition.rule)
+        times = TimeColumn(table, self._dates, options, is_ordered=validator.rule.last_wins)
         totals = TotalRows(stage, index, len(validator.decimals), options)
         with closing(temporary_database()) as database:
             rows = RowReader(
@@ -155,7 +155,7 @@ class Reshaper:
 
     def _compare_rows(self, sources: list[FileSource]) -> None:
         stage, options, validator = self._stage, self._options, self._validator
-        is_sum = validator.definition.rule == "sum"
+        is_sum = validator.rule.additive
         has_ids = bool(options.id_column)
         may_overlap = options.results and len(sources) > 1 and not has_ids
         if options.later_wins:

@@ -30,11 +30,13 @@ class Times(NamedTuple):
 class TimeColumn:
     """The field `at`. Once all rows are read, `problems` and `doubts` judge the whole column."""
 
-    def __init__(self, table: Table, dates: DatePlacer, options: FileOptions, rule: str) -> None:
+    def __init__(
+        self, table: Table, dates: DatePlacer, options: FileOptions, *, is_ordered: bool
+    ) -> None:
         self._table = table
         self._dates = dates
         self._options = options
-        self._is_ordered = rule == "latest"
+        self._is_ordered = is_ordered
         self._times_by_text: dict[str, Times] = {}
         self._doubts: dict[str, InputError] = {}
         self._first_date: tuple[date, Record] | None = None
