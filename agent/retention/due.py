@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from agent.boards.catalog import BoardWindow
@@ -87,47 +87,86 @@ def find_due(
         heard_ms: up to when this agent has all agents' writes (heard_time.py).
         marked: the windows that may have passing marks.
     """
-    marks, agents = state.marks, state.ring.names()
-    groups = [*marks.grouped(snapshot.spaces_of(board_prefix(board)))]
-    spaces = [group[0] for group in groups]
-    due, expiries = list[DueMark](), list[int]()
+    groups = [*state.marks.grouped(snapshot.spaces_of(board_prefix(board)))]
+    search = _MarkSearch(snapshot, state, [group[0] for group in groups], heard_ms, shared)
     next_ms = 1 if now_ms is None else None  # any confirmed time
+    if now_ms is not None and state.caught_up and state.agent in state.ring.names():
+        next_ms = search.run(board, now_ms, awaits_seeds=awaits_seeds)
+    # Of a window whose members were all erased, nothing but such marks may be left here.
+    expired = set(filter(state.marks.collects, marked))
+    still_marked = {space for space in expired if _passing_marks(snapshot, space)}
+    stored, held = _closed_spaces(state, groups)
+    collected, next_heard_ms = sorted(stored | still_marked), min(search.expiries_ms, default=None)
+    return DueWork(search.due, collected, expired - still_marked, held, next_ms, next_heard_ms)
 
-    def waiting(series: bytes, upto: str) -> str:
+
+@dataclass
+class _MarkSearch:
+    """Finds the marks that are `due`, and the values of `heard_ms` at which more will be."""
+
+    snapshot: Snapshot
+    state: State
+    spaces: Sequence[bytes]
+    heard_ms: int
+    shared: SharedExpiry | None
+    due: list[DueMark] = field(default_factory=list)
+    expiries_ms: list[int] = field(default_factory=list)
+
+    def run(self, board: str, now_ms: int, *, awaits_seeds: bool) -> int | None:
+        """Search one board, or all; returns the next value of `now_ms` at which a mark is due."""
+        state, shared, catalog = self.state, self.shared, self.state.catalog
+        boards = [*filter(None, [catalog.find(board)] if board else catalog)]
+        spaces, limits, known_ms = [*self.spaces], {}, None
+        if shared is not None:
+            # Shard 0 needs every shard's marks for these series, even if it has no cells.
+            limits = {each: shared.limits.get(each, "") for each in shared_series(catalog, board)}
+            known_ms = shared.known_ms
+            spaces += sorted(limits)
+            if not state.shard:
+                spaces += [space for each in boards for space in former_spaces(each, state.marks)]
+        holds = Holds(self._oldest_needed, limits, self._may_be_held, known_ms)
+        agents = state.ring.names()
+        self.due = due_marks(
+            spaces, catalog, state.marks, state.agent, agents, state.vv, now_ms, holds
+        )
+        next_ms = next_due_ms(spaces, catalog, now_ms, known_ms)
+        # An unknown agent may have entries, and an older one would expire its shard on its own.
+        if awaits_seeds or state.ring.agents_lacking(ONE_LIST):
+            self.due = [
+                mark for mark in self.due if mark.kind != Kind.ACK or mark.series not in limits
+            ]
+        if not (state.shard or awaits_seeds or state.ring.agents_lacking(DELETION)):
+            applied = shared and shared.applied
+            for each in boards:
+                self.due += due_deletions(self.snapshot, state, each, self.heard_ms, applied)
+                self.expiries_ms += next_deadlines_ms(state, each, self.heard_ms)
+        return next_ms
+
+    def _oldest_needed(self, series: bytes, upto: str) -> str:
         """The oldest window of a series, up to `upto`, whose cells its final may still need."""
-        for board_window in _certifiable(spaces, state, shared or SharedExpiry({}), series, upto):
-            final = final_in(snapshot, board_window.space)
-            if (at_ms := _expires_ms(board_window, final, state)) is None or at_ms > heard_ms:
-                expiries.extend(() if at_ms is None else [at_ms])
+        shared = self.shared or SharedExpiry({})
+        for board_window in _certifiable(self.spaces, self.state, shared, series, upto):
+            final = final_in(self.snapshot, board_window.space)
+            if (at_ms := _expires_ms(board_window, final, self.state)) is None:
+                return board_window.window.id
+            if at_ms > self.heard_ms:
+                self.expiries_ms.append(at_ms)
                 return board_window.window.id
         return ""
 
-    if now_ms is not None and state.caught_up and state.agent in agents:
-        # Shard 0 needs every shard's marks for these, even if it has no cells.
-        series = set() if shared is None else shared_series(state.catalog, board)
-        holds = Holds(
-            waiting,
-            {} if shared is None else {each: shared.limits.get(each, "") for each in series},
-            partial(_may_be_held, snapshot, shared),
-            None if shared is None else shared.known_ms,
-        )
-        boards = [*filter(None, [state.catalog.find(board)] if board else state.catalog)]
-        named = [*spaces, *sorted(series)]
-        if shared is not None and not state.shard:
-            named += [space for each in boards for space in former_spaces(each, marks)]
-        due = due_marks(named, state.catalog, marks, state.agent, agents, state.vv, now_ms, holds)
-        next_ms = next_due_ms(named, state.catalog, now_ms, holds.known_ms)
-        # An unknown agent may have entries, and an older one would expire its shard on its own.
-        if awaits_seeds or state.ring.agents_lacking(ONE_LIST):
-            due = [mark for mark in due if mark.kind != Kind.ACK or mark.series not in series]
-        if not (state.shard or awaits_seeds or state.ring.agents_lacking(DELETION)):
-            for each in boards:
-                due += due_deletions(snapshot, state, each, heard_ms, shared and shared.applied)
-                expiries += next_deadlines_ms(state, each, heard_ms)
-    # Of a window whose members were all erased, nothing but such marks may be left here.
-    expired = set(filter(marks.collects, marked))
-    collected = {space for space in expired if _passing_marks(snapshot, space)}
-    unmarked, held = expired - collected, Counter[str]()
+    def _may_be_held(self, series: bytes) -> bool:
+        """Whether a removed series may have a held window, whose cells record its moderation."""
+        if self.snapshot.state.shard and self.shared is not None:
+            return series in self.shared.limits
+        return series in series_of_all(held_in(self.snapshot, series))
+
+
+def _closed_spaces(
+    state: State, groups: Iterable[Sequence[bytes]]
+) -> tuple[set[bytes], Counter[str]]:
+    """The spaces that are collected, and by agent the number of closed ones that wait for it."""
+    marks, agents = state.marks, state.ring.names()
+    collected, held = set[bytes](), Counter[str]()
     for group in groups:
         place = series_window_of(group[0])
         if place is None:
@@ -137,7 +176,7 @@ def find_due(
         elif marks.closed_by(state.agent, place.series, place.window):
             for name in marks.behind(place.series, place.window, agents):
                 held[name] += len(group)
-    return DueWork(due, sorted(collected), unmarked, held, next_ms, min(expiries, default=None))
+    return collected, held
 
 
 def mark_operations(marks: Sequence[DueMark]) -> list[SetRetentionMarks]:
@@ -169,13 +208,6 @@ def _batches(items: Sequence[Item]) -> Iterator[tuple[Item, ...]]:
 def series_of_all(spaces: Iterable[bytes]) -> set[bytes]:
     """The series of some windows."""
     return {place.series for place in map(series_window_of, spaces) if place}
-
-
-def _may_be_held(snapshot: Snapshot, shared: SharedExpiry | None, series: bytes) -> bool:
-    """Whether a removed series may have a held window, whose cells show the moderators' acts."""
-    if snapshot.state.shard and shared is not None:
-        return series in shared.limits
-    return series in series_of_all(held_in(snapshot, series))
 
 
 def _certifiable(

@@ -10,6 +10,7 @@ from typing import Any
 import msgpack
 import msgspec
 
+from agent.boards.definition import Definition
 from agent.boards.finals.rows import FinalRow
 from agent.crdt.cell import Key, Value
 from agent.finals.standings import differences
@@ -108,48 +109,32 @@ def late_problems(
     cells: Mapping[Key, Value],
     seen: Counter[str],
 ) -> list[str]:
-    """What came after a final is listed beside it, and nothing else."""
+    """The agent must list the changes since a window's certification, and no others."""
     placed = agent.state.catalog.window_of(space)
     if placed is None or agent.state.marks.collects(space):
         return []
-    definition, rows = placed.board.definition, rows_on(agent, space, hash_)
-    assert definition is not None
-    hidden = frozenset(agent.state.bans.hidden(placed.scope))
-    gone = plain.Gone(cells)
-    was = {
-        row.member: row.score
-        for row in rows or ()
-        if row.member is not None and not gone.erased(row.member)
+    rows, gone = rows_on(agent, space, hash_) or [], plain.Gone(cells)
+    certified = {
+        row.member: row for row in rows if row.member is not None and not gone.erased(row.member)
     }
-    now = {}
-    for (owner_space, member), slots in plain.by_owner(cells).items():
-        standing = plain.score(definition, slots) if owner_space == space else None
-        if standing is not None and not gone.erased(member):
-            now[member] = standing.score
     groupings = (rewards_on(agent, space, hash_) or {}).get("groups", {})
-    plain_slots = (slot for slot in group_slots(agent, space) if slot.startswith(b"Q"))
-    compared = [slot for slot in plain_slots if slot[1:].decode() in groupings]
-    names = [slot[1:].decode() for slot in compared]
-    moved = {
-        row.member
-        for row in rows or ()
-        if row.member is not None
-        and _groups_in(cells, space, row.member, compared)
-        != {name: value for name, value in (row.groups or {}).items() if name in names}
-    }
-    expected = {
-        (member, was.get(member), now.get(member))
-        for member in was.keys() | now.keys()
-        if (was.get(member) != now.get(member) or member in moved) and member not in hidden
-    }
+    slots = [
+        slot
+        for slot in group_slots(agent, space)
+        if slot.startswith(b"Q") and slot[1:].decode() in groupings
+    ]
+    live = _live_scores(placed.definition, space, cells)
+    expected = set()
+    for member in (certified.keys() | live.keys()) - set(agent.state.bans.hidden(placed.scope)):
+        row = certified.get(member)
+        if row is None or row.score != live.get(member) or _has_moved(row, cells, space, slots):
+            expected.add((member, row and row.score, live.get(member)))
     snapshot = agent.disk.snapshot()
-    listed = differences(
-        snapshot, placed, agent.state, rows or (), lambda: None, groupings=groupings
-    )
+    listed = differences(snapshot, placed, agent.state, rows, lambda: None, groupings=groupings)
     problems = []
     if {row[:3] for row in listed.shown} != expected or listed.members != len(expected):
         problems.append(f"{agent.name}: late are {listed.shown}, not {expected}")
-    # Who was banned then, and is not now, is listed with the others, and alone makes nobody look.
+    # A member whose ban was lifted is listed too, but that alone starts no comparison.
     banned = {key[1] for key in cells if key[0].startswith(plain.BANS)}
     if {row[0] for row in expected} - banned and (space, hash_) in agent.disk.unchanged:
         problems.append(
@@ -157,3 +142,22 @@ def late_problems(
         )
     seen["came after a final"] += bool(expected)
     return problems
+
+
+def _live_scores(
+    definition: Definition, space: bytes, cells: Mapping[Key, Value]
+) -> dict[bytes, int]:
+    gone, scores = plain.Gone(cells), {}
+    for (owner_space, member), slots in plain.by_owner(cells).items():
+        standing = plain.score(definition, slots) if owner_space == space else None
+        if standing is not None and not gone.erased(member):
+            scores[member] = standing.score
+    return scores
+
+
+def _has_moved(row: FinalRow, cells: Mapping[Key, Value], space: bytes, slots: list[bytes]) -> bool:
+    """Whether a member's groups in these slots differ from its certified ones."""
+    certified = {
+        name: group for name, group in (row.groups or {}).items() if b"Q" + name.encode() in slots
+    }
+    return _groups_in(cells, space, row.member or b"", slots) != certified

@@ -18,7 +18,7 @@ from agent.replica.state import State
 from agent.service.admin.alarms import alarms
 from agent.service.admin.capacity import limit_warnings
 from agent.service.admin.faulty import impossible_values
-from agent.service.admin.ring_merge import _worst, merge_rings
+from agent.service.admin.ring_merge import merge_rings, worst_lag
 from agent.service.admin.ring_response import (
     BackupAnswer,
     CursorAnswer,
@@ -40,8 +40,6 @@ from agent.service.services import Services
 from agent.shards import ring_name
 from agent.store.snapshot import SqliteSnapshot
 from agent.tls import tls_of
-
-Known = tuple[int | None, int | None, int | None]  # lag_ms, rows, age_ms
 
 
 class ShowRing(Request):
@@ -190,9 +188,6 @@ def _leaving(services: Services) -> LeavingAnswer | None:
     return LeavingAnswer(str(leaving.phase), waits)
 
 
-# --- the matrix ----------------------------------------------------------------------------
-
-
 def _matrix(
     services: Services, contacts: Mapping[str, PeerConnection], now_ms: int
 ) -> Iterator[LagAnswer]:
@@ -201,31 +196,28 @@ def _matrix(
     regions: dict[str, list[str]] = {}
     for agent in state.ring.active():
         regions.setdefault(agent.region, []).append(agent.name)
-    for region, async_store in regions.items():
+    for region, readers in regions.items():
         for of, writers in regions.items():
-            if region == of and len(async_store) == 1:
-                continue
-            known = [
-                _known(state, contacts, reader, writer, now_ms)
-                for reader in async_store
-                for writer in writers
-                if reader != writer
+            pairs = [
+                (reader, writer) for reader in readers for writer in writers if reader != writer
             ]
-            yield LagAnswer(region, of, *(_worst([each[i] for each in known]) for i in range(3)))
+            if pairs:
+                lags = (_reported_lag(state, contacts, *pair, now_ms) for pair in pairs)
+                yield worst_lag([LagAnswer(region, of, *lag) for lag in lags])
 
 
-def _known(
+def _reported_lag(
     state: State, contacts: Mapping[str, PeerConnection], reader: str, writer: str, now_ms: int
-) -> Known:
-    """How far one agent is behind another, as both have reported."""
+) -> tuple[int | None, int | None, int | None]:
+    """How far one agent is behind another, as both have reported: lag_ms, rows and age_ms."""
     wrote, read = contacts.get(writer), contacts.get(reader)
     rows = None if wrote is None else wrote.behind.get(reader)
-    times, told_ms = state.times, now_ms
+    times, reported_ms = state.times, now_ms
     if reader != state.agent:
         if read is None or read.told_ms is None:
-            return (None, None, None)
-        times, told_ms = read.times, read.told_ms
+            return None, None, None
+        times, reported_ms = read.times, read.told_ms
         rows = read.rows_behind if writer == state.agent else rows
     at_ms = times.get(writer)
-    lag_ms = None if at_ms is None else max(0, told_ms - at_ms)
-    return (lag_ms, rows, max(0, now_ms - told_ms))
+    lag_ms = None if at_ms is None else max(0, reported_ms - at_ms)
+    return lag_ms, rows, max(0, now_ms - reported_ms)
