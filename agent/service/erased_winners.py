@@ -1,4 +1,9 @@
-"""Keeps a window held for a member's retraction or discount, which its erasure would delete."""
+"""Before an erasure, disqualifies a member whose score was moderated in a window under review.
+
+A retraction or discount that lowers a certified score keeps the window from being released until
+it is revised. The erasure deletes that evidence, so the window could then be released with the old
+prizes. A disqualification of the member's row survives the erasure, because it stores no name.
+"""
 
 from __future__ import annotations
 
@@ -18,18 +23,15 @@ SHARD_RESCORED = ShardCall("final_rescored", tuple[bytes, list[bytes]], dict[byt
 
 async def disqualify_rescored_rows(services: Services, member: bytes) -> None:
     """Call this in shard 0 before erasing a member. Raises `busy` if its shard is unreachable."""
-    shards, store = services.shards, services.async_store
     if services.queue.state.erased.closed(member):
         return
-    if not (spaces := await services.certifier.all_held_windows()):
+    held_spaces = await services.certifier.all_held_windows()
+    if not held_spaces:
         return
-    if (shard := shards.of(member.decode())) == shards.own:
-        totals = await _rescored_totals(services, (member, spaces))
-    else:
-        totals = await SHARD_RESCORED.ask(shards, shard, (member, spaces))
-    for ban in await store.read(
-        partial(rescored_disqualifications, store.store.lists, member, totals)
-    ):
+    store, shard = services.async_store, services.shards.of(member.decode())
+    totals = await SHARD_RESCORED.run_in(services, shard, (member, held_spaces))
+    bans = await store.read(partial(rescored_disqualifications, store.store.lists, member, totals))
+    for ban in bans:
         with suppress(Conflict, TooLarge):  # no limit on bans may block an erasure
             await services.queue.submit(ban)
 
@@ -38,6 +40,7 @@ async def disqualify_rescored_rows(services: Services, member: bytes) -> None:
 async def _rescored_totals(
     services: Services, request: tuple[bytes, list[bytes]]
 ) -> dict[bytes, int | None]:
+    """By window, the member's score after retractions and discounts; None if no result remains."""
     member, spaces = request
 
     def read(snapshot: Snapshot) -> dict[bytes, int | None]:
