@@ -48,12 +48,7 @@ async def set_profiles(
         parts[shards.of(change.member.decode())].append(change)
     order = sorted(parts) or [shards.own]
     call = SHARD_SET_NAMES if keep_data else SHARD_SET_PROFILES
-    calls = (
-        _set_here(region, parts[shard], keep_data=keep_data)
-        if shard == shards.own
-        else call.ask(shards, shard, parts[shard])
-        for shard in order
-    )
+    calls = (call.run_in(region, shard, parts[shard]) for shard in order)
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
     receipts = [outcome for outcome in outcomes if isinstance(outcome, ImportReceipt)]
     if not receipts:

@@ -38,7 +38,7 @@ from agent.replica.features import KEY_HISTORY
 from agent.replica.membership import Cause, Retirement
 from agent.replica.state import Alarms, Outcome, State, WorkingSet
 
-_RESULT, _RETRACTION, _RECORD = bytes([Kind.RESULT]), bytes([Kind.RETRACTION]), int(Kind.RECORD)
+_RECORD = int(Kind.RECORD)
 _POLICY_SPACES = frozenset({BOARDS_SPACE, RING_SPACE})
 _GROUPED = frozenset({Kind.RECORD, Kind.RESULT, Kind.RETRACTION, Kind.COMPENSATION})
 

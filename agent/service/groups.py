@@ -91,10 +91,7 @@ async def page_group(
         name,
         find_grouping(board_window.definition.groups, group, "group").slot,
     )
-    if (shard := services.shards.of(member)) == services.shards.own:
-        value = await _stored_group(services, key)
-    else:
-        value = await SHARD_GROUP.ask(services.shards, shard, key)
+    value = await SHARD_GROUP.run_in(services, services.shards.of(member), key)
     if not value:
         where = f"window {board_window.window.id!r} of board {board_window.board.name!r}"
         error = NotRanked(f"group_of: {member[:80]!r} has no {group!r} group in {where}", 0)

@@ -166,10 +166,7 @@ async def import_tiers(context: Context, request: ImportTiers) -> TierSummary:
         member = _member(row.member, f"tiers[{index}].member")
         league.grouping.check_tier(row.tier, f"tiers[{index}].tier")
         parts[shards.of(row.member)].changes.append((index, member, row.tier))
-    calls = (
-        _set_here(services, part) if shard == shards.own else SHARD_TIERS.ask(shards, shard, part)
-        for shard, part in sorted(parts.items())
-    )
+    calls = (SHARD_TIERS.run_in(services, shard, part) for shard, part in sorted(parts.items()))
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
     receipts = [outcome for outcome in outcomes if isinstance(outcome, ImportReceipt)]
     for outcome in outcomes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 
 import msgspec
@@ -89,23 +89,18 @@ def _narrowed(old: Board, new: Board, now_ms: int) -> Iterator[tuple[BoardWindow
 async def _check_shard(
     services: Services, shard: int, board_window: BoardWindow, old_limit: int
 ) -> None:
-    shards, limit = services.shards, board_window.encoding.score_limit
-    list_spaces: Callable[[bytes], Awaitable[list[bytes]]] = partial(_spaces_here, services)
-    scan_page: Callable[[Scan], Awaitable[ScanPage]] = partial(_scan_here, services)
-    if shard != shards.own:
-        list_spaces = partial(SHARD_SPACES.ask, shards, shard)
-        scan_page = partial(SHARD_SCAN.ask, shards, shard)
+    limit = board_window.encoding.score_limit
     if board_window.slides:
         windows = {board_window.window.id: board_window.spaces(services.board_now_ms())}
     else:
         prefix = board_window.counted.prefix
-        windows = {each.removeprefix(prefix).decode(): [each] for each in await list_spaces(prefix)}
+        stored = await SHARD_SPACES.run_in(services, shard, prefix)
+        windows = {each.removeprefix(prefix).decode(): [each] for each in stored}
     for window, spaces in windows.items():
         page = ScanPage(last=b"")
         while page.last is not None:
-            page = await scan_page(
-                Scan(board_window.definition, spaces, limit, old_limit, page.last)
-            )
+            scan = Scan(board_window.definition, spaces, limit, old_limit, page.last)
+            page = await SHARD_SCAN.run_in(services, shard, scan)
         if page.score is not None:
             show = board_window.definition.score_format.show
             raise Conflict(
