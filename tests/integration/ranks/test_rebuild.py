@@ -75,7 +75,7 @@ class Writers:
             self.unsure.update(names)  # the agent was killed: it may have stored them
 
 
-class AsyncStore:
+class Readers:
     """Looks at the board all the time, over HTTP and in Redis: whole, or not at all."""
 
     def __init__(self, session: aiohttp.ClientSession, agent: LocalAgent) -> None:
@@ -130,10 +130,10 @@ async def test_no_half_board_whatever_happens(tmp_path: Path) -> None:
         agent = ring["eu"]
         await send(session, agent, "PUT", "/v1/boards/cup", BOARD)
         await fill(session, agent, MEMBERS)
-        writers, async_store = Writers(session, agent), AsyncStore(session, agent)
+        writers, readers = Writers(session, agent), Readers(session, agent)
         async with asyncio.TaskGroup() as group:
             group.create_task(writers.run())
-            group.create_task(async_store.run())
+            group.create_task(readers.run())
             await send(session, agent, "POST", "/v1/rebuild", {})
             await half(session, agent)  # a rebuild that serves what is there
             async with Redis.from_url(agent.redis_url) as redis:
@@ -147,10 +147,10 @@ async def test_no_half_board_whatever_happens(tmp_path: Path) -> None:
             page = await send(session, agent, "GET", "/v1/boards/cup/entries?limit=1")
             assert page["total"] == MEMBERS  # ready means that ranks are right
             writers.stop.set()
-            async_store.stop.set()
+            readers.stop.set()
         await equal(session, agent, writers)
-        assert async_store.seen[f"in Redis {MEMBERS}"] > 0
-        assert any(key.startswith("ready 503") for key in async_store.seen), async_store.seen
+        assert readers.seen[f"in Redis {MEMBERS}"] > 0
+        assert any(key.startswith("ready 503") for key in readers.seen), readers.seen
 
 
 async def fill(session: aiohttp.ClientSession, agent: LocalAgent, members: int) -> None:

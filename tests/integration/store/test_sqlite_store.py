@@ -138,7 +138,7 @@ def test_where_it_is_unknown_whether_a_write_was_stored_the_agent_ends(
 def test_no_reader_ever_misses_a_cell(on_disk: SqliteBench, flushes: float) -> None:
     chance = Random(3)
     newest: dict[bytes, int] = {}
-    async_store: dict[int, tuple[int, dict[bytes, int]]] = {}
+    readers: dict[int, tuple[int, dict[bytes, int]]] = {}
     for step in range(1, 600):
         member = f"m{chance.randint(0, 40)}"
         on_disk.merge(cell(member, step, seq=step))
@@ -146,8 +146,8 @@ def test_no_reader_ever_misses_a_cell(on_disk: SqliteBench, flushes: float) -> N
         if chance.random() < flushes:
             store_of(on_disk).flush()
         if step % 100 == 0:  # a reader that has read up to here, and comes back later
-            async_store[step] = (on_disk.committer.state.lsn, dict(newest))
-    for lsn, seen in [(0, {}), *async_store.values()]:
+            readers[step] = (on_disk.committer.state.lsn, dict(newest))
+    for lsn, seen in [(0, {}), *readers.values()]:
         caught_up = dict(seen)
         for _, row in log_of(on_disk.snapshot(), lsn):
             caught_up[row.member] = row.major
