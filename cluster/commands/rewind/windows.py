@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from agent.boards.definition import COUNTERS
-from agent.boards.rules.registry import RULES
 from agent.entry import rfc3339
 from agent.limits import AHEAD_MS_MAX, PAGE_MEMBERS_MAX
 from cluster.commands.api import Api, segment
@@ -32,7 +31,7 @@ def check_rule(board: str, definition: dict[str, Any]) -> None:
         cause, remedy = "is built in", "set the right values with 'tallyring counters set'"
     elif definition.get("results"):
         cause, remedy = "keeps its results", "remove the bad ones with 'tallyring retract'"
-    elif rule not in RULES or not RULES[rule].adjustable:
+    elif rule not in ("sum", "best", "latest"):
         cause = f"has rule {rule!r}"
     else:
         return
