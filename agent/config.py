@@ -20,13 +20,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from agent.data_dir import LEGACY_DATA_DIR, default_data_dir
+from agent.data_dir import LEGACY_DATA_DIR, default_data_dir, read_record
 from agent.durations import parse_duration
 from agent.entry import time_ms
 from agent.errors import ConfigError, Malformed, Refused
 from agent.host.text_files import TextFileError, parse_toml, read_text
 from agent.limits import AGENT_NAME_BYTES_MAX, TIME_MS_MAX
-from agent.name_record import read_record
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 VARIABLE_PREFIX = "TALLYRING_"

@@ -17,8 +17,8 @@ import msgspec
 import structlog
 
 from agent.config import Config
+from agent.data_dir import RECORD, NameRecord
 from agent.errors import StoreError
-from agent.name_record import RECORD, NameRecord
 from agent.store.lock import DATABASE, LOCK, locked, sync_file, sync_folder, write_all
 from agent.store.schema import open_reader
 from agent.store.split import database_of

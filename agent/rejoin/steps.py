@@ -12,8 +12,8 @@ from pathlib import Path
 import structlog
 
 from agent.config import Config, with_name
+from agent.data_dir import RECORD, NameRecord, read_record
 from agent.errors import Rejoining, StoreError
-from agent.name_record import RECORD, NameRecord, read_record
 from agent.rejoin.files import complete_move, database_owner, record_successor, write_record
 from agent.rejoin.seed_query import query_statuses
 from agent.rejoin.successor import number_of, usable_name

@@ -10,8 +10,8 @@ import pytest
 
 from agent.config import NAME, load
 from agent.crdt.member_status import Status
+from agent.data_dir import RECORD, NameRecord, read_record
 from agent.errors import ConfigError, StoreError
-from agent.name_record import RECORD, NameRecord, read_record
 from agent.rejoin.files import record_successor
 from agent.rejoin.steps import settle_name
 from agent.rejoin.successor import number_of, successor_name, usable_name
