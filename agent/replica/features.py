@@ -46,45 +46,5 @@ PAST = "past"  # imported results in ended windows, which then get no final stan
 ACCOUNTS = "accounts"  # permanent merge records, and totals that include an account's history
 UNDO = "undo"  # past sums that were undone or replaced rank nobody
 
-FEATURES = frozenset(
-    {
-        OMISSION_MARKS,
-        CORRECTIONS,
-        DECIMALS,
-        COLUMNS,
-        BEST_OF,
-        CALENDARS,
-        AUTHORS,
-        DISCOUNTS,
-        IMPORTED_DATA,
-        LARGE_MODERATION,
-        SHARD_FINALS,
-        DEADLINES,
-        GROUPS,
-        REWARDS,
-        PROFILES,
-        ADD_RANGE,
-        SCHEDULES,
-        ONE_LIST,
-        KEY_HISTORY,
-        PUBLIC,
-        DISQUALIFY,
-        SEASON_ENDS,
-        LEAGUES,
-        SEATS,
-        BAND_TOTALS,
-        REVIEW,
-        MERGES,
-        BRIDGE,
-        YESTERDAY,
-        COUNTER_OPTIONS,
-        ITEMS,
-        TIMER,
-        DELETION,
-        MOVED_ENDS,
-        SIGN_IN,
-        PAST,
-        ACCOUNTS,
-        UNDO,
-    }
-)
+FEATURES: frozenset[str] = frozenset(value for name, value in globals().items() if name.isupper())
+"""All constants above, so that none can be declared without being advertised."""
