@@ -7,8 +7,10 @@ import asyncio
 import json
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable
-from dataclasses import replace
+from argparse import ArgumentTypeError
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from dataclasses import fields, replace
+from functools import partial
 from pathlib import Path
 
 import uvloop
@@ -25,7 +27,7 @@ from bench.call_costs import call_costs
 from bench.catch_up import catch_up
 from bench.continuous import continuous
 from bench.counters import counters
-from bench.design_load.parts import PARTS, design_load, parse_parts
+from bench.design_load.parts import PARTS, design_load
 from bench.erasures import erasures
 from bench.expiry import expiry, maintenance
 from bench.failover import failover, failover_busy
@@ -48,7 +50,7 @@ from bench.profiles import profiles
 from bench.rank_change import rank_change, yesterday
 from bench.readers import readers
 from bench.reads import reads
-from bench.recovery import STAGES, parse_stages, recovery
+from bench.recovery import STAGES, recovery
 from bench.replication import peer, regions
 from bench.rewind import rewind
 from bench.scale import DAILY, DATA_DIR, FULL, QUICK, TURNS, Scale
@@ -119,7 +121,16 @@ def _counts(text: str) -> list[int]:
     return [*map(int, text.split(","))]
 
 
+def parse_names(choices: Collection[str], text: str) -> list[str]:
+    """Parse NAME,... into distinct choices."""
+    names = text.split(",")
+    if unknown := [name for name in names if name not in choices]:
+        raise ArgumentTypeError(f"expected one of {', '.join(choices)}, got {unknown[0]!r}")
+    return [*dict.fromkeys(names)]
+
+
 def _parser() -> argparse.ArgumentParser:
+    """An option that is stored under the name of a field of `Scale` replaces the preset's value."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="shorter rounds; 100,000 members")
     parser.add_argument(
@@ -133,7 +144,13 @@ def _parser() -> argparse.ArgumentParser:
         type=int,
         help="default 1,000,000; 200,000 in groups with a mix; 25,000,000 in design-load",
     )
-    parser.add_argument("--rows", type=int, help="finals: of the larger list; default 10,000,000")
+    parser.add_argument(
+        "--rows",
+        dest="final_rows",
+        metavar="ROWS",
+        type=int,
+        help="finals: of the larger list; default 10,000,000",
+    )
     parser.add_argument("--seconds", type=float, help="time unit of all rounds; default 2")
     parser.add_argument(
         "--compare-with",
@@ -144,12 +161,11 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--backlog", type=int, metavar="RESULTS", help="catch-up: one backlog, this version alone"
     )
-    parser.add_argument("--regions", type=int, choices=(1, 3), default=1, help="game: default 1")
+    parser.add_argument("--regions", type=int, choices=(1, 3), help="game: default 1")
     parser.add_argument(
         "--shards",
         type=int,
         choices=SHARDS,
-        default=1,
         help="game, small-writes: default 1; shards: default 4",
     )
     parser.add_argument("--cluster", action="store_true", help="the same groups: use Redis Cluster")
@@ -177,6 +193,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--sustain",
+        dest="sustain_s",
         type=float,
         metavar="SECONDS",
         help="game, design-load, continuous: length of a long round; default 300."
@@ -194,8 +211,8 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--page-age",
+        dest="page_age_s",
         type=float,
-        default=0.0,
         metavar="SECONDS",
         help="game: how long every game server keeps the top page;"
         " by default only concurrent calls share it",
@@ -205,15 +222,13 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--parts",
-        type=parse_parts,
-        default=(),
+        type=partial(parse_names, PARTS),
         metavar="NAME,...",
         help=f"design-load: any of {', '.join(PARTS)}; default all",
     )
     parser.add_argument(
         "--stages",
-        type=parse_stages,
-        default=(),
+        type=partial(parse_names, STAGES),
         metavar="NAME,...",
         help=f"recovery: any of {', '.join(STAGES)}; default all",
     )
@@ -245,6 +260,15 @@ def _preset(
             parser.error("--headline cannot be combined with --quick or --daily")
         return HEADLINE, ROWS
     return (DAILY, DAILY_GROUPS) if options.daily else (QUICK if options.quick else FULL, GROUPS)
+
+
+def _scale(preset: Scale, options: argparse.Namespace) -> Scale:
+    given = {name: value for name, value in vars(options).items() if value is not None}
+    changes = {field.name: given[field.name] for field in fields(Scale) if field.name in given}
+    if options.players is not None:
+        for name in ("population", "mix_population", "design_players"):
+            changes[name] = options.players
+    return replace(preset, reads_back=not options.no_after, **changes)
 
 
 def _check(parser: argparse.ArgumentParser, scale: Scale) -> None:
@@ -281,36 +305,7 @@ def main() -> int:
     if unknown:
         parser.error(f"unknown: {', '.join(sorted(unknown))}; known: {', '.join(GROUPS)}")
     preset, default_groups = _preset(parser, options)
-    scale = replace(
-        preset,
-        population=preset.population if options.players is None else options.players,
-        mix_population=options.players or preset.mix_population,
-        seconds=preset.seconds if options.seconds is None else options.seconds,
-        final_rows=preset.final_rows if options.rows is None else options.rows,
-        compare_with=options.compare_with,
-        backlog=options.backlog,
-        regions=options.regions,
-        shards=options.shards,
-        cluster=options.cluster,
-        rate=options.rate,
-        serial=options.serial,
-        systems=options.systems or preset.systems,
-        search_rounds=preset.search_rounds
-        if options.search_rounds is None
-        else options.search_rounds,
-        sustain_s=options.sustain,
-        turns=options.turns,
-        workers=options.workers or preset.workers,
-        page_age_s=options.page_age,
-        reads_back=not options.no_after,
-        design_players=options.players or preset.design_players,
-        parts=options.parts,
-        stages=options.stages or preset.stages,
-        data_dir=options.data_dir,
-        boards=options.boards or preset.boards,
-        days=preset.days if options.days is None else options.days,
-        layout=options.layout or preset.layout,
-    )
+    scale = _scale(preset, options)
     _check(parser, scale)
     console = Console(stderr=options.json)
     groups = set(options.groups or default_groups)

@@ -6,7 +6,6 @@ The agent that is not being measured is suspended. Uploads go to a folder on the
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -17,7 +16,7 @@ from bench.figures import Aim, Figure
 from bench.load import Clients
 from bench.scale import Scale
 from bench.usage import suspended
-from bench.workload import BATCH, Monitor, match_results, pid_of
+from bench.workload import BATCH, Monitor, drive_until_ranked, match_results, pid_of
 
 ROUNDS, TURN = 30, 2  # short turns, so that both agents meet the same disturbances
 BASELINE = "without the archive"
@@ -34,9 +33,8 @@ async def archive(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                 stack, folder / name, (name,), settings={"backup": backup}
             )
             ring.change(name, "archive", "enabled", name == "on")
-            await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
-            monitors.append(Monitor(ring[name]))
-            stack.callback(asyncio.create_task(monitors[-1].run()).cancel)
+            await workload.populate(ring, players, players)
+            monitors.append(Monitor.start(stack, ring[name]))
         on, off = (monitor.agent for monitor in monitors)
         rates: dict[str, list[float]] = {"on": [], "off": []}
         archived = 0
@@ -44,9 +42,8 @@ async def archive(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             load = match_results(players, 1_000 * number)
             for agent, other in ((on, off), (off, on)):
                 with suspended(pid_of(other)):
-                    driven = await clients.drive(load.at(agent.port, TURN * scale.seconds))
-                    seconds = driven.seconds + await workload.rank_lag_s(agent)
-                rates[agent.name].append(driven.requests * BATCH / seconds)
+                    driven = await drive_until_ranked(clients, agent, load, TURN * scale.seconds)
+                rates[agent.name].append(driven.per_s * BATCH)
                 archived += driven.requests * BATCH * (agent is on)
         yield Figure(
             f"match results with the archive, {BATCH} per request, {players:,} players",

@@ -10,18 +10,17 @@ import asyncio
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
-from itertools import islice
 from pathlib import Path
 
 from redis.asyncio import Redis
 
-from bench import requests, workload
+from bench import workload
 from bench.delayed_ring import REGIONS, delay_links
-from bench.figures import Aim, Figure
+from bench.figures import Figure
 from bench.load import Clients, Load, LoadError
-from bench.mix import P99_LIMITS_MS, Mix, play, pooled
+from bench.mix import Mix, Played, play, pooled
 from bench.scale import Scale
 from bench.systems import target_of
 from bench.workload import POLL_S, START_S, call, metric
@@ -33,6 +32,26 @@ WARM_UP_S = 1.0
 SCRUB_TURN = 5  # in multiples of `Scale.seconds`
 
 
+class Intervals(dict[str, tuple[float, float]]):
+    """By name, when each piece of work began and ended, in `time.monotonic`."""
+
+    @contextmanager
+    def timing(self, name: str) -> Iterator[None]:
+        """Record the interval of this context."""
+        began_s = time.monotonic()
+        yield
+        self[name] = began_s, time.monotonic()
+
+    def figures(self, played: Played, load: str) -> Iterator[Figure]:
+        """Yield each interval's duration, and the p99 of each kind of request that it has."""
+        for name, (first_s, last_s) in self.items():
+            part = played.between(first_s, last_s)
+            note = f"{load}, {part.failures} failed"
+            yield Figure(f"{name}, duration", "s", (last_s - first_s,), note=note)
+            for kind in filter(part.samples.get, part.samples):
+                yield part.p99(f"{name}, p99 of {kind}", kind)
+
+
 @dataclass(slots=True)
 class MixLoad:
     """The mix on one agent, and the intervals of the work that is measured under it."""
@@ -40,7 +59,7 @@ class MixLoad:
     agent: LocalAgent
     players: int
     rate: int
-    intervals: dict[str, tuple[float, float]] = field(default_factory=dict)
+    intervals: Intervals = field(default_factory=Intervals)
     figures: list[Figure] = field(default_factory=list)
 
     @asynccontextmanager
@@ -59,29 +78,25 @@ class MixLoad:
             finally:
                 stop_file.touch()
                 played = await playing
-        for name, (first_s, last_s) in self.intervals.items():
-            part = played.between(first_s, last_s)
-            print(f"  {name}: {part}", file=sys.stderr)
-            note = f"{self.rate} results/s, {self.players:,} players, {part.failures} failed"
-            self.figures.append(Figure(f"{name}, duration", "s", (last_s - first_s,), note=note))
-            self.figures += (
-                Figure(
-                    f"{name}, p99 of {kind}",
-                    "ms",
-                    (part.latency_ms(kind, 0.99),),
-                    Aim(limit_ms, at_least=False),
-                )
-                for kind, limit_ms in P99_LIMITS_MS.items()
-                if kind in part.samples
-            )
+        for name, interval in self.intervals.items():
+            print(f"  {name}: {played.between(*interval)}", file=sys.stderr)
+        load = f"{self.rate} results/s, {self.players:,} players"
+        self.figures += self.intervals.figures(played, load)
 
     async def until(self, name: str, finished: Callable[[], Awaitable[bool]]) -> None:
         """Record the interval from now until the work has finished."""
-        began_s = time.monotonic()
-        async with asyncio.timeout(START_S):
-            while not await finished():  # noqa: ASYNC110 -- another process
-                await asyncio.sleep(POLL_S)
-        self.intervals[name] = began_s, time.monotonic()
+        with self.intervals.timing(name):
+            async with asyncio.timeout(START_S):
+                while not await finished():  # noqa: ASYNC110 -- another process
+                    await asyncio.sleep(POLL_S)
+
+    async def is_flushing(self) -> bool:
+        """Whether the agent has begun a flush."""
+        return len(workload.segments_of(self.agent)) > 1
+
+    async def has_flushed(self) -> bool:
+        """Whether that flush has ended."""
+        return not await self.is_flushing()
 
 
 async def background(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
@@ -94,7 +109,7 @@ async def background(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 
 async def _populated(ring: LocalRing, players: int, scale: Scale) -> MixLoad:
-    await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
+    await workload.populate(ring, players, players)
     return MixLoad(ring[REGIONS[0]], players, scale.rate or RESULTS_PER_S)
 
 
@@ -112,9 +127,9 @@ async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) ->
         return bool(report["state"] == "done")
 
     async with load.running():
-        cells, began_s = await metric(agent, "tallyring_repair_cells_total"), time.monotonic()
-        await asyncio.sleep(SCRUB_TURN * scale.seconds)
-        load.intervals["scrub"] = began_s, time.monotonic()
+        with load.intervals.timing("scrub"):
+            cells = await metric(agent, "tallyring_repair_cells_total")
+            await asyncio.sleep(SCRUB_TURN * scale.seconds)
         if await metric(agent, "tallyring_repair_cells_total") == cells:
             raise LoadError("the scrubber did not run")
         await call(audit, "POST", {})
@@ -126,23 +141,11 @@ async def _flush(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
     """Wait for the flush that follows four minutes of load."""
     ring = await workload.start_ring(stack, folder, REGIONS[:1])
     load = await _populated(ring, scale.mix_population, scale)
-    agent = load.agent
-    await workload.flushed(agent)
-
-    async def flushing() -> bool:
-        return len(workload.segments_of(agent)) > 1
-
-    async def flushed() -> bool:
-        return not await flushing()
-
+    await workload.flushed(load.agent)
     async with load.running():
-        await load.until("between flushes", flushing)
-        await load.until("flush", flushed)
+        await load.until("between flushes", load.is_flushing)
+        await load.until("flush", load.has_flushed)
     return load
-
-
-def _backlog(players: int, batches: int) -> Iterator[bytes]:
-    return islice(requests.Results(workload.BOARD, workload.BATCH, players, 1).requests(), batches)
 
 
 async def _catch_up(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
@@ -154,10 +157,9 @@ async def _catch_up(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoa
     ring.cut_off(agent.name)
     batches = (scale.backlog or scale.mix_population // 5) // workload.BATCH
     with Clients() as clients:
-        backlog = Load(_backlog, (load.players, batches), connections=4, again=False)
+        backlog = Load(workload.batches, (load.players, 1, batches), connections=4, again=False)
         await clients.drive(backlog.at(peer.port, START_S))
-    entries = f"/v1/boards/{workload.BOARD}/entries"
-    await call(f"{peer.url}{entries}", "POST", {"member": "last", "add": 1})
+    await workload.write(peer, {"member": "last", "add": 1})
     await workload.flushed(peer)
     redis = await stack.enter_async_context(Redis.from_url(agent.redis_url))
 

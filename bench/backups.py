@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
@@ -18,6 +16,7 @@ from agent.backups.catalog import complete_backups
 from agent.store.backup import SCHEDULED_FOLDER
 from bench import workload
 from bench.background import RESULTS_PER_S, MixLoad
+from bench.commands import start_restore
 from bench.delayed_ring import REGIONS
 from bench.figures import Figure
 from bench.load import LoadError
@@ -39,7 +38,7 @@ async def backups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         store.touch()
         ring.change(name, "backup", "to", str(store))
         ring.change(name, "backup", "every", "1d")
-        await workload.populate(ring, players, min(players, KEYS_MAX), time.time_ns() // 1_000_000)
+        await workload.populate(ring, players, min(players, KEYS_MAX))
         scratch = agent.databases[0].with_name(SCHEDULED_FOLDER)
         load = MixLoad(agent, players, scale.rate or RESULTS_PER_S)
 
@@ -49,21 +48,14 @@ async def backups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         async def has_finished() -> bool:
             return isfinite(await workload.metric(agent, "tallyring_backup_age_seconds"))
 
-        async def is_flushing() -> bool:
-            return len(workload.segments_of(agent)) > 1
-
-        async def has_flushed() -> bool:
-            return not await is_flushing()
-
         await workload.flushed(agent)
         async with load.running():
             # The baseline includes a flush, because a backup may overlap one.
-            began_s = time.monotonic()
-            await load.until(BASELINE, is_flushing)
-            await load.until(BASELINE, has_flushed)
-            store.unlink()
-            await load.until(BASELINE, has_begun)
-            load.intervals[BASELINE] = began_s, time.monotonic()
+            with load.intervals.timing(BASELINE):
+                await load.until(BASELINE, load.is_flushing)
+                await load.until(BASELINE, load.has_flushed)
+                store.unlink()
+                await load.until(BASELINE, has_begun)
             await load.until("backup", has_finished)
         for figure in load.figures:
             yield figure
@@ -87,11 +79,7 @@ async def _restore(ring: LocalRing, name: str, store: Path) -> AsyncIterator[Fig
     async with Redis.from_url(agent.redis_url) as redis:
         await redis.flushall()
     began_s = time.monotonic()
-    command = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "cluster.cli", "restore", store, "latest"),
-        *("--config", agent.config),
-        stdout=asyncio.subprocess.DEVNULL,
-    )
+    command = await start_restore(store, agent.config)
     if await command.wait():
         raise LoadError("the restore failed")
     yield Figure("restore, duration", "s", (time.monotonic() - began_s,))

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from bench import workload
-from bench.figures import Aim, Figure
+from bench.figures import Figure
 from bench.load import percentile_ms
-from bench.mix import P99_LIMITS_MS, RANK, WRITE
+from bench.mix import P99_AIMS, RANK, WRITE
 from bench.scale import Scale
-from bench.usage import usage_of
+from bench.usage import tree_cpu_s
 from bench.workload import POLL_S, call
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.rank_servers import start_server
@@ -53,7 +53,7 @@ class Levels:
 
     def cpu_s(self) -> float:
         """Return the CPU time of all processes so far."""
-        return sum(each.main_s + each.children_s for each in map(usage_of, self.pids))
+        return tree_cpu_s(*self.pids)
 
     async def set_clock(self, now_ms: int) -> None:
         """Advance the clock of every region."""
@@ -160,8 +160,7 @@ async def _start(stack: AsyncExitStack, folder: Path, layout: str, count: int) -
     }
     urls = {name: server.url for name, server in servers.items()}
     ring = LocalRing([*urls], folder=folder / "ring", redis_urls=urls, settings=settings)
-    await stack.enter_async_context(ring)
-    stack.callback(workload.kill_agents, ring)
+    await workload.enter_ring(stack, ring)
     agents = [*ring.agents.values()]
     pids = [*map(workload.pid_of, agents), *(each.process.pid for each in servers.values())]
     if not is_ring:
@@ -206,21 +205,30 @@ async def _merges(levels: Levels, seconds: float) -> AsyncIterator[Figure]:
         await call(f"{levels.agents[0].url}/v1/entries", "POST", {"entries": entries})
         times_s.append(await levels.merge(guest, f"user-{first}"))
         await asyncio.sleep(PROBE_PAUSE_S)
-    aims = {kind: Aim(ms, at_least=False) for kind, ms in P99_LIMITS_MS.items()}
     times_s.sort()
     yield Figure("median of a merge", "ms", (percentile_ms(times_s, 0.5),))
     note = f"{len(times_s)} guests, each on {GUEST_BOARDS} boards"
-    yield Figure("p99 of a merge", "ms", (percentile_ms(times_s, 0.99),), aims[WRITE], note=note)
+    yield _p99("a merge", WRITE, times_s, note)
     latencies_s = await levels.probe(work := asyncio.create_task(levels.merge("p1", "p2")))
     yield Figure("merge of a member of every board", "s", (work.result(),))
-    for kind, each in latencies_s.items():
-        name = f"p99 of a {'rank' if kind == RANK else kind} during that merge"
-        ms = percentile_ms(sorted(each), 0.99)
-        yield Figure(name, "ms", (ms,), aims[kind], note=f"{len(each)} requests")
+    for figure in _probe_figures(latencies_s, "during that merge"):
+        yield figure
+
+
+def _p99(subject: str, kind: str, latencies_s: list[float], note: str) -> Figure:
+    p99_ms = percentile_ms(sorted(latencies_s), 0.99)
+    return Figure(f"p99 of {subject}", "ms", (p99_ms,), P99_AIMS[kind], note=note)
+
+
+def _probe_figures(latencies_s: dict[str, list[float]], when: str) -> list[Figure]:
+    return [
+        _p99(f"a {'rank' if kind == RANK else kind} {when}", kind, own, f"{len(own)} requests")
+        for kind, own in latencies_s.items()
+    ]
 
 
 async def _play_days(levels: Levels, monday_ms: int, days: int) -> list[Figure]:
-    costs_s, p99s_ms, latencies_s = [], dict[str, float](), dict[str, list[float]]()
+    costs_s, latencies_s = [], dict[str, list[float]]()
     for day in range(1, days + 1):
         await levels.wait_for(await levels.write(levels.count, day))
         before_s, began_s = levels.cpu_s(), time.monotonic()
@@ -233,12 +241,8 @@ async def _play_days(levels: Levels, monday_ms: int, days: int) -> list[Figure]:
             f" {time.monotonic() - began_s:.1f} s; p99 {p99s_ms[WRITE]:.0f}/{p99s_ms[RANK]:.0f} ms",
             file=sys.stderr,
         )
-    figures = [
+    return [
         Figure("CPU of the first midnight", "s", (costs_s[0],)),
         Figure("CPU of the last midnight", "s", (costs_s[-1],)),
+        *_probe_figures(latencies_s, "at the last midnight"),
     ]
-    for kind, ms in p99s_ms.items():
-        name = f"p99 of a {'rank' if kind == RANK else kind} at the last midnight"
-        aim, note = Aim(P99_LIMITS_MS[kind], at_least=False), f"{len(latencies_s[kind])} requests"
-        figures.append(Figure(name, "ms", (ms,), aim, note=note))
-    return figures

@@ -21,7 +21,6 @@ from bench import workload
 from bench.delayed_ring import DELAYS_S, REGIONS, DelayedRing, Region, delayed_ring, extract_commit
 from bench.figures import Aim, Figure
 from bench.load import LoadError
-from bench.replication import THIS_TREE
 from bench.scale import Scale
 from cluster.local_ring.latency import Latencies, Prober
 
@@ -54,7 +53,7 @@ RATIO_AIMS = {RATE: Aim(2.5), FRESH: Aim(0.35, at_least=False)}
 
 async def catch_up(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure this version, and then the baseline unless `Scale.backlog` is set."""
-    trees = [THIS_TREE]
+    trees = [workload.CHECKOUT]
     if scale.backlog is None:
         trees.append(scale.compare_with or extract_commit(BASELINE, folder))
     backlog = scale.backlog or max(BATCH, scale.population // 5)

@@ -1,4 +1,4 @@
-"""Runs a `tallyring` command in a process of its own, and measures it."""
+"""Runs a `tallyring` command in a process of its own, and can measure it."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import json
 import sys
 import time
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.load import LoadError
@@ -38,3 +39,9 @@ async def measure(*arguments: str) -> Measured:
     if process.returncode:
         raise LoadError(f"tallyring {' '.join(arguments)} failed: {lines}")
     return Measured(json.loads(lines[0]), time.perf_counter() - started, float(lines[-1]))
+
+
+async def start_restore(store: Path, config: Path) -> asyncio.subprocess.Process:
+    """Start to restore a stopped agent from its latest backup."""
+    command = sys.executable, "-m", "cluster.cli", "restore", store, "latest", "--config", config
+    return await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.DEVNULL)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing, suppress
@@ -26,13 +25,14 @@ from agent.backups.piece_format import read_piece
 from agent.config import BackupSection
 from agent.store.schema import open_reader
 from bench import workload
+from bench.commands import start_restore
 from bench.design_load.shares import long_s
 from bench.figures import Aim, Figure
 from bench.load import Clients, LoadError
-from bench.mix import P99_LIMITS_MS, WRITE, Mix
+from bench.mix import P99_AIMS, WRITE, Mix
 from bench.scale import Scale
 from bench.systems import KEYS_MAX, VALKEY, Round, System, note_of, system_of
-from bench.workload import BOARD, MIB, POLL_S, match_results, pid_of
+from bench.workload import MIB, POLL_S, match_results, pid_of
 from cluster.local_ring.ring import LocalRing
 
 RESULTS_PER_S = 600
@@ -94,8 +94,7 @@ async def continuous(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         end_s = (time.time() // interval_s + 2) * interval_s - 3 * POLL_S  # just before an upload
         writes, acknowledged_s = play(on, 3 * interval_s), []
         while time.time() < end_s:
-            entry = {"member": MARKER, "add": 1}
-            await workload.call(f"{ring['on'].url}/v1/boards/{BOARD}/entries", "POST", entry)
+            await workload.write(ring["on"], {"member": MARKER, "add": 1})
             acknowledged_s.append(time.monotonic())
             await asyncio.sleep(POLL_S)
         ring.kill("on")
@@ -112,7 +111,7 @@ async def _start(
     if store is not None:
         ring.change(name, "backup", "to", str(store))
         ring.change(name, "backup", "continuous", value=True)
-    await workload.populate(ring, players, min(players, KEYS_MAX), time.time_ns() // 1_000_000)
+    await workload.populate(ring, players, min(players, KEYS_MAX))
     await workload.flushed(ring[name])
     return ring, await system_of([ring[name]], [pid_of(ring[name])])
 
@@ -125,7 +124,7 @@ def _figures(
     copy_bytes, results = after[0], rounds[0].cost.units
     piece_bytes, journal_bytes = ((after[n] - before[n]) / results for n in (1, 2))
     name, note = f"continuous backup, {players:,} players", note_of(rounds)
-    cpu_aim, p99_aim = Aim(1.05, at_least=False), Aim(P99_LIMITS_MS[WRITE], at_least=False)
+    cpu_aim, p99_aim = Aim(1.05, at_least=False), P99_AIMS[WRITE]
     return [
         Figure(f"{name}: CPU per result", "µs", (on_us,), cpu_aim, {BASELINE: (off_us,)}, BASELINE),
         Figure(
@@ -142,11 +141,7 @@ async def _restore(
 ) -> AsyncIterator[Figure]:
     """Restore with the command, and count the marker's writes that return."""
     agent, began_s, peak_bytes = ring["on"], time.monotonic(), 0
-    command = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "cluster.cli", "restore", store, "latest"),
-        *("--config", agent.config),
-        stdout=asyncio.subprocess.DEVNULL,
-    )
+    command = await start_restore(store, agent.config)
     while command.returncode is None:
         with suppress(psutil.NoSuchProcess):
             peak_bytes = max(peak_bytes, psutil.Process(command.pid).memory_info().rss)

@@ -18,6 +18,7 @@ from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.scale import Scale
 from bench.usage import suspended
+from bench.workload import AGENT
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.rank_servers import Server, start_server
 
@@ -34,7 +35,7 @@ async def counters(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure the increments per second of one counter."""
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients(TALLY_PROCESSES))
-        agent = (await workload.start_ring(stack, folder, ("bench",)))["bench"]
+        agent = (await workload.start_ring(stack, folder))[AGENT]
         valkey = await start_server(stack, folder / "durable", *DURABLE)
         yield await _single(clients, agent, valkey, TURN * scale.seconds)
         yield await _tallied(clients, agent, TURN * scale.seconds)

@@ -16,8 +16,8 @@ from pathlib import Path
 import aiohttp
 
 from bench import workload
-from bench.replication import THIS_TREE
-from bench.usage import usage_of
+from bench.usage import tree_cpu_s
+from bench.workload import CHECKOUT
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import PROBE_BOARD
 from cluster.local_ring.rank_servers import Server, start_server
@@ -38,8 +38,7 @@ class Region:
     @property
     def cpu_s(self) -> float:
         """The CPU time so far of the agent, its flush process and the Valkey."""
-        usages = [usage_of(process.pid) for process in (self.process, self.valkey.process)]
-        return sum(usage.main_s + usage.children_s for usage in usages)
+        return tree_cpu_s(self.process.pid, self.valkey.process.pid)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +56,7 @@ def extract_commit(commit: str, folder: Path) -> Path:
     Raises:
         RingError: Git or the commit is not available.
     """
-    command = ["git", "-C", str(THIS_TREE), "archive", commit, "agent", "client", "cluster"]
+    command = ["git", "-C", str(CHECKOUT), "archive", commit, "agent", "client", "cluster"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError) as error:
@@ -88,9 +87,7 @@ async def delayed_ring(folder: Path, tree: Path) -> AsyncIterator[DelayedRing]:
         delay_links(links)
         for region in regions:
             await workload.call(f"{region.agent.url}/readyz")
-        await workload.call(
-            f"{regions[0].agent.url}/v1/boards/{workload.BOARD}", "PUT", workload.DEFINITION
-        )
+        await workload.define(regions[0].agent, workload.BOARD, workload.DEFINITION)
         await links.define([PROBE_BOARD])
         await workload.drain(*links.agents.values())
         yield DelayedRing(links, regions, await stack.enter_async_context(aiohttp.ClientSession()))

@@ -33,6 +33,7 @@ from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
 from agent.store.sqlite import SqliteStore
 from bench.figures import Aim, Figure
+from bench.requests import now_ms
 from bench.scale import Scale
 
 TIMED = 10_000
@@ -41,19 +42,13 @@ CONCURRENT = 50
 KEY = bytes(16)
 
 
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 class _Agent:
     """The parts of an agent that carry out erasures."""
 
     def __init__(self, store: SqliteStore, async_store: AsyncStore) -> None:
         committer = Committer(store, lambda *_: (store.state().inc, 1))
-        self.queue, self._async_store = (
-            CommitQueue(committer, _now_ms, self._committed),
-            async_store,
-        )
+        self.queue = CommitQueue(committer, now_ms, self._committed)
+        self._async_store = async_store
         self._collector: Collector | None = None
 
     def _committed(self, commit: Commit) -> None:
@@ -66,13 +61,13 @@ class _Agent:
         self._collector = collector = Collector(
             queue,
             self._async_store,
-            _now_ms,
+            now_ms,
             0.05,
             missing_bytes=lambda _: 0,
-            wall_ms=_now_ms,
-            cutoff=Cutoff(lambda: queue.state, _now_ms),
+            wall_ms=now_ms,
+            cutoff=Cutoff(lambda: queue.state, now_ms),
             needs_names=lambda _: False,
-            schedule=Schedule(0.001, _now_ms),  # measures the rewrite, not the wait for its slot
+            schedule=Schedule(0.001, now_ms),  # measures the rewrite, not the wait for its slot
             changes=ChangedBoards(queue.state),  # there are no boards to follow
             shared_expiry=lambda _: None,
         )
@@ -101,7 +96,7 @@ class _Agent:
 
 @asynccontextmanager
 async def _agent(path: Path) -> AsyncIterator[_Agent]:
-    identity = Identity("r", "eu", "eu", new_incarnation(_now_ms(), 1), 1)
+    identity = Identity("r", "eu", "eu", new_incarnation(now_ms(), 1), 1)
     with closing(SqliteStore(path, identity)) as store, closing(AsyncStore(store)) as async_store:
         store.begin(1)
         agent = _Agent(store, async_store)
@@ -121,7 +116,7 @@ async def _until(condition: Callable[[], bool]) -> None:
 
 def _finished(count: int) -> Iterator[Row]:
     """The cells of finished erasures."""
-    at_ms = _now_ms()
+    at_ms = now_ms()
     for id_ in sorted(tombstones.id_of(b"preloaded-%d" % number, KEY) for number in range(count)):
         yield Row(*tombstones.tombstone_cell(id_), 2, at_ms, b"", 0, 0)
         yield Row(*tombstones.confirmation_cell(id_, "eu"), tombstones.PURGED, at_ms, b"", 0, 0)

@@ -22,7 +22,7 @@ from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Driven
 from bench.scale import Scale
-from bench.workload import BATCH, MIB, Monitor, call, match_results, metric
+from bench.workload import AGENT, BATCH, MIB, Monitor, call, match_results, metric
 from cluster.local_ring.agent import LocalAgent
 
 HOUR = {"name": "hour", "grace": "30m", "keep": "1s", "certify": False}
@@ -86,10 +86,10 @@ def _clock_ms(data_dir: Path) -> int:
 async def _start(stack: AsyncExitStack, folder: Path, scale: Scale, period_s: float) -> _Run:
     clients = stack.enter_context(Clients(2))
     settings = {"agent": {"clock": "manual"}}
-    ring = await workload.start_ring(stack, folder, ("bench",), DEFINITION, settings)
+    ring = await workload.start_ring(stack, folder, (AGENT,), DEFINITION, settings)
     await call(f"{ring['bench'].url}/v1/clock", "POST", {"now": START_MS})
     await workload.populate(ring, scale.population, 0, START_MS)
-    run = _Run(ring["bench"], clients, scale.population, RETENTION_S / period_s)
+    run = _Run(ring[AGENT], clients, scale.population, RETENTION_S / period_s)
     ticking = asyncio.create_task(run.tick())
     stack.callback(lambda: ticking.cancel() or ticking.result())  # raises if the clock stopped
     return run
@@ -100,8 +100,7 @@ async def expiry(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     period_s = PERIOD * scale.seconds
     async with AsyncExitStack() as stack:
         run = await _start(stack, folder, scale, period_s)
-        monitor = Monitor(run.agent)
-        stack.callback(asyncio.create_task(monitor.run()).cancel)
+        monitor = Monitor.start(stack, run.agent)
         await run.drive(WARM_UP_PERIODS * period_s)
         rates, keys, sizes = [], [], []
         for _ in range(PERIODS):

@@ -13,6 +13,7 @@ from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.scale import Scale
+from bench.workload import AGENT
 
 PATH = f"/v1/boards/{workload.BOARD}"
 LIKES = {"rule": "distinct", "members": "items"}
@@ -35,8 +36,7 @@ async def _feed(folder: Path, scale: Scale, clients: Clients, shards: int) -> Fi
     """Store `scale.population` likes, and measure the p99 of feeds of random items."""
     items, seconds = scale.population // LIKES_PER_ITEM, TURN * scale.seconds
     async with AsyncExitStack() as stack:
-        settings = {"ring": {"shards": shards}}
-        agent = (await workload.start_ring(stack, folder, ("bench",), LIKES, settings))["bench"]
+        agent = (await workload.start_ring(stack, folder, definition=LIKES, shards=shards))[AGENT]
         await _store_likes(agent.url, items)
         await workload.flushed(agent)
         rounds = []

@@ -11,8 +11,8 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
-from random import Random
 from typing import NamedTuple
 
 from agent.crdt.cell import Row, row_of
@@ -24,18 +24,18 @@ from bench.figures import Aim, Figure
 from bench.filling import state_in
 from bench.load import Clients, Load, LoadError
 from bench.scale import Scale
-from bench.usage import resident_bytes_of, usage_of
-from bench.workload import MIB, SCORE_STEP, SCORES, call
+from bench.usage import resident_bytes_of, tree_cpu_s
+from bench.workload import AGENT, MIB, call, first_score
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 
-AGENT, BOARD, WINDOW = "bench", "cup", "season:0"
+BOARD, WINDOW = "cup", "season:0"
 SHARDS = 4
 HOUR_MS = 3_600_000
 POLL_S = 0.25
 BASELINE_S = 20.0
 RESULTS_PER_S = 50  # of the mix; at 100, four shards on two cores are at its limits already
-ROUNDS, NAMES = 3, 20_000
+ROUNDS = 3
 RANK = f"/v1/boards/{BOARD}/entries/{{}}?window={WINDOW}"
 LOOKUP = f"/v1/boards/{BOARD}/windows/{WINDOW}/final/{{}}"
 
@@ -85,23 +85,23 @@ def score_rows(
     state = state_in(database)
     board, slot = state.catalog.board(BOARD), slot_of_replica(Kind.UP, state.inc)
     for window in windows:
-        board_window = board.place(board.resolve(window, time.time_ns() // 1_000_000))
-        space, start_ms, inc, seq = (
-            board_window.space,
-            board_window.window.start_ms,
-            state.inc,
-            state.seq + 1,
-        )
+        place = board.place(board.resolve(window, requests.now_ms()))
         for number in range(members):
             if owns(name := requests.member(number).encode()):
-                score, at_ms = 1 + number * SCORE_STEP % SCORES, start_ms + number % HOUR_MS
-                yield row_of((space, name, slot, score, at_ms, b"", inc, seq))
+                score, at_ms = first_score(number), place.window.start_ms + number % HOUR_MS
+                yield row_of((place.space, name, slot, score, at_ms, b"", state.inc, state.seq + 1))
 
 
 async def start_closing(ring: LocalRing) -> None:
     """Start the agent without the ten minutes in which it would close no window."""
     ring.change(AGENT, "keeping", "clock_settle_s", 1.0)
     await ring.start(AGENT, workload.START_S)
+
+
+async def until_certified(agent: LocalAgent, board: str) -> None:
+    """Wait for a board's first final standings."""
+    url = f"{agent.url}/v1/finals?board={board}"
+    await workload.poll(url, itemgetter("finals"), POLL_S, 2 * workload.START_S)
 
 
 def definition_of(end_ms: int, **options: str) -> dict[str, object]:
@@ -114,12 +114,11 @@ async def _filled(
     stack: AsyncExitStack, folder: Path, definition: object, rows: int, players: int = 0
 ) -> LocalRing:
     """Return a stopped agent with the window's scores, and with the game's players."""
-    ring = await workload.start_ring(stack, folder, (AGENT,), settings={"ring": {"shards": SHARDS}})
-    await call(f"{ring[AGENT].url}/v1/boards/{BOARD}", "PUT", definition)
+    ring = await workload.start_ring(stack, folder, shards=SHARDS)
+    await workload.define(ring[AGENT], BOARD, definition)
     if players:
-        await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
-    await ring.stop(AGENT)
-    await workload.fill_shards(ring[AGENT], partial(score_rows, [WINDOW], rows))
+        await workload.populate(ring, players, players)
+    await workload.fill_shards(ring, AGENT, partial(score_rows, [WINDOW], rows))
     return ring
 
 
@@ -142,7 +141,7 @@ async def _certify(folder: Path, rows: int) -> _Certification:
             while not await _is_certified(ring[AGENT], rows):
                 peak_bytes = max(peak_bytes, resident_bytes_of(pid))
                 await asyncio.sleep(POLL_S)
-        return _Certification(_cpu_s(ring[AGENT]), peak_bytes, time.monotonic() - began_s)
+        return _Certification(tree_cpu_s(pid), peak_bytes, time.monotonic() - began_s)
 
 
 async def _certify_under_mix(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
@@ -153,29 +152,24 @@ async def _certify_under_mix(stack: AsyncExitStack, folder: Path, scale: Scale) 
     await workload.drain(load.agent)
     await call(load.agent.url + RANK.format(requests.member(0)))  # waits for the window's rebuild
     async with load.running():
-        began_s = time.monotonic()
-        await asyncio.sleep(BASELINE_S)
-        load.intervals["before certification"] = began_s, time.monotonic()
-        await call(f"{load.agent.url}/v1/boards/{BOARD}", "PUT", definition_of(end_ms, grace="0s"))
+        with load.intervals.timing("before certification"):
+            await asyncio.sleep(BASELINE_S)
+        await workload.define(load.agent, BOARD, definition_of(end_ms, grace="0s"))
         await load.until("certification", partial(_is_certified, load.agent, players))
     return load
-
-
-def _reads_of(path: str, members: int, seed: int) -> list[bytes]:
-    random = Random(seed)
-    names = (requests.member(random.randrange(members)) for _ in range(NAMES))
-    return [requests.http("GET", path.format(name)) for name in names]
 
 
 async def _lookup_cost(agent: LocalAgent, members: int, connections: int, scale: Scale) -> Figure:
     """Alternate between lookups and rank reads of the same members in the same window."""
     costs_us: dict[str, list[float]] = {LOOKUP: [], RANK: []}
+    pid = workload.pid_of(agent)
     with Clients() as clients:
         for seed in range(ROUNDS):
             for path, values in costs_us.items():
-                load, before_s = Load(_reads_of, (path, members, seed), connections), _cpu_s(agent)
+                load = Load(requests.member_reads, (path, members, seed), connections)
+                before_s = tree_cpu_s(pid)
                 driven = await clients.drive(load.at(agent.port, scale.seconds))
-                values.append((_cpu_s(agent) - before_s) * 1e6 / driven.requests)
+                values.append((tree_cpu_s(pid) - before_s) * 1e6 / driven.requests)
     return Figure(
         f"CPU per certified lookup among {members:,}, {connections} at a time",
         "µs",
@@ -184,8 +178,3 @@ async def _lookup_cost(agent: LocalAgent, members: int, connections: int, scale:
         {"rank read": tuple(costs_us[RANK])},
         "rank read",
     )
-
-
-def _cpu_s(agent: LocalAgent) -> float:
-    usage = usage_of(workload.pid_of(agent))
-    return usage.main_s + usage.children_s

@@ -22,6 +22,7 @@ from bench.commands import measure
 from bench.figures import Figure
 from bench.load import Clients
 from bench.scale import Scale
+from bench.workload import AGENT
 from cluster.local_ring.ring import LocalRing
 
 PLAYERS_MAX = 100_000
@@ -51,7 +52,7 @@ async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         yield Figure("Redis CPU per rank update", "µs", (plain.update_us,))
         yield Figure("disk per idempotency key", "bytes", (key_bytes,))
         backup = folder / "backup"
-        await measure("backup", str(backup), "--config", str(ring["bench"].config))
+        await measure("backup", str(backup), "--config", str(ring[AGENT].config))
         percent = 100 * backup.stat().st_size / await _database_bytes(ring)
         yield Figure("size of a backup, relative to the database", "%", (percent,))
 
@@ -85,8 +86,8 @@ async def _score_costs(
     scores, memory = players * WINDOWS, await _memory_bytes(redis)
     unkeyed_bytes = await _database_bytes(ring)
     before_s, load = await _cpu_s(redis), workload.match_results(players, seed=1)
-    driven = await clients.drive(load.at(ring["bench"].port, 5 * scale.seconds))
-    await workload.drain(ring["bench"])
+    driven = await clients.drive(load.at(ring[AGENT].port, 5 * scale.seconds))
+    await workload.drain(ring[AGENT])
     keys = driven.requests * workload.BATCH
     update_us = (await _cpu_s(redis) - before_s) * 1e6 / keys / WINDOWS
     key_bytes = (await _database_bytes(ring) - unkeyed_bytes) / keys
@@ -96,8 +97,8 @@ async def _score_costs(
 async def _profile_overhead(ring: LocalRing, redis: Redis, players: int) -> tuple[float, float]:
     """Return the bytes that a profile needs in Redis and on disk, minus those of its JSON."""
     disk, memory = await _database_bytes(ring), await _memory_bytes(redis)
-    await profiles.name_all(ring["bench"], players)
-    await workload.drain(ring["bench"])
+    await profiles.name_all(ring[AGENT], players)
+    await workload.drain(ring[AGENT])
     text = sum(len(msgspec.json.encode(profiles.profile_of(n))) for n in range(players))
     memory, disk = await _memory_bytes(redis) - memory, await _database_bytes(ring) - disk
     return (memory - text) / players, (disk - text) / players
@@ -113,31 +114,21 @@ async def _populated(
 ) -> tuple[LocalRing, Redis]:
     definition = workload.DEFINITION | {"groups": [DIVISIONS] if is_grouped else []}
     groups = {DIVISIONS["name"]: "bronze"} if is_grouped else {}
-    ring = await workload.start_ring(
-        stack,
-        folder,
-        ("bench",),
-        definition,
-        settings={"ring": {"shards": 1}, "redis": {"details": details}},
-    )
-    url = f"{ring['bench'].url}/v1/boards/{workload.BOARD}/entries"
+    settings = {"redis": {"details": details}}
+    ring = await workload.start_ring(stack, folder, (AGENT,), definition, settings, shards=1)
     numbers = Random(0).sample(range(players), players)
-    for start in range(0, players, BATCH):
-        entries = [
-            {"member": requests.member(n), "add": n + 1, "groups": groups}
-            for n in numbers[start : start + BATCH]
-        ]
-        await workload.call(url, "POST", {"entries": entries})
-    await workload.drain(ring["bench"])
+    entries = ({"member": requests.member(n), "add": n + 1, "groups": groups} for n in numbers)
+    await workload.write_all(ring[AGENT], workload.BOARD, entries, BATCH)
+    await workload.drain(ring[AGENT])
     await _database_bytes(ring)  # a pending flush would be charged to the next measurement
-    return ring, await stack.enter_async_context(Redis.from_url(ring["bench"].redis_url))
+    return ring, await stack.enter_async_context(Redis.from_url(ring[AGENT].redis_url))
 
 
 async def _database_bytes(ring: LocalRing) -> int:
     """Restart the agent, which flushes its journal, and return the size of its databases."""
-    await ring.stop("bench")
-    size = sum(path.stat().st_size for path in ring["bench"].databases)
-    await ring.start("bench", workload.START_S)
+    await ring.stop(AGENT)
+    size = sum(path.stat().st_size for path in ring[AGENT].databases)
+    await ring.start(AGENT, workload.START_S)
     return size
 
 

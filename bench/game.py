@@ -31,26 +31,15 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
 from math import ceil
 from pathlib import Path
 from statistics import fmean
 
-from bench import requests, workload
+from bench import workload
 from bench.figures import Aim, Figure
 from bench.game_process import ASYNC, BARE_CALLERS, CALLER_LABELS, THREADS, URLLIB3, game_server
 from bench.load import Clients, Load, LoadError, percentile_ms
-from bench.mix import (
-    PER_RESULT,
-    RANK,
-    TOP,
-    WRITE,
-    Mix,
-    Played,
-    Target,
-    pooled,
-    serial_requests,
-)
+from bench.mix import PER_RESULT, RANK, TOP, WRITE, Mix, Played, Target, pooled, serial_requests
 from bench.postgres import Postgres, start_postgres
 from bench.postgres_service import RANKED_WINDOW
 from bench.rate_search import RateSearch
@@ -415,14 +404,10 @@ class _Turns:
         A busy agent flushes only every four minutes, so most rounds would otherwise avoid the cost.
         """
         await workload.flushed(agent)  # an earlier flush could be mistaken for this one
-        load = Load(_batches, (self.scale.mix_population, results), 2, False, tolerates_busy=True)
+        arguments = self.scale.mix_population, secrets.randbits(24), ceil(results / workload.BATCH)
+        load = Load(workload.batches, arguments, 2, again=False, tolerates_busy=True)
         await self.clients.drive(load.at(agent.port, workload.START_S))
         await workload.flushing(agent)
-
-
-def _batches(players: int, results: int) -> Iterator[bytes]:
-    batches = requests.Results(workload.BOARD, workload.BATCH, players, secrets.randbits(24))
-    return islice(batches.requests(), ceil(results / workload.BATCH))
 
 
 def _played_by_kind(rounds: Mapping[str, Sequence[Round]]) -> dict[str, dict[str, list[Played]]]:

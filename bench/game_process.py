@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from math import inf
-from pathlib import Path
 
 import msgspec
 
@@ -29,7 +28,7 @@ from bench.mix import (
     Played,
     Sample,
 )
-from bench.workload import BOARD
+from bench.workload import BOARD, CHECKOUT
 
 ASYNC, THREADS, TYPESCRIPT = "async", "threads", "typescript"
 AIOHTTP, URLLIB3, NODE_HTTP = "aiohttp", "urllib3", "node-http"
@@ -45,7 +44,6 @@ CALLER_LABELS = {
 }
 NODE_CALLERS = TYPESCRIPT, NODE_HTTP
 KINDS = {"add": WRITE, "rank": RANK, "top": TOP}  # by the name of the call
-CHECKOUT = Path(__file__).parents[1]
 REPORT_BYTES_MAX = 2**30
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from array import array
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import Random
@@ -18,7 +18,7 @@ from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
 from bench.scale import Scale
-from bench.workload import BATCH, BOARD, CONNECTIONS, SEASON, call, drain, rank_lag_s
+from bench.workload import AGENT, BATCH, BOARD, CONNECTIONS, SEASON, drain
 from cluster.local_ring.agent import LocalAgent
 
 ROUNDS, FILL_BATCH, COUNTRIES = 3, 10_000, 200
@@ -65,8 +65,8 @@ async def groups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         agents = dict[str, LocalAgent]()
         for number, (name, variant) in enumerate(VARIANTS.items()):
             definition = {"rule": "sum", "windows": [SEASON], "groups": variant.groupings}
-            ring = await workload.start_ring(stack, folder / str(number), ("bench",), definition)
-            agents[name] = ring["bench"]
+            ring = await workload.start_ring(stack, folder / str(number), (AGENT,), definition)
+            agents[name] = ring[AGENT]
         filled = await asyncio.gather(
             *(_fill(agents[name], variant, members) for name, variant in VARIANTS.items())
         )
@@ -78,7 +78,8 @@ async def groups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         rates: dict[str, list[float]] = {name: [] for name in VARIANTS}
         for name in [*VARIANTS] * ROUNDS:
             query = "" if name == PLAIN else "?group=group"
-            load = Load(requests.ranks_at, (BOARD, members, (0, members), query, 20_000))
+            path = f"/v1/boards/{BOARD}/entries/{{}}{query}"
+            load = Load(requests.member_reads, (path, members))
             rates[name].append(
                 (await clients.drive(load.at(agents[name].port, scale.seconds))).per_s
             )
@@ -88,21 +89,25 @@ async def groups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         writers = {name: (agents[name], variant) for name, variant in VARIANTS.items()}
         agent, countries = writers["200 countries"]
         writers["200 countries, not repeated"] = agent, countries._replace(repeats=False)
-        rates = {name: [] for name in writers}
-        for seed, name in enumerate([*writers] * ROUNDS):
-            agent, variant = writers[name]
-            load = Load(
-                variant.results,
-                (members, seed),
-                CONNECTIONS[BATCH],
-                tolerates_busy=True,
-                again=False,
-            )
-            driven = await clients.drive(load.at(agent.port, 2 * scale.seconds))
-            rates[name].append(driven.requests * BATCH / (driven.seconds + await rank_lag_s(agent)))
-            await workload.flushed(agent)
+        rates = await write_rates(clients, writers, scale)
         for figure in _compared("batched results", "results/s", rates, 0.6):
             yield figure
+
+
+async def write_rates(
+    clients: Clients, writers: Mapping[str, tuple[LocalAgent, Variant]], scale: Scale
+) -> dict[str, list[float]]:
+    """Send each writer batches in alternating rounds; returns their results per second."""
+    rates: dict[str, list[float]] = {name: [] for name in writers}
+    for seed, (name, (agent, variant)) in enumerate([*writers.items()] * ROUNDS):
+        arguments = scale.population, seed
+        load = Load(
+            variant.results, arguments, CONNECTIONS[BATCH], again=False, tolerates_busy=True
+        )
+        driven = await workload.drive_until_ranked(clients, agent, load, 2 * scale.seconds)
+        rates[name].append(driven.per_s * BATCH)
+        await workload.flushed(agent)
+    return rates
 
 
 def _compared(what: str, unit: str, rates: dict[str, list[float]], aim: float) -> Iterator[Figure]:
@@ -115,12 +120,11 @@ async def _fill(agent: LocalAgent, variant: Variant, members: int) -> int:
     """Give every member a score and its group; returns the bytes that Redis needs for them."""
     async with Redis.from_url(agent.redis_url) as redis:
         before = (await redis.info("memory"))["used_memory"]
-        for first in range(0, members, FILL_BATCH):
-            entries = [
-                {"member": requests.member(n), "add": 1 + n % 9_973, "groups": variant.groups_of(n)}
-                for n in range(first, min(first + FILL_BATCH, members))
-            ]
-            await call(f"{agent.url}/v1/boards/{BOARD}/entries", "POST", {"entries": entries})
+        entries = (
+            {"member": requests.member(n), "add": 1 + n % 9_973, "groups": variant.groups_of(n)}
+            for n in range(members)
+        )
+        await workload.write_all(agent, BOARD, entries, FILL_BATCH)
         await drain(agent)
         await workload.flushed(agent)
         return int((await redis.info("memory"))["used_memory"] - before)

@@ -12,13 +12,14 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, redirect_stdout
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 
 from bench import workload
 from bench.figures import Aim, Figure
-from bench.finals import AGENT, BOARD, score_rows, start_closing
+from bench.finals import BOARD, score_rows, start_closing
 from bench.scale import Scale
-from bench.workload import POLL_S, call
+from bench.workload import AGENT, POLL_S, call
 from cluster.commands.ring_split import split
 from cluster.local_ring.agent import LocalAgent
 
@@ -47,13 +48,13 @@ async def _durations_s(folder: Path, lists: int, players: int) -> dict[str, tupl
     now = datetime.now(UTC)
     days = [f"day:{now - timedelta(days=ago):%Y-%m-%d}" for ago in range(lists + 1, 1, -1)]
     async with AsyncExitStack() as stack, asyncio.timeout(workload.START_S):
-        ring = await workload.start_ring(stack, folder, (AGENT,), settings={"ring": {"shards": 1}})
+        ring = await workload.start_ring(stack, folder, shards=1)
         agent = ring[AGENT]
-        await call(f"{agent.url}/v1/boards/{BOARD}", "PUT", DEFINITION)
-        await workload.populate(ring, players, 0, int(now.timestamp() * 1000))
+        await workload.define(agent, BOARD, DEFINITION)
+        await workload.populate(ring, players, 0)
         await ring.stop(AGENT)
         cells = agent.cells
-        await workload.fill_shards(agent, partial(score_rows, days, players))
+        await workload.fill_shards(ring, AGENT, partial(score_rows, days, players))
         await start_closing(ring)
         feed = f"{agent.url}/v1/finals?limit={lists}"
         # Each expired window leaves a few marks.
@@ -68,12 +69,10 @@ async def _durations_s(folder: Path, lists: int, players: int) -> dict[str, tupl
 
 
 async def _purge_s(agent: LocalAgent, member: str) -> float:
-    entry = {"member": member, "add": 1}
-    await call(f"{agent.url}/v1/boards/{workload.BOARD}/entries", "POST", entry)
+    await workload.write(agent, {"member": member, "add": 1})
     url, began_s = f"{agent.url}/v1/members/{member}", time.monotonic()
     await call(url, "DELETE")
-    while not (await call(url))["purged"]:  # noqa: ASYNC110 -- another process
-        await asyncio.sleep(POLL_S)
+    await workload.poll(url, itemgetter("purged"))
     return time.monotonic() - began_s
 
 

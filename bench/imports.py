@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -11,32 +10,31 @@ from bench.commands import measure
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
 from bench.scale import Scale
+from bench.workload import AGENT, drain
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.latency import until_included
 from cluster.local_ring.ring import LocalRing
 
 NEW = BoardSpec("new", "sum", ties="member")
 BATCH, BATCH_CONNECTIONS = 100, 16
 BASELINE = "batches of 100"
 WRITE_S_MAX = 3_600.0
-SHUFFLE_PRIME = 7_368_787
 
 
 async def imports(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Time both on an empty agent, until every member is in Redis."""
     rows = scale.population
-    async with LocalRing(("bench",), folder=folder / "writes") as ring:
+    async with LocalRing((AGENT,), folder=folder / "writes") as ring:
         await ring.define([NEW])
-        write_s = await _write(ring["bench"], rows) + await _projection_s(ring["bench"])
+        write_s = await _write(ring[AGENT], rows) + await drain(ring[AGENT], board=NEW.name)
     source = folder / "scores.csv"
     with source.open("w") as file:
         file.write("member,score\n")
-        file.writelines(f"n{n * SHUFFLE_PRIME % rows:010},{n}\n" for n in range(rows))
-    async with LocalRing(("bench",), folder=folder / "import") as ring:
+        file.writelines(f"n{requests.placed_at(n, rows):010},{n}\n" for n in range(rows))
+    async with LocalRing((AGENT,), folder=folder / "import") as ring:
         await ring.define([NEW])
-        import_s, peak_mib = await _import(ring["bench"], source, rows)
-        import_s += await _projection_s(ring["bench"])
+        import_s, peak_mib = await _import(ring[AGENT], source, rows)
+        import_s += await drain(ring[AGENT], board=NEW.name)
     name, baseline = f"import of {rows:,} unsorted CSV rows", (rows / write_s,)
     yield Figure(name, "rows/s", (rows / import_s,), Aim(0.5), {BASELINE: baseline}, BASELINE)
     yield Figure("peak memory of the import command", "MiB", (peak_mib,), Aim(200, at_least=False))
@@ -55,9 +53,3 @@ async def _import(agent: LocalAgent, source: Path, rows: int) -> tuple[float, fl
     if run.output["imported"] != rows:
         raise LoadError(f"the import failed: {run.output}")
     return run.seconds, run.peak_mib
-
-
-async def _projection_s(agent: LocalAgent) -> float:
-    started = time.perf_counter()
-    await until_included([agent], time.time_ns() // 1_000_000, NEW.name)
-    return time.perf_counter() - started

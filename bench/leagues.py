@@ -17,10 +17,10 @@ from agent.entry import rfc3339
 from bench import finals, requests, workload
 from bench.background import MixLoad
 from bench.figures import Aim, Figure
-from bench.groups import FILL_BATCH, PLAIN, ROUNDS, Variant
-from bench.load import Clients, Load, LoadError
+from bench.groups import FILL_BATCH, PLAIN, Variant, write_rates
+from bench.load import Clients, LoadError
 from bench.scale import FULL, Scale
-from bench.workload import BATCH, BOARD, CONNECTIONS, SEASON, call, rank_lag_s
+from bench.workload import AGENT, BOARD, SEASON, call, rank_lag_s
 from cluster.local_ring.agent import LocalAgent
 
 SIZE, DAY_MS = 30, 86_400_000
@@ -56,10 +56,8 @@ def _weekly(name: str, days_ago: int, **options: str) -> dict[str, Any]:
 async def _enter(agent: LocalAgent, board: str, numbers: range) -> float:
     """Give these players a score; returns the seconds that took."""
     began_s = time.monotonic()
-    for first in range(0, len(numbers), FILL_BATCH):
-        part = numbers[first : first + FILL_BATCH]
-        entries = [{"member": requests.member(n), "add": 1 + n % 9_973} for n in part]
-        await call(f"{agent.url}/v1/boards/{board}/entries", "POST", {"entries": entries})
+    entries = ({"member": requests.member(n), "add": 1 + n % 9_973} for n in numbers)
+    await workload.write_all(agent, board, entries, FILL_BATCH)
     return time.monotonic() - began_s
 
 
@@ -68,19 +66,13 @@ async def _writes(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Fig
     agents, first = dict[str, LocalAgent](), dict[str, tuple[float, ...]]()
     for name, groups in ((PLAIN, []), ("league", [LEAGUE])):
         definition = _weekly(SEASON["name"], 1) | {"groups": groups}
-        ring = await workload.start_ring(stack, folder / str(len(groups)), ("bench",), definition)
-        agent = agents[name] = ring["bench"]
-        first[name] = (
-            members / (await _enter(agent, BOARD, range(members)) + await rank_lag_s(agent)),
-        )
+        ring = await workload.start_ring(stack, folder / str(len(groups)), (AGENT,), definition)
+        agent = agents[name] = ring[AGENT]
+        seconds = await _enter(agent, BOARD, range(members)) + await rank_lag_s(agent)
+        first[name] = (members / seconds,)
         await workload.flushed(agent)
-    rates: dict[str, list[float]] = {name: [] for name in agents}
-    for seed, (name, agent) in enumerate([*agents.items()] * ROUNDS):
-        results = Variant([]).results
-        load = Load(results, (members, seed), CONNECTIONS[BATCH], tolerates_busy=True, again=False)
-        driven = await clients.drive(load.at(agent.port, 2 * scale.seconds))
-        rates[name].append(driven.requests * BATCH / (driven.seconds + await rank_lag_s(agent)))
-        await workload.flushed(agent)
+    writers = {name: (agent, Variant([])) for name, agent in agents.items()}
+    rates = await write_rates(clients, writers, scale)
     league, plain = tuple(rates["league"]), {PLAIN: tuple(rates[PLAIN])}
     return [
         Figure(
@@ -102,16 +94,15 @@ def _played_rows(window: str, members: int, database: Path, owns: workload.Owns)
 async def _seating(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Figure]:
     members, players = scale.population, min(scale.mix_population, FULL.mix_population)
     early = range(0, members, EARLY_EVERY)
-    ring = await workload.start_ring(stack, folder, (finals.AGENT,))
-    agent = ring[finals.AGENT]
+    ring = await workload.start_ring(stack, folder)
+    agent = ring[AGENT]
     url, previous = f"{agent.url}/v1/boards/{finals.BOARD}", "previous:season:week"
     definition = _weekly("season:week", 8, grace="0s", keep="1s") | {"groups": [LEAGUE]}
     await call(url, "PUT", definition | {"groups": []})
     await _enter(agent, finals.BOARD, early)
-    await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
-    await ring.stop(finals.AGENT)
-    await workload.fill_shards(agent, partial(_played_rows, previous, members))
-    await ring.start(finals.AGENT, workload.START_S)
+    await workload.populate(ring, players, players)
+    await workload.fill_shards(ring, AGENT, partial(_played_rows, previous, members))
+    await ring.start(AGENT, workload.START_S)
     await call(url, "PUT", definition)  # only now, so that the early players wait
     await workload.drain(agent)
 
@@ -126,15 +117,11 @@ async def _seating(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Fi
 
     if await seated():
         raise LoadError("players were seated before the previous window was certified")
-    await ring.stop(finals.AGENT)
+    await ring.stop(AGENT)
     await finals.start_closing(ring)
-    async with asyncio.timeout(workload.START_S):
-        while not (await call(f"{agent.url}/v1/finals?board={finals.BOARD}"))["finals"]:  # noqa: ASYNC110
-            await asyncio.sleep(POLL_S)
-    certified_s, load = (
-        time.monotonic(),
-        MixLoad(agent, players, scale.rate or finals.RESULTS_PER_S),
-    )
+    await finals.until_certified(agent, finals.BOARD)
+    certified_s = time.monotonic()
+    load = MixLoad(agent, players, scale.rate or finals.RESULTS_PER_S)
 
     async def all_seated() -> float:
         while await seated() < len(early):  # noqa: ASYNC110 -- another process
@@ -144,9 +131,8 @@ async def _seating(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Fi
     async with asyncio.timeout(workload.START_S), asyncio.TaskGroup() as tasks:
         seating = tasks.create_task(all_seated())
         async with load.running():
-            began_s = time.monotonic()
-            await asyncio.gather(seating, asyncio.sleep(MIX_S_MIN))
-            load.intervals["game mix during seating"] = began_s, time.monotonic()
+            with load.intervals.timing("game mix during seating"):
+                await asyncio.gather(seating, asyncio.sleep(MIX_S_MIN))
     name = (
         f"from the certification of {members:,} rows until {len(early):,} early players are seated"
     )

@@ -20,7 +20,7 @@ from bench.load import Clients
 from bench.postgres import Postgres, start_postgres
 from bench.scale import Scale
 from bench.usage import suspended, usage_of
-from bench.workload import BATCH, CONNECTIONS, Monitor, call, match_results, pid_of
+from bench.workload import AGENT, BATCH, CONNECTIONS, Monitor, call, match_results, pid_of
 from cluster.local_ring.ring import LocalRing
 
 KEYS_PER_PLAYER, KEYS_MAX = 4, 4_000_000
@@ -36,17 +36,16 @@ async def match(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     players, keys = scale.population, min(KEYS_PER_PLAYER * scale.population, KEYS_MAX)
     async with AsyncExitStack() as stack:
         clients = stack.enter_context(Clients())
-        ring = await workload.start_ring(stack, folder, ("bench",))
+        ring = await workload.start_ring(stack, folder)
         baseline, _ = await asyncio.gather(
             start_postgres(stack, folder / "pg", players, keys),
-            workload.populate(ring, players, keys, time.time_ns() // 1_000_000),
+            workload.populate(ring, players, keys),
         )
-        monitor = Monitor(ring["bench"])
-        stack.callback(asyncio.create_task(monitor.run()).cancel)
+        monitor = Monitor.start(stack, ring[AGENT])
         for size in (1, BATCH):  # single results first, or they would pay for the batches' flush
             async for figure in _in_turns(monitor, baseline, clients, scale, size):
                 yield figure
-        live_keys = await workload.metric(ring["bench"], "tallyring_facts")
+        live_keys = await workload.metric(ring[AGENT], "tallyring_facts")
         yield monitor.memory("peak memory of the main process", live_keys)
         with suspended(*(baseline.pids if baseline else ())):
             yield await _recovery(ring, clients, players, monitor.peak_journal_bytes)
@@ -69,10 +68,9 @@ async def _in_turns(
                 seconds = PGBENCH_TURN * scale.seconds
                 others[PGBENCH].append(baseline.results_per_s(size, CONNECTIONS[size], seconds))
         with suspended(*(baseline.pids if baseline else ())):
-            driven = await clients.drive(load.at(agent.port, AGENT_TURN[size] * scale.seconds))
-            rates.append(
-                driven.requests * size / (driven.seconds + await workload.rank_lag_s(agent))
-            )
+            seconds = AGENT_TURN[size] * scale.seconds
+            driven = await workload.drive_until_ranked(clients, agent, load, seconds)
+            rates.append(driven.per_s * size)
             results += driven.requests * size
     cost = usage_of(pid_of(agent)).per(results, before)
     means = f"ratio of means {fmean(rates) / fmean(others[SERVICE]):.2f}" if others else ""
@@ -94,15 +92,15 @@ async def _in_turns(
 
 async def _recovery(ring: LocalRing, clients: Clients, players: int, peak_bytes: int) -> Figure:
     """Kill the agent during a flush, when its journal is close to the longest of the rounds."""
-    agent, seeds, full_bytes = ring["bench"], count(10_000), 0.9 * peak_bytes
+    agent, seeds, full_bytes = ring[AGENT], count(10_000), 0.9 * peak_bytes
     while (size := workload.journal_bytes(agent)) < full_bytes or len(
         workload.segments_of(agent)
     ) < 2:
         await clients.drive(match_results(players, next(seeds)).at(agent.port, 0.25))
         full_bytes *= 0.999  # that peak may not recur
     keys = await workload.metric(agent, "tallyring_facts")
-    ring.kill("bench", wait_for_workers=False)
-    began, starting = time.monotonic(), asyncio.create_task(ring.start("bench", workload.START_S))
+    ring.kill(AGENT, wait_for_workers=False)
+    began, starting = time.monotonic(), asyncio.create_task(ring.start(AGENT, workload.START_S))
     ready = asyncio.create_task(call(f"{agent.url}/readyz"))
     done, pending = await asyncio.wait((starting, ready), return_when=asyncio.FIRST_COMPLETED)
     for task in pending:

@@ -25,6 +25,7 @@ from typing import NamedTuple
 from agent.config import SHARDS
 from agent.shards import shard_of
 from bench import requests
+from bench.figures import Aim, Figure
 from bench.load import LoadError, http_complete, percentile_ms
 from bench.shard_calls import ShardCalls, is_counted
 from bench.workload import BOARD
@@ -35,6 +36,7 @@ NEIGHBORS = "neighbors=2"
 RESULTS_PER_WRITE, READS_PER_RESULT = 4, 3.5
 PER_RESULT = {WRITE: 1 / RESULTS_PER_WRITE, TOP: READS_PER_RESULT / 2, RANK: READS_PER_RESULT / 2}
 P99_LIMITS_MS = {WRITE: 100, TOP: 30, RANK: 30, AGE: 1_000, AFTER: 1_000}
+P99_AIMS = {kind: Aim(limit_ms, at_least=False) for kind, limit_ms in P99_LIMITS_MS.items()}
 CONNECTIONS = 64  # per port; twice as many for writes alone, which wait longer than reads
 MARKER_S = 0.05  # between writes that include a new member, whose rank age is measured
 POLL_S = 0.02  # between looks for those members in Valkey; the resolution of rank age
@@ -141,6 +143,10 @@ class Played:
         """Return a percentile; infinite without samples."""
         ordered = sorted(sample.latency_s for sample in self.samples[kind])
         return percentile_ms(ordered, share) if ordered else inf
+
+    def p99(self, name: str, kind: str, note: str = "") -> Figure:
+        """Return the p99 of a kind of request, with its limit as the aim."""
+        return Figure(name, "ms", (self.latency_ms(kind, 0.99),), P99_AIMS[kind], note=note)
 
     @property
     def failures(self) -> int:

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -26,7 +27,7 @@ from agent.crdt.slot import Kind, slot_of_key
 from agent.entry import rfc3339
 from agent.store.lock import DATABASE
 from bench import workload
-from bench.delayed_ring import DELAYS_S, REGIONS
+from bench.delayed_ring import REGIONS, delay_links
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import LoadError
@@ -101,22 +102,18 @@ class _Run:
 
     async def prepare(self) -> None:
         """Delay the links and define the board."""
-        ring = self.ring
-        for pair, delay_s in DELAYS_S.items():
-            for caller, callee in (pair, pair[::-1]):
-                ring[callee].proxies[0].delay(delay_s, ring[caller].source)
+        delay_links(self.ring)
         await self._advance(0)
-        await workload.call(f"{ring[MEASURED].url}/v1/boards/{workload.BOARD}", "PUT", DEFINITION)
-        await workload.drain(*ring.agents.values())
+        await workload.define(self.ring[MEASURED], workload.BOARD, DEFINITION)
+        await workload.drain(*self.ring.agents.values())
 
     async def play(self, waiting: int) -> float:
         """Play one round with this many expired keys stored; returns the peak memory in MiB."""
         reachable = (MEASURED, HEALTHY) if waiting else REGIONS
         await self._advance(ROUND_MS)
         await self._until_stored(waiting, *reachable)
-        monitor = workload.Monitor(self.ring[MEASURED])
-        sampling = asyncio.create_task(monitor.run())
-        try:
+        with ExitStack() as stack:
+            monitor = workload.Monitor.start(stack, self.ring[MEASURED])
             for number in range(self.facts_max // BATCH):
                 entries = [self._result() for _ in range(BATCH)]
                 await self._write(MEASURED, entries)
@@ -124,8 +121,6 @@ class _Run:
                     await self._write(ABSENT, entries)
             await self._until_stored(waiting + self.facts_max, *reachable)
             await workload.flushed(monitor.agent)
-        finally:
-            sampling.cancel()
         return monitor.peak_bytes / workload.MIB
 
     async def heal(self) -> float:

@@ -21,10 +21,10 @@ from tallyring import AsyncClient
 
 from bench import workload
 from bench.figures import Aim, Figure
-from bench.game_process import CHECKOUT
 from bench.load import LoadError
 from bench.overload_client import Call, Plan
 from bench.scale import Scale
+from bench.workload import AGENT, CHECKOUT
 
 CLIENTS = {
     "Python": (sys.executable, "-m", "bench.overload_client"),
@@ -69,7 +69,7 @@ async def overload(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     if not shutil.which("node"):
         raise LoadError("overload needs Node.js on the PATH")
     async with AsyncExitStack() as stack:
-        url = (await workload.start_ring(stack, folder, ("bench",)))["bench"].url
+        url = (await workload.start_ring(stack, folder))[AGENT].url
         closed_loop = Plan(
             url=url,
             board=workload.BOARD,

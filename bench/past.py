@@ -24,7 +24,7 @@ from bench.figures import Figure
 from bench.load import LoadError
 from bench.scale import Scale
 from bench.usage import resident_bytes_of
-from cluster.local_ring.latency import until_included
+from bench.workload import drain
 from cluster.local_ring.ring import LocalRing
 
 DAYS, SLIDING_DAYS = 672, 30
@@ -69,7 +69,7 @@ async def migrate(folder: Path, items: int, days: int, *, kills: bool) -> list[F
             if kills:
                 await site.interrupt(command)
             run = await measure(*command, "--url", ring["us"].url)
-            await until_included(ring.agents.values(), time.time_ns() // 1_000_000, "views")
+            await drain(*ring.agents.values(), board="views")
             total_s = time.perf_counter() - started_s
             site.is_live = False
         if kills and not run.output["imported"]:
@@ -117,7 +117,7 @@ class _Site:
             await self._call(region, "POST", "/v1/clock", {"now": f"{self._today}T12:00:00Z"})
         definition = {"rule": "sum", "members": "items", "ties": "member", "windows": WINDOWS}
         await self._call("eu", "PUT", BOARD, definition)
-        await until_included(self._ring.agents.values(), time.time_ns() // 1_000_000, "views")
+        await drain(*self._ring.agents.values(), board="views")
 
     def save_history(self, path: Path, days: int) -> list[str]:
         """Write the file, up to and including today; returns the command that imports it."""

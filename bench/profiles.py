@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from random import Random
 
-import aiohttp
-
-from bench import requests
+from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
 from bench.reads import BATCH, BOARD, CONNECTIONS, ROUNDS, WARM_UP_S, filled_region
 from bench.scale import Scale
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.latency import until_included
 
 LIMITS = (10, 100)
 OFFSET_MAX = 10_000
@@ -25,9 +21,7 @@ def pages(limit: int, offset_max: int, query: str) -> list[bytes]:
     """Requests for pages at random offsets, which the agent does not cache."""
     offsets = Random(1).choices(range(1, offset_max), k=5_000)
     path = f"/v1/boards/{BOARD}/entries?limit={limit}{query}"
-    return [
-        f"GET {path}&offset={at} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode() for at in offsets
-    ]
+    return [requests.http("GET", f"{path}&offset={at}") for at in offsets]
 
 
 async def profiles(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
@@ -36,7 +30,7 @@ async def profiles(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     with Clients() as clients:
         async with filled_region(folder, scale.population, 1) as agent:
             await name_all(agent, scale.population)
-            await until_included([agent], time.time_ns() // 1_000_000, BOARD)
+            await workload.drain(agent, board=BOARD)
             for limit in LIMITS:
                 rates: dict[str, list[float]] = {"": [], "&profiles=true": []}
                 for seconds in (WARM_UP_S, *[scale.seconds / 2] * ROUNDS):
@@ -56,10 +50,7 @@ def profile_of(number: int) -> dict[str, object]:
 
 async def name_all(agent: LocalAgent, members: int) -> None:
     """Give every member a profile."""
-    async with aiohttp.ClientSession(raise_for_status=True) as session:
-        for first in range(0, members, BATCH):
-            rows = [
-                {"member": requests.member(number), **profile_of(number)}
-                for number in range(first, min(first + BATCH, members))
-            ]
-            await (await session.post(f"{agent.url}/v1/profiles", json={"profiles": rows})).read()
+    for first in range(0, members, BATCH):
+        numbers = range(first, min(first + BATCH, members))
+        rows = [{"member": requests.member(number), **profile_of(number)} for number in numbers]
+        await workload.call(f"{agent.url}/v1/profiles", "POST", {"profiles": rows})

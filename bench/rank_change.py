@@ -5,7 +5,6 @@ The members of a page are scattered over the whole certified list, so most rows 
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
@@ -15,14 +14,13 @@ from pathlib import Path
 from random import Random
 
 from agent.entry import rfc3339
-from bench import requests, workload
+from bench import finals, requests, workload
 from bench.figures import Aim, Figure
-from bench.finals import AGENT, BOARD, HOUR_MS, POLL_S, SHARDS, WINDOW, score_rows, start_closing
+from bench.finals import BOARD, HOUR_MS, POLL_S, SHARDS, WINDOW, score_rows, start_closing
 from bench.load import Clients, Load, LoadError
 from bench.scale import Scale
-from bench.workload import call
+from bench.workload import AGENT, call, poll
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.latency import until_included
 
 ROUNDS, PAGE_ROWS, ACTIVE_MEMBERS = 3, 100, 100_000
 BATCH_ENTRIES, ROUND_S_MAX = 5_000, 60.0
@@ -44,21 +42,15 @@ async def yesterday(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Pages compared with yesterday, in a window with many ties, and the time to copy it."""
     for shards in (1, SHARDS):
         async with AsyncExitStack() as stack:
-            settings = {"ring": {"shards": shards}}
-            ring = await workload.start_ring(
-                stack, folder / str(shards), (AGENT,), settings=settings
-            )
+            ring = await workload.start_ring(stack, folder / str(shards), shards=shards)
             agent, board = ring[AGENT], f"{ring[AGENT].url}/v1/boards/{BOARD}"
             await call(board, "PUT", {"rule": "sum"})
-            await ring.stop(AGENT)
-            await workload.fill_shards(agent, partial(score_rows, ["all"], scale.population))
+            await workload.fill_shards(ring, AGENT, partial(score_rows, ["all"], scale.population))
             await ring.start(AGENT, workload.START_S)
-            await until_included([agent], time.time_ns() // 1_000_000, BOARD)
+            await workload.drain(agent, board=BOARD)
             await call(board, "PATCH", {"windows": [{"name": "all", "keep_yesterday": True}]})
             began_s, path = time.monotonic(), f"{PAGE}&compare=yesterday"
-            async with asyncio.timeout(workload.START_S):
-                while "taken_at" not in (await call(agent.url + path))["compared"]:  # noqa: ASYNC110 -- another process
-                    await asyncio.sleep(POLL_S)
+            await poll(agent.url + path, lambda page: "taken_at" in page["compared"], POLL_S)
             name = f"time to copy {scale.population:,} members, shards: {shards}"
             yield Figure(name, "s", (time.monotonic() - began_s,))
             yield await _latency(agent, path, f"yesterday's {scale.population:,} members")
@@ -94,30 +86,25 @@ def _pages(path: str, cursors: list[str]) -> list[bytes]:
 
 async def _certified(stack: AsyncExitStack, folder: Path, shards: int, rows: int) -> LocalAgent:
     """Start an agent with a certified season and an open one, and wait until it is idle."""
-    ring = await workload.start_ring(stack, folder, (AGENT,), settings={"ring": {"shards": shards}})
+    ring = await workload.start_ring(stack, folder, shards=shards)
     agent, now_ms = ring[AGENT], time.time_ns() // 1_000_000
     start, middle, end = (rfc3339(now_ms + hours * HOUR_MS) for hours in (-2, -1, 24))
     windows = [
         {"name": "season:1", "start": middle, "end": end},
         {"name": WINDOW, "start": start, "end": middle, "grace": "0s"},
     ]
-    await call(f"{agent.url}/v1/boards/{BOARD}", "PUT", {"rule": "sum", "windows": windows})
-    await ring.stop(AGENT)
-    await workload.fill_shards(agent, partial(score_rows, [WINDOW], rows))
+    await workload.define(agent, BOARD, {"rule": "sum", "windows": windows})
+    await workload.fill_shards(ring, AGENT, partial(score_rows, [WINDOW], rows))
     await start_closing(ring)
-    async with asyncio.timeout(2 * workload.START_S):
-        while not (await call(f"{agent.url}/v1/finals"))["finals"]:  # noqa: ASYNC110 -- another process
-            await asyncio.sleep(POLL_S)
+    await finals.until_certified(agent, BOARD)
     await call(f"{agent.url}{PAGE}&window={WINDOW}")  # waits for the window's rebuild
     return agent
 
 
 async def _play(agent: LocalAgent, numbers: list[int]) -> None:
     entries = [{"member": requests.member(each), "add": at} for at, each in enumerate(numbers, 1)]
-    for start in range(0, len(entries), BATCH_ENTRIES):
-        batch = {"entries": entries[start : start + BATCH_ENTRIES]}
-        await call(f"{agent.url}/v1/boards/{BOARD}/entries", "POST", batch)
-    await until_included([agent], time.time_ns() // 1_000_000, BOARD)
+    await workload.write_all(agent, BOARD, entries, BATCH_ENTRIES)
+    await workload.drain(agent, board=BOARD)
     page = await call(agent.url + COMPARED)
     if sum(bool(row.get("compared_rank")) for row in page["entries"]) != PAGE_ROWS:
         raise LoadError(f"a page lacks compared ranks: {page['compared']}")

@@ -13,8 +13,6 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
-from random import Random
-from typing import Any
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
@@ -22,10 +20,11 @@ from bench.load import Clients, Load
 from bench.mix import RANK, serial_requests
 from bench.postgres import start_postgres
 from bench.scale import Scale
-from bench.usage import resident_bytes_of, usage_of
+from bench.usage import resident_bytes_of, tree_cpu_s
+from bench.workload import AGENT
 from cluster.local_ring.reader import LocalReader
 
-AGENT, ROUNDS, NAMES = "bench", 3, 20_000
+ROUNDS = 3
 SATURATING, BUSY = 64, 8  # connections
 AGENT_SHARES = {"?details=false": Aim(0.05, at_least=False), "": Aim(0.3, at_least=False)}
 MANY_SHARDS = 16
@@ -40,7 +39,7 @@ class _Meter:
     seconds: float
 
     def _cpu_s(self) -> list[float]:
-        return [usage.main_s + usage.children_s for usage in map(usage_of, self.pids)]
+        return [*map(tree_cpu_s, self.pids)]
 
     async def costs_us(self, load: Load, port: int) -> list[float]:
         """Return each tree's CPU time per request."""
@@ -58,22 +57,15 @@ class _Meter:
         ]
 
 
-def _ranks(players: int, query: str) -> list[bytes]:
-    random, path = Random(1), f"/v1/boards/{workload.BOARD}/entries"
-    names = (requests.member(random.randrange(players)) for _ in range(NAMES))
-    return [requests.http("GET", f"{path}/{name}{query}") for name in names]
-
-
 async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure a reader in front of one shard, and in front of many."""
     for shards, details in product((1, MANY_SHARDS), (False, True)):
         layout = f"{shards} shards{', details in Redis' if details else ''}"
         async with AsyncExitStack() as stack:
             place, players = folder / f"{shards}-{details}", scale.mix_population
-            settings: dict[str, dict[str, Any]] = {"ring": {"shards": shards}}
-            settings["redis"] = {"details": details}
-            ring = await workload.start_ring(stack, place, (AGENT,), settings=settings)
-            await workload.populate(ring, players, 0, time.time_ns() // 1_000_000)
+            settings = {"redis": {"details": details}}
+            ring = await workload.start_ring(stack, place, settings=settings, shards=shards)
+            await workload.populate(ring, players, 0)
             agent = ring[AGENT]
             reader = await stack.enter_async_context(LocalReader(agent))
             assert reader.process is not None
@@ -93,7 +85,8 @@ async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 async def _agent_share(
     meter: _Meter, ports: tuple[int, int], players: int, query: str, layout: str
 ) -> Figure:
-    load = Load(_ranks, (players, query), SATURATING)
+    path = f"/v1/boards/{workload.BOARD}/entries/{{}}{query}"
+    load = Load(requests.member_reads, (path, players), SATURATING)
     rounds = [[await meter.costs_us(load, port) for port in ports] for _ in range(ROUNDS)]
     return Figure(
         f"agents' CPU per rank read{query} through a reader, {layout}",

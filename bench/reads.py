@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -13,13 +12,14 @@ from typing import Any
 import aiohttp
 
 from agent.store.async_store import FLUSH_QUIET_S
-from bench import requests
+from bench import requests, workload
+from bench.delayed_ring import start_agent_of
 from bench.direct_reader import direct_reader
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
 from bench.scale import Scale
+from bench.workload import AGENT
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.latency import until_included
 from cluster.local_ring.rank_servers import cluster
 from cluster.local_ring.ring import LocalRing, RingError
 
@@ -40,9 +40,8 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         for seconds in (WARM_UP_S, *[scale.seconds / 2] * ROUNDS):
             rates = []
             for agent, query in targets:
-                load = Load(
-                    requests.ranks_at, (BOARD, members, (0, members), query, 20_000), CONNECTIONS
-                )
+                path = f"/v1/boards/{BOARD}/entries/{{}}{query}"
+                load = Load(requests.member_reads, (path, members), CONNECTIONS)
                 rates.append((await clients.drive(load.at(agent.port, seconds))).per_s)
             rounds.append(rates)
         return list(zip(*rounds[1:], strict=True))
@@ -53,10 +52,10 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             if (source := scale.compare_with) is not None:
                 async with _baseline(folder / "baseline", source, members) as old:
                     now, then = await measure(reference, (old, QUERIES["exact"]))
-                yield (Figure(name, "reads/s", now, Aim(1.5), {source.name: then}, source.name))
+                yield Figure(name, "reads/s", now, Aim(1.5), {source.name: then}, source.name)
             else:
-                yield (Figure(name, "reads/s", (await measure(reference))[0]))
-            yield (await direct_reader(single.redis_url, BOARD, members, scale.seconds / 2))
+                yield Figure(name, "reads/s", (await measure(reference))[0])
+            yield await direct_reader(single.redis_url, BOARD, members, scale.seconds / 2)
             for servers in ("one Valkey", WITH_DETAILS, CLUSTER):
                 for shards, aims in AIMS.items():
                     queries = {mode: QUERIES[mode] for mode in aims}
@@ -70,16 +69,8 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
                     for mode, rate in zip(queries, rates, strict=True):
                         aim = Aim(aims[mode]) if mode in aims and not clustered else None
                         name = f"rank reads, {shards} shards, {servers}, {mode}"
-                        yield (
-                            Figure(
-                                name,
-                                "reads/s",
-                                rate,
-                                aim,
-                                {"1 shard": one},
-                                "1 shard" if aim else None,
-                            )
-                        )
+                        baseline, ratio_to = {"1 shard": one}, "1 shard" if aim else None
+                        yield Figure(name, "reads/s", rate, aim, baseline, ratio_to)
 
 
 @asynccontextmanager
@@ -90,47 +81,37 @@ async def filled_region(
     async with AsyncExitStack() as stack:
         urls = {}
         if servers == CLUSTER:
-            urls["bench"] = (await stack.enter_async_context(cluster(folder / "redis"))).url
+            urls[AGENT] = (await stack.enter_async_context(cluster(folder / "redis"))).url
         settings: dict[str, dict[str, Any]] = {"ring": {"shards": shards}}
         settings["redis"] = {"details": servers == WITH_DETAILS}
-        ring = LocalRing(["bench"], folder=folder / "ring", redis_urls=urls, settings=settings)
+        ring = LocalRing([AGENT], folder=folder / "ring", redis_urls=urls, settings=settings)
         await stack.enter_async_context(ring)
-        await _fill(ring["bench"], members)
-        yield ring["bench"]
+        await _fill(ring[AGENT], members)
+        yield ring[AGENT]
 
 
 @asynccontextmanager
 async def _baseline(folder: Path, source: Path, members: int) -> AsyncIterator[LocalAgent]:
     ring = LocalRing([], folder=folder, settings={"ring": {"shards": 1}})
-    async with ring, aiohttp.ClientSession() as session:
-        agent = await ring.add("bench", start=False)
-        command = sys.executable, "-m", "agent", "--config", str(agent.config)
-        with agent.log.open("wb") as log:
-            process = await asyncio.create_subprocess_exec(*command, cwd=source, stderr=log)
-        try:
-            deadline_s = time.monotonic() + START_S
-            while await agent.why_not_ready(session):
-                if time.monotonic() > deadline_s:
-                    raise RingError(f"the agent in {source} did not start:\n{agent.end_of_log}")
-                await asyncio.sleep(0.1)
-            await _fill(agent, members)
-            yield agent
-        finally:
-            if process.returncode is None:
-                process.terminate()
-            await process.wait()
+    async with ring, aiohttp.ClientSession() as session, AsyncExitStack() as stack:
+        agent = await ring.add(AGENT, start=False)
+        await start_agent_of(stack, source, agent)
+        deadline_s = time.monotonic() + START_S
+        while await agent.why_not_ready(session):
+            if time.monotonic() > deadline_s:
+                raise RingError(f"the agent in {source} did not start:\n{agent.end_of_log}")
+            await asyncio.sleep(0.1)
+        await _fill(agent, members)
+        yield agent
 
 
 async def _fill(agent: LocalAgent, members: int) -> None:
     """Create a default `sum` board on which every member has a different score."""
-    url = f"{agent.url}/v1/boards/{BOARD}"
-    async with aiohttp.ClientSession(raise_for_status=True) as session:
-        await (await session.put(url, json={"rule": "sum"})).read()
-        for first in range(0, members, BATCH):
-            entries = [
-                {"member": requests.member(n), "add": members - requests.place_of(n, members)}
-                for n in range(first, min(first + BATCH, members))
-            ]
-            await (await session.post(f"{url}/entries", json={"entries": entries})).read()
-    await until_included([agent], time.time_ns() // 1_000_000, BOARD)
+    await workload.define(agent, BOARD, {"rule": "sum"})
+    entries = (
+        {"member": requests.member(n), "add": members - requests.place_of(n, members)}
+        for n in range(members)
+    )
+    await workload.write_all(agent, BOARD, entries, BATCH)
+    await workload.drain(agent, board=BOARD)
     await asyncio.sleep(3 * FLUSH_QUIET_S)  # reads then come from the tables, not the memtable

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from argparse import ArgumentTypeError
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
@@ -28,8 +27,9 @@ from bench.design_load.kept import kept
 from bench.figures import Aim, Figure
 from bench.filling import state_in
 from bench.load import LoadError
+from bench.requests import place_of, placed_at
 from bench.scale import Scale
-from bench.usage import cpu_s_of, usage_of
+from bench.usage import cpu_s_of, tree_cpu_s
 from bench.workload import BOARD, POLL_S, START_S, call
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
@@ -41,7 +41,6 @@ PAST_WINDOWS, READ_WINDOW = WINDOWS[:2], WINDOWS[-1]
 SETTINGS = large_shard.SETTINGS | {"keeping": {"clock_settle_s": 86_400}}  # certify nothing
 WRITES_PER_S = 20
 SCORE_GAP = 100  # between adjacent ranks, so that the writes change no rank
-SPREAD = 7_368_787  # a prime, which shuffles the ranks
 PAGE = 10
 REBUILD_COST = "Redis rebuild per score"
 REBUILD_REDIS_COST = f"{REBUILD_COST}, Valkey CPU"
@@ -61,11 +60,10 @@ async def _build(members: int, folder: Path) -> None:
     async with AsyncExitStack() as stack:
         definition = workload.DEFINITION | {"windows": windows}
         ring = await workload.start_ring(stack, folder / "work", (HOME,), definition, SETTINGS)
-        url = f"{ring[HOME].url}/v1/boards/{SMALL_BOARD}"
-        await call(url, "PUT", {"rule": "sum"})
-        await call(f"{url}/entries", "POST", {"member": requests.member(0), "add": SCORE_GAP})
-        await ring.stop(HOME)
-        await workload.fill_shards(ring[HOME], partial(_rows, members))
+        await workload.define(ring[HOME], SMALL_BOARD, {"rule": "sum"})
+        entry = {"member": requests.member(0), "add": SCORE_GAP}
+        await workload.write(ring[HOME], entry, SMALL_BOARD)
+        await workload.fill_shards(ring, HOME, partial(_rows, members))
         ring[HOME].data_dir.rename(folder / HOME)
     shutil.rmtree(folder / "work")
 
@@ -77,14 +75,15 @@ def _rows(members: int, database: Path, _: workload.Owns) -> Iterator[Row]:
         place = board.place(board.resolve(window, time.time_ns() // 1_000_000))
         space, at_ms = place.space, place.window.start_ms
         for number in range(members):
-            name, score = requests.member(number), SCORE_GAP * (members - number * SPREAD % members)
+            name = requests.member(number)
+            score = SCORE_GAP * (members - placed_at(number, members))
             yield row_of((space, name.encode(), slot, score, at_ms, b"", state.inc, state.seq + 1))
 
 
 def _is_right(page: dict[str, Any], members: int) -> bool:
     """Check the page that starts in the middle of a window."""
     expected = [
-        (ahead + 1, requests.member(ahead * pow(SPREAD, -1, members) % members), members - ahead)
+        (ahead + 1, requests.member(place_of(ahead, members)), members - ahead)
         for ahead in range(members // 2, members)[:PAGE]
     ]
     rows = [(row["rank"], row["member"], row["score"] // SCORE_GAP) for row in page["entries"]]
@@ -113,8 +112,8 @@ class _Stage:
             await redis.execute_command("FLUSHALL", "SYNC")  # type: ignore[no-untyped-call]
 
         def spent_s() -> tuple[float, float, float]:
-            tree, valkey_s = usage_of(workload.pid_of(agent)), cpu_s_of(valkey)
-            return time.monotonic(), tree.main_s + tree.children_s - valkey_s, valkey_s
+            tree_s, valkey_s = tree_cpu_s(workload.pid_of(agent)), cpu_s_of(valkey)
+            return time.monotonic(), tree_s - valkey_s, valkey_s
 
         before, self.began_s = spent_s(), time.monotonic()
         async for figure in self._recover(agent, {}):
@@ -133,7 +132,8 @@ class _Stage:
     async def join(self) -> AsyncIterator[Figure]:
         agent = await self.ring.add(JOINING, start=False)
         self.ring.launch(JOINING)
-        async for figure in self._recover(agent, {"data arrived": _caught_up(agent)}):
+        arrived = workload.poll(f"{agent.url}/v1/ring", lambda ring: ring["identity"]["complete"])
+        async for figure in self._recover(agent, {"data arrived": arrived}):
             yield figure
 
     async def _recover(
@@ -203,33 +203,18 @@ class _Stage:
 
     async def _write(self, number: int) -> str:
         """Add a point in both open windows, and return the write's position."""
-        entry = {"member": requests.member(number * SPREAD % self.members), "add": 1}
-        url = f"{self.ring[HOME].url}/v1/boards/{BOARD}/entries"
-        return str((await call(url, "POST", entry))["position"])
-
-
-async def _caught_up(agent: LocalAgent) -> None:
-    while not (await call(f"{agent.url}/v1/ring"))["identity"]["complete"]:  # noqa: ASYNC110
-        await asyncio.sleep(POLL_S)
+        entry = {"member": requests.member(placed_at(number, self.members)), "add": 1}
+        return str((await workload.write(self.ring[HOME], entry))["position"])
 
 
 STAGES = {each.__name__: each for each in (_Stage.start, _Stage.flush, _Stage.restart, _Stage.join)}
-
-
-def parse_stages(text: str) -> list[str]:
-    """Parse NAME,... into the names of stages."""
-    names = text.split(",")
-    if unknown := [name for name in names if name not in STAGES]:
-        raise ArgumentTypeError(f"expected one of {', '.join(STAGES)}, got {unknown[0]!r}")
-    return names
 
 
 async def recovery(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Run the chosen stages, or all of them, on one agent with an embedded Valkey."""
     source, chosen = await kept_windows(scale.data_dir, scale.population), scale.stages or STAGES
     async with AsyncExitStack() as stack:
-        ring = await stack.enter_async_context(LocalRing((), folder=folder, settings=SETTINGS))
-        stack.callback(workload.kill_agents, ring)
+        ring = await workload.enter_ring(stack, LocalRing((), folder=folder, settings=SETTINGS))
         agent = await ring.add(HOME, start=False)
         await asyncio.to_thread(shutil.copytree, source, agent.data_dir)
         session = aiohttp.ClientSession(headers={"Cache-Control": "no-cache"})

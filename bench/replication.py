@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
@@ -13,22 +11,21 @@ from functools import partial
 from pathlib import Path
 
 from bench import workload
+from bench.delayed_ring import REGIONS, start_agent_of
 from bench.figures import Aim, Figure
 from bench.load import Clients
 from bench.scale import Scale
-from bench.usage import usage_of
-from bench.workload import BATCH, drain, match_results
+from bench.usage import tree_cpu_s
+from bench.workload import BATCH, CHECKOUT, drain, match_results
 from cluster.local_ring.rank_servers import start_server
 
-THIS_TREE = Path(__file__).resolve().parent.parent
 PEER_RESULTS_PER_S = 2_000  # low enough for every released version to keep up
 PEER_TURN, REGIONS_TURN = 6, 15  # in multiples of `Scale.seconds`
-REGIONS = ("eu", "us", "ap")
 
 
 async def peer(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     """Measure the receiver's CPU time, from the HTTP request to its flush and projection."""
-    cost_s = await _receiver_cost_s(folder / "this", scale, THIS_TREE)
+    cost_s = await _receiver_cost_s(folder / "this", scale, CHECKOUT)
     yield Figure("CPU per keyed result at the receiving peer", "µs", (cost_s * 1e6,))
     if scale.compare_with is not None:
         other_s = await _receiver_cost_s(folder / "other", scale, scale.compare_with)
@@ -42,17 +39,10 @@ async def _receiver_cost_s(folder: Path, scale: Scale, tree: Path) -> float:
         ring = await workload.start_ring(stack, folder, ("writer",))
         ring.use_redis("peer", (await start_server(stack, folder / "peer", "--save", "")).url)
         receiver = await ring.add("peer", start=False)
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "agent", "--config", receiver.config),
-            cwd=tree,
-            stdout=stack.enter_context(receiver.log.open("wb")),
-            stderr=subprocess.STDOUT,
-        )
-        stack.push_async_callback(process.wait)
-        stack.callback(process.kill)
+        process = await start_agent_of(stack, tree, receiver)
         await workload.call(f"{receiver.url}/readyz")
         await drain(*ring.agents.values())
-        before = usage_of(process.pid)
+        before_s = tree_cpu_s(process.pid)
         load = replace(match_results(scale.population, 1), per_s=PEER_RESULTS_PER_S / BATCH)
         driven = await clients.drive(load.at(ring["writer"].port, PEER_TURN * scale.seconds))
         unflushed = set(workload.segments_of(receiver))
@@ -60,8 +50,7 @@ async def _receiver_cost_s(folder: Path, scale: Scale, tree: Path) -> float:
         unflushed |= {path for path in workload.segments_of(receiver) if path.stat().st_size > 4096}
         while unflushed.intersection(workload.segments_of(receiver)):  # noqa: ASYNC110
             await asyncio.sleep(workload.POLL_S)
-        cost = usage_of(process.pid).per(driven.requests * BATCH, before)
-        return cost.main_s + cost.children_s
+        return (tree_cpu_s(process.pid) - before_s) / (driven.requests * BATCH)
 
 
 async def regions(folder: Path, scale: Scale) -> AsyncIterator[Figure]:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 MEMBER = "m%08d"
+READS = 20_000  # prepared for a load, which repeats them
 _RESULT = b'{"member":"m%08d","add":%d,"key":"%016x","at":%d}'
 _SPREAD = 7_368_787  # a prime: has no factor in common with any round number
 
@@ -37,7 +38,8 @@ def new_batches(board: str, size: int, batches: int) -> list[bytes]:
     return [http("POST", f"/v1/boards/{board}/entries", msgspec.json.encode(b)) for b in bodies]
 
 
-def _real_time_ms() -> int:
+def now_ms() -> int:
+    """Return the Unix time."""
     return time.time_ns() // 1_000_000
 
 
@@ -52,7 +54,7 @@ class Results(NamedTuple):
     size: int
     population: int
     seed: int
-    clock: Callable[[], int] = _real_time_ms
+    clock: Callable[[], int] = now_ms
     retries: int | None = None
 
     def requests(self) -> Iterator[bytes]:
@@ -70,13 +72,11 @@ class Results(NamedTuple):
         return iter(request, None)
 
 
-def ranks_at(
-    board: str, population: int, places: tuple[int, int], query: str, count: int
-) -> list[bytes]:
-    """The ranks of random members who have these places, from the first up to before the second."""
-    random = Random(1)
-    names = [member(placed_at(random.randrange(*places), population)) for _ in range(count)]
-    return [http("GET", f"/v1/boards/{board}/entries/{name}{query}") for name in names]
+def member_reads(path: str, population: int, seed: int = 1) -> list[bytes]:
+    """Return reads of random members, whose names replace the `{}` in `path`."""
+    random = Random(seed)
+    names = (member(random.randrange(population)) for _ in range(READS))
+    return [http("GET", path.format(name)) for name in names]
 
 
 def placed_at(place: int, population: int) -> int:

@@ -9,10 +9,13 @@ from typing import NamedTuple
 import msgspec
 
 from agent.entry import Entry
+from agent.gossip.ring_secret import shard_token
 from agent.region.counting import SHARD_COUNT, ShardEntries
 from agent.region.shard_wire import PATH, SHARD
 from bench import requests
 from bench.workload import BOARD
+from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.ring import LocalRing
 
 COUNT_PATH = PATH + SHARD_COUNT.name
 _results = msgspec.msgpack.Decoder(list[tuple[bool, msgspec.Raw]])
@@ -21,7 +24,7 @@ _results = msgspec.msgpack.Decoder(list[tuple[bool, msgspec.Raw]])
 class ShardCalls(NamedTuple):
     """The calls that one shard gets per second, and the results in all of them; at least one each.
 
-    token: as from `shard_token`.
+    token: as from `token_of`.
     """
 
     token: str
@@ -42,6 +45,12 @@ class ShardCalls(NamedTuple):
         call = ShardEntries(groups, "application/json", False, False, requests=size)
         headers = f"Authorization: {SHARD} {self.token}\r\n"
         return requests.http("POST", COUNT_PATH, msgspec.msgpack.encode([call]), headers)
+
+
+def token_of(ring: LocalRing, agent: LocalAgent) -> str:
+    """Return the token with which an agent's receivers call its shards."""
+    secret = (ring.folder / "ring.secret").read_bytes()
+    return shard_token(secret, agent.name, agent.settings["ring"]["name"])
 
 
 def is_counted(body: bytes) -> bool:

@@ -22,7 +22,7 @@ from bench.game_process import GameServer
 from bench.load import Clients
 from bench.mix import Mix, Played, Target, play
 from bench.scale import Scale
-from bench.usage import StolenTime, cpu_s_of, listener_of, suspended, usage_of
+from bench.usage import StolenTime, cpu_s_of, listener_of, suspended, tree_cpu_s
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.reader import LocalReader
 
@@ -100,9 +100,8 @@ class System:
     def cpu_s(self) -> dict[str, float]:
         """Return the CPU time so far, by process."""
         times_s = {name: cpu_s_of(pid) for name, pid in self.processes.items()}
-        trees_s = sum(each.main_s + each.children_s for each in map(usage_of, self.pids))
         named_s = sum(seconds for name, seconds in times_s.items() if VALKEY not in name)
-        return times_s | {OTHERS: trees_s - named_s}
+        return times_s | {OTHERS: tree_cpu_s(*self.pids) - named_s}
 
     def cost_since(self, before: Mapping[str, float], units: float) -> Cost:
         """Return the CPU time per unit since an earlier `cpu_s`."""
@@ -167,7 +166,7 @@ async def start_system(
     for agent in agents:
         while len(agent.proxies) > 1:
             await agent.proxies.pop().stop()
-    await workload.populate(ring, players, min(players, KEYS_MAX), time.time_ns() // 1_000_000)
+    await workload.populate(ring, players, min(players, KEYS_MAX))
     delay_links(ring)
     for agent in agents:
         await workload.flushed(agent)
@@ -202,11 +201,10 @@ async def with_readers(stack: AsyncExitStack, system: System, role: str) -> Syst
         reader = await stack.enter_async_context(LocalReader(agent))
         assert reader.process is not None
         processes[f"{agent.name} {role}"] = reader.process.pid
-        reads, writes = (
-            target._replace(read_port=reader.port),
-            target._replace(write_port=reader.port),
-        )
-        targets.append(reads if role == READER else writes)
+        if role == READER:
+            targets.append(target._replace(read_port=reader.port))
+        else:
+            targets.append(target._replace(write_port=reader.port))
     pids = *system.pids, *processes.values()
     return replace(
         system, targets=tuple(targets), pids=pids, processes={**system.processes, **processes}

@@ -56,6 +56,11 @@ def usage_of(pid: int) -> Usage:
     return Usage(times.user + times.system, children_s, written)
 
 
+def tree_cpu_s(*pids: int) -> float:
+    """Return the CPU time of some process trees so far."""
+    return sum(usage.main_s + usage.children_s for usage in map(usage_of, pids))
+
+
 def resident_bytes_of(pid: int) -> int:
     """Return the resident memory of a process tree."""
     total = 0

@@ -39,7 +39,7 @@ async def waits(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     async with AsyncExitStack() as stack:
         settings = {"redis": {"details": True}}
         ring = await workload.start_ring(stack, folder, ("eu", "us"), settings=settings)
-        await workload.populate(ring, players, players, time.time_ns() // 1_000_000)
+        await workload.populate(ring, players, players)
         for agent in ring.agents.values():
             await workload.flushed(agent)
         eu, us = (stack.enter_context(Client(agent.url)) for agent in ring.agents.values())

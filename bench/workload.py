@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, suppress
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Self, TypeAlias
 
 import aiohttp
 from redis.asyncio import Redis
@@ -30,13 +30,14 @@ from agent.store.lock import DATABASE
 from bench import requests
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
-from bench.load import Clients, Load
+from bench.load import Clients, Driven, Load
 from cluster.local_ring import rank_servers
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
 from cluster.local_ring.ring import LocalRing
 
-BOARD = "match"
+CHECKOUT = Path(__file__).resolve().parents[1]
+AGENT, BOARD = "bench", "match"
 SEASON = {"name": "season:1", "start": "2020-01-01T00:00:00Z", "end": "2036-01-01T00:00:00Z"}
 DEFINITION = {
     "rule": "sum",
@@ -68,6 +69,11 @@ def match_results(players: int, seed: int, size: int = BATCH, **options: Any) ->
     return Load(results.requests, (), CONNECTIONS[size], again=False, tolerates_busy=True)
 
 
+def batches(players: int, seed: int, count: int) -> Iterator[bytes]:
+    """Return so many batches of results, for a `Load` that ends."""
+    return islice(requests.Results(BOARD, BATCH, players, seed).requests(), count)
+
+
 async def call(url: str, method: str = "GET", body: object = None) -> Any:
     """Return the JSON of a request, retrying while the server is starting or busy."""
     async with asyncio.timeout(START_S), aiohttp.ClientSession() as session:
@@ -80,6 +86,32 @@ async def call(url: str, method: str = "GET", body: object = None) -> Any:
             await asyncio.sleep(POLL_S)
 
 
+async def poll(
+    url: str, is_done: Callable[[Any], object], pause_s: float = POLL_S, within_s: float = START_S
+) -> None:
+    """Repeat a request until `is_done` accepts its JSON."""
+    async with asyncio.timeout(within_s):
+        while not is_done(await call(url)):  # noqa: ASYNC110 -- another process
+            await asyncio.sleep(pause_s)
+
+
+async def define(agent: LocalAgent, board: str, definition: object) -> None:
+    """Create or replace a board's definition."""
+    await call(f"{agent.url}/v1/boards/{board}", "PUT", definition)
+
+
+async def write(agent: LocalAgent, body: object, board: str = BOARD) -> Any:
+    """Write an entry or a batch, and return the response."""
+    return await call(f"{agent.url}/v1/boards/{board}/entries", "POST", body)
+
+
+async def write_all(agent: LocalAgent, board: str, entries: Iterable[object], size: int) -> None:
+    """Write entries in batches of `size`, one batch at a time."""
+    remaining = iter(entries)
+    while batch := [*islice(remaining, size)]:
+        await write(agent, {"entries": batch}, board)
+
+
 async def metric(agent: LocalAgent, name: str) -> float:
     """Return the sum of a metric's samples."""
     async with aiohttp.request("GET", f"{agent.url}/metrics", raise_for_status=True) as response:
@@ -89,10 +121,10 @@ async def metric(agent: LocalAgent, name: str) -> float:
     return sum(float(line.split()[-1]) for line in samples)
 
 
-async def drain(*agents: LocalAgent) -> float:
+async def drain(*agents: LocalAgent, board: str = BOARD) -> float:
     """Wait until every region's Valkey has all results; returns the seconds that took."""
     began = time.monotonic()
-    await until_included(agents, time.time_ns() // 1_000_000, BOARD)
+    await until_included(agents, requests.now_ms(), board)
     return time.monotonic() - began
 
 
@@ -102,6 +134,14 @@ async def rank_lag_s(agent: LocalAgent) -> float:
     position = (await call(url, "POST", {"member": member, "add": 1}))["position"]
     await call(f"{url}/{member}?window={SEASON['name']}&after={position}")
     return time.monotonic() - began
+
+
+async def drive_until_ranked(
+    clients: Clients, agent: LocalAgent, load: Load, seconds: float
+) -> Driven:
+    """Run a load of writes. Its duration includes the time until the last one is ranked."""
+    driven = await clients.drive(load.at(agent.port, seconds))
+    return replace(driven, seconds=driven.seconds + await rank_lag_s(agent))
 
 
 def pid_of(agent: LocalAgent) -> int:
@@ -141,14 +181,17 @@ async def flushing(agent: LocalAgent) -> None:
 async def start_ring(
     stack: AsyncExitStack,
     folder: Path,
-    names: Sequence[str],
+    names: Sequence[str] = (AGENT,),
     definition: Mapping[str, object] = DEFINITION,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
     *,
+    shards: int | None = None,
     links: bool = False,
     cluster: bool = False,
 ) -> LocalRing:
     """Start agents that know the board. Each has an external Valkey, which outlives restarts."""
+    if shards is not None:
+        settings = {**(settings or {}), "ring": {"shards": shards}}
     urls = {}
     for name in names:
         if cluster:
@@ -156,36 +199,44 @@ async def start_ring(
         else:
             urls[name] = (await rank_servers.start_server(stack, folder / name, "--save", "")).url
     ring = LocalRing(names, folder=folder / "ring", links=links, redis_urls=urls, settings=settings)
-    await stack.enter_async_context(ring)
-    stack.callback(kill_agents, ring)
-    await call(f"{ring[names[0]].url}/v1/boards/{BOARD}", "PUT", definition)
+    await enter_ring(stack, ring)
+    await define(ring[names[0]], BOARD, definition)
     await drain(*ring.agents.values())
     return ring
 
 
-def kill_agents(ring: LocalRing) -> None:
-    """Kill the agents: a clean stop would flush data that is about to be deleted."""
+async def enter_ring(stack: AsyncExitStack, ring: LocalRing) -> LocalRing:
+    """Start a ring that ends with a kill: a clean stop would flush data that is then deleted."""
+    await stack.enter_async_context(ring)
+    stack.callback(_kill_agents, ring)
+    return ring
+
+
+def _kill_agents(ring: LocalRing) -> None:
     for name, agent in ring.agents.items():
         if agent.process is not None:
             ring.kill(name)
 
 
-async def populate(ring: LocalRing, players: int, keys: int, at_ms: int) -> None:
+async def populate(ring: LocalRing, players: int, keys: int, at_ms: int | None = None) -> None:
     """Restart the agents with a score for every player in every window, and with stored keys.
 
     Player n is written by agent n modulo the number of agents, and replicated to the others.
+    The scores are dated `at_ms`, or else now.
     """
-    agents = [*ring.agents.values()]
+    agents, at_ms = [*ring.agents.values()], at_ms or requests.now_ms()
     await asyncio.gather(*map(ring.stop, ring.agents))
     for home, agent in enumerate(agents):
         own = range(home, players, len(agents))
-        await fill_shards(agent, partial(_rows, own, keys // len(agents), at_ms))
+        await fill_shards(ring, agent.name, partial(_rows, own, keys // len(agents), at_ms))
     await asyncio.gather(*(ring.start(name, START_S) for name in ring.agents))
     await drain(*agents)
 
 
-async def fill_shards(agent: LocalAgent, rows: ShardRows) -> None:
-    """Write rows into the databases of a stopped agent, with one process per shard."""
+async def fill_shards(ring: LocalRing, name: str, rows: ShardRows) -> None:
+    """Stop an agent, and write rows into its databases with one process per shard."""
+    agent = ring[name]
+    await ring.stop(name)
     with Clients(agent.shards) as clients:
         tasks = ((rows, each, shard, agent.shards) for shard, each in enumerate(agent.databases))
         await asyncio.gather(*(clients.run(_fill_shard, task) for task in tasks))
@@ -233,15 +284,21 @@ def _rows(players: range, keys: int, at_ms: int, database: Path, owns: Owns) -> 
 
 @dataclass(slots=True)
 class Monitor:
-    """Samples an agent's memory and journal while `run` is running."""
+    """Samples an agent's memory and journal in the background."""
 
     agent: LocalAgent
     peak_bytes: int = 0
     peak_journal_bytes: int = 0
     segments: set[Path] = field(default_factory=set)
 
-    async def run(self) -> None:
-        """Sample until cancelled."""
+    @classmethod
+    def start(cls, stack: ExitStack | AsyncExitStack, agent: LocalAgent) -> Self:
+        """Sample until `stack` closes."""
+        monitor = cls(agent)
+        stack.callback(asyncio.create_task(monitor._run()).cancel)
+        return monitor
+
+    async def _run(self) -> None:
         while True:
             self.peak_bytes = max(self.peak_bytes, self.agent.resident_bytes)
             self.peak_journal_bytes = max(self.peak_journal_bytes, journal_bytes(self.agent))

@@ -75,11 +75,8 @@ def _file(folder: Path, number: int, suffix: str) -> Path:
 
 def _generate(members: int, folder: Path) -> None:
     """Scores are exponential, and the size of the nth country is proportional to 1/n."""
-    random, composite_of, name_format = (
-        Random(members),
-        encoding().composite,
-        requests.MEMBER.encode(),
-    )
+    random, composite_of = Random(members), encoding().composite
+    name_format = requests.MEMBER.encode()
     ids = [number.to_bytes(ID_BYTES) for number in range(1, COUNTRIES + 1)]
     weights = [*accumulate(1 / number for number in range(1, COUNTRIES + 1))]
     with ExitStack() as stack:

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from agent.boards.windows.routing import WindowRouting
 from agent.config import RepairSection
@@ -54,9 +55,8 @@ async def _build(players: int, folder: Path) -> None:
         agents, at_ms = [*ring.agents.values()], time.time_ns() // 1_000_000
         await asyncio.gather(*map(ring.stop, REGIONS))
         for home, agent in enumerate(agents):
-            await workload.fill_shards(
-                agent, partial(shard_rows, players, home, len(agents), at_ms)
-            )
+            rows = partial(shard_rows, players, home, len(agents), at_ms)
+            await workload.fill_shards(ring, agent.name, rows)
         await asyncio.gather(*(ring.start(name, workload.START_S) for name in REGIONS))
         await workload.drain(*agents)
         await asyncio.gather(*map(workload.flushed, agents))
@@ -85,22 +85,17 @@ async def start_shard(stack: AsyncExitStack, source: Path, folder: Path) -> Loca
     for name in REGIONS:
         valkey = await start_server(stack, folder / name, "--save", "")
         ring.use_redis(name, valkey.url)
-    await stack.enter_async_context(ring)
-    stack.callback(workload.kill_agents, ring)
+    await workload.enter_ring(stack, ring)
     for name in REGIONS:
         agent = await ring.add(name, start=False)
         await asyncio.to_thread(shutil.copytree, source / name, agent.data_dir)
     await asyncio.gather(*(ring.start(name, workload.START_S) for name in REGIONS))
     await workload.drain(*ring.agents.values())
-    await logs_read(ring)
+    for agent in ring.agents.values():
+        await workload.poll(f"{agent.url}/v1/ring", _has_read_logs)
     return ring
 
 
-async def logs_read(ring: LocalRing) -> None:
-    """Wait until each agent has read the others' logs, which are new after a start from a copy."""
-    for agent in ring.agents.values():
-        while True:
-            members = (await workload.call(f"{agent.url}/v1/ring"))["members"]
-            if all(each["contact"]["rows_left"] == 0 for each in members if each["contact"]):
-                break
-            await asyncio.sleep(workload.POLL_S)
+def _has_read_logs(status: dict[str, Any]) -> bool:
+    """Whether an agent has read the others' logs, which are new after a start from a copy."""
+    return all(each["contact"]["rows_left"] == 0 for each in status["members"] if each["contact"])

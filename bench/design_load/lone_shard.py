@@ -24,11 +24,10 @@ async def start_lone_shard(
     """Return a ring whose agent REGION runs shard 0 and knows the board."""
     settings = {**settings, "agent": {"run": "0"}}
     ring = LocalRing((), folder=folder, redis_urls={REGION: redis_url}, settings=settings)
-    await stack.enter_async_context(ring)
-    stack.callback(workload.kill_agents, ring)
+    await workload.enter_ring(stack, ring)
     agent = await ring.add(REGION, start=False)
     ring.launch(REGION)
-    await workload.call(f"{agent.url}/v1/boards/{workload.BOARD}", "PUT", definition)
+    await workload.define(agent, workload.BOARD, definition)
     return ring
 
 

@@ -15,22 +15,23 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from math import isfinite
+from operator import itemgetter
 from pathlib import Path
 
 from agent.crdt.cell import Row
-from agent.gossip.ring_secret import shard_token
 from agent.scheduling.background_loop import is_set_within
 from bench import finals, requests, workload
+from bench.background import Intervals
 from bench.design_load import shares
 from bench.design_load.large_shard import DEFINITION, SETTINGS, shard_rows
 from bench.figures import Aim, Figure
 from bench.load import Clients
-from bench.mix import P99_LIMITS_MS, Mix, Played, play, pooled
+from bench.mix import Mix, Played, play, pooled
 from bench.scale import Scale
-from bench.shard_calls import ShardCalls
+from bench.shard_calls import ShardCalls, token_of
 from bench.systems import target_of
 from bench.usage import resident_bytes_of
-from bench.workload import MIB, START_S, call
+from bench.workload import AGENT, MIB, START_S, call
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from cluster.process_plan import calls_per_s
@@ -48,7 +49,7 @@ class _Round:
     agent: LocalAgent
     players: int
     end_ms: int
-    intervals: dict[str, tuple[float, float]] = field(default_factory=dict)
+    intervals: Intervals = field(default_factory=Intervals)
     stages_s: dict[str, float] = field(default_factory=lambda: defaultdict(float))
     complete_s: list[float] = field(default_factory=list)
     added_bytes: int = 0
@@ -73,20 +74,17 @@ class _Round:
 
     async def maintain(self) -> None:
         """The agent's start has begun the backup."""
-        began_s = time.monotonic()
-        while not isfinite(await workload.metric(self.agent, "tallyring_backup_age_seconds")):  # noqa: ASYNC110
-            await asyncio.sleep(POLL_S)
-        self.intervals["full backup"] = began_s, time.monotonic()
+        with self.intervals.timing("full backup"):
+            while not isfinite(await workload.metric(self.agent, "tallyring_backup_age_seconds")):  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
         await asyncio.gather(self._certify_large(), self._certify_small())
         await _until(self._url_of(0), "complete")
-        began_s = time.monotonic()
-        await call(f"{self.agent.url}/v1/purge", "POST", {})
-        await _until(self._url_of(0), "purged")
-        self.intervals["rewrite"] = began_s, time.monotonic()
+        with self.intervals.timing("rewrite"):
+            await call(f"{self.agent.url}/v1/purge", "POST", {})
+            await _until(self._url_of(0), "purged")
 
     async def _close(self, board: str) -> None:
-        definition = finals.definition_of(self.end_ms, grace="0s")
-        await call(f"{self.agent.url}/v1/boards/{board}", "PUT", definition)
+        await workload.define(self.agent, board, finals.definition_of(self.end_ms, grace="0s"))
 
     async def _is_certified(self, board: str) -> bool:
         return bool((await call(f"{self.agent.url}/v1/finals?board={board}"))["finals"])
@@ -106,16 +104,13 @@ class _Round:
 
     async def _certify_small(self) -> None:
         await asyncio.sleep(10 * POLL_S)
-        began_s = time.monotonic()
-        await self._close(TOURNAMENT)
-        while not await self._is_certified(TOURNAMENT):  # noqa: ASYNC110 -- another process
-            await asyncio.sleep(POLL_S)
-        self.intervals[TOURNAMENT] = began_s, time.monotonic()
+        with self.intervals.timing(TOURNAMENT):
+            await self._close(TOURNAMENT)
+            await finals.until_certified(self.agent, TOURNAMENT)
 
 
 async def _until(url: str, flag: str) -> None:
-    while not (await call(url))[flag]:  # noqa: ASYNC110 -- another process
-        await asyncio.sleep(POLL_S)
+    await workload.poll(url, itemgetter(flag), POLL_S)
 
 
 def _rows(players: int, database: Path, owns: workload.Owns) -> Iterator[Row]:
@@ -124,15 +119,11 @@ def _rows(players: int, database: Path, owns: workload.Owns) -> Iterator[Row]:
 
 
 async def _filled(stack: AsyncExitStack, folder: Path, players: int, end_ms: int) -> LocalRing:
-    ring = await workload.start_ring(stack, folder, (finals.AGENT,), DEFINITION, SETTINGS)
-    boards = f"{ring[finals.AGENT].url}/v1/boards"
+    ring = await workload.start_ring(stack, folder, (AGENT,), DEFINITION, SETTINGS)
     for board in (finals.BOARD, TOURNAMENT):
-        await call(f"{boards}/{board}", "PUT", finals.definition_of(end_ms, grace="1d"))
-    await call(
-        f"{boards}/{TOURNAMENT}/entries", "POST", {"member": "a", "add": 1, "at": end_ms - 1}
-    )
-    await ring.stop(finals.AGENT)
-    await workload.fill_shards(ring[finals.AGENT], partial(_rows, players))
+        await workload.define(ring[AGENT], board, finals.definition_of(end_ms, grace="1d"))
+    await workload.write(ring[AGENT], {"member": "a", "add": 1, "at": end_ms - 1}, TOURNAMENT)
+    await workload.fill_shards(ring, AGENT, partial(_rows, players))
     return ring
 
 
@@ -144,16 +135,15 @@ async def maintenance(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     per_s = calls_per_s(shares.TRAFFIC.local, shares.SHARDS, shares.RECEIVERS) / shares.SHARDS
     async with AsyncExitStack() as stack:
         ring = await _filled(stack, folder, players, end_ms)
-        agent = ring[finals.AGENT]
+        agent = ring[AGENT]
         await ring.start(agent.name, START_S)  # fills Redis before the round
         await workload.drain(agent)
         await ring.stop(agent.name)
         ring.change(agent.name, "backup", "to", str(folder / "store"))
         ring.change(agent.name, "backup", "continuous", value=True)
         ring.change(agent.name, "keeping", "rewrite_every_s", 10**9)  # only `maintain` starts one
-        secret = (ring.folder / "ring.secret").read_bytes()
-        token = shard_token(secret, agent.name, agent.settings["ring"]["name"])
-        calls, stop_file = (ShardCalls(token, min(per_s, rate), rate),), folder / "stop-load"
+        calls = (ShardCalls(token_of(ring, agent), min(per_s, rate), rate),)
+        stop_file = folder / "stop-load"
         targets, round_ = (await target_of(agent),), _Round(agent, players, end_ms)
         mix = Mix(targets, players // 2, rate, START_S, stop_file, has_reads=False, calls=calls)
         clients, ended = stack.enter_context(Clients()), asyncio.Event()
@@ -176,13 +166,7 @@ def _figures(round_: _Round, played: Played, load: str) -> Iterator[Figure]:
     aim = Aim(SMALL_WINDOW_S, at_least=False)
     yield Figure("a tournament behind a large window, duration", "s", (last_s - first_s,), aim)
     whole = played.began_s, max(each.at_s for own in played.samples.values() for each in own)
-    for name, (first_s, last_s) in {"maintenance round": whole, **round_.intervals}.items():
-        part = played.between(first_s, last_s)
-        note = f"{load}, {part.failures} failed"
-        yield Figure(f"{name}, duration", "s", (last_s - first_s,), note=note)
-        for kind in filter(part.samples.get, part.samples):
-            aim = Aim(P99_LIMITS_MS[kind], at_least=False)
-            yield Figure(f"{name}, p99 of {kind}", "ms", (part.latency_ms(kind, 0.99),), aim)
+    yield from Intervals({"maintenance round": whole, **round_.intervals}).figures(played, load)
     stages_us = {name: 1e6 * spent_s / round_.players for name, spent_s in round_.stages_s.items()}
     writing_us = stages_us.pop("writing", 0.0)
     yield Figure("certification per member, sorting", "µs", (sum(stages_us.values()),))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -21,14 +20,6 @@ PARTS = {
     "receiver": receiver,
     "maintenance": maintenance,
 }
-
-
-def parse_parts(text: str) -> list[str]:
-    """Parse NAME,... into the names of parts."""
-    names = text.split(",")
-    if unknown := [name for name in names if name not in PARTS]:
-        raise ArgumentTypeError(f"expected one of {', '.join(PARTS)}, got {unknown[0]!r}")
-    return [*dict.fromkeys(names)]
 
 
 async def design_load(folder: Path, scale: Scale) -> AsyncIterator[Figure]:

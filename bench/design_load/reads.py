@@ -27,7 +27,7 @@ from bench.design_load.large_board import GROUPING, RANKS, WITH_COUNTRIES, set_k
 from bench.design_load.lone_shard import REGION, first_member, start_lone_shard
 from bench.figures import Aim, Figure
 from bench.load import Clients, LoadError
-from bench.mix import NEIGHBORS, P99_LIMITS_MS, PER_RESULT, RANK, TOP, Mix, Target, pooled
+from bench.mix import NEIGHBORS, P99_AIMS, PER_RESULT, RANK, TOP, Mix, Target, pooled
 from bench.scale import Scale
 from bench.systems import READER, VALKEY, Round, System, note_of, with_readers
 from cluster.local_ring.rank_servers import PRIMARIES, Server, cluster, start_server
@@ -82,7 +82,7 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         *_figures(f"{exact}", rounds[exact]),
         *_figures(f"{estimated}", rounds[estimated]),
         _ratio(VALKEY, rounds, estimated, exact, ESTIMATE_AIM),
-        *_figures("sustained estimates", [sustained], Aim(P99_LIMITS_MS[RANK], at_least=False)),
+        *_figures("sustained estimates", [sustained], P99_AIMS[RANK]),
     ):
         yield figure
 
@@ -223,8 +223,7 @@ async def _start_reader(
     }
     ring = await start_lone_shard(stack, folder, url, settings, large_board.DEFINITION)
     agent, meta_key = ring[REGION], set_key(0) + META_SUFFIX
-    entry = {"member": first_member(layout.shards), "add": 1}
-    await workload.call(f"{agent.url}/v1/boards/{workload.BOARD}/entries", "POST", entry)
+    await workload.write(agent, {"member": first_member(layout.shards), "add": 1})
     async with asyncio.timeout(workload.START_S):
         while await primaries[0].ask("HGET", meta_key, POPULATED) != b"1":  # noqa: ASYNC110
             await asyncio.sleep(workload.POLL_S)

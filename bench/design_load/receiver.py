@@ -27,9 +27,9 @@ from agent.region.counting import Counted, EntryAnswer, ShardEntries
 from bench import workload
 from bench.design_load import shares
 from bench.design_load.lone_shard import REGION, first_member, start_lone_shard
-from bench.figures import Aim, Figure
+from bench.figures import Figure
 from bench.load import Clients
-from bench.mix import P99_LIMITS_MS, WRITE, Mix
+from bench.mix import WRITE, Mix
 from bench.scale import Scale
 from bench.shard_calls import COUNT_PATH
 from bench.systems import RECEIVER, Round, note_of, system_of, with_readers
@@ -53,8 +53,7 @@ async def receiver(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     call_us, note = (many_us - few_us) / (many_calls - few_calls), note_of([few, many])
     load = f"{rate:.0f} results/s, {rate * many_calls:.0f} calls/s"
     yield Figure("sustained receiver: CPU use", "%", (many_us * rate / 1e4,), note=load)
-    p99_ms, aim = many.played.latency_ms(WRITE, 0.99), Aim(P99_LIMITS_MS[WRITE], at_least=False)
-    yield Figure("sustained receiver: p99 of write", "ms", (p99_ms,), aim, note=note)
+    yield many.played.p99("sustained receiver: p99 of write", WRITE, note)
     yield Figure("receiver CPU per result", "µs", (many_us - many_calls * call_us,), note=note)
     yield Figure("receiver CPU per merged write", "µs", (call_us,), note=note)
 
@@ -71,7 +70,7 @@ async def _play(
             stack, folder / "ring", valkey.url, settings, workload.DEFINITION
         )
         agent, entry = ring[REGION], {"member": first_member(shards), "add": 1}
-        real = await workload.call(f"{agent.url}/v1/boards/{workload.BOARD}/entries", "POST", entry)
+        real = await workload.write(agent, entry)
         fresh = Freshness(real["as_of"], real["max_lag_ms"])
         counted = Counted(
             [EntryAnswer("", real["entries"][0]["score"])], (), real["position"], fresh

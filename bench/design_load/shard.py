@@ -14,15 +14,14 @@ from dataclasses import replace
 from pathlib import Path
 from statistics import fmean
 
-from agent.gossip.ring_secret import shard_token
 from bench import workload
 from bench.design_load import shares
 from bench.design_load.large_shard import MEMBERS_PER_PLAYER, kept_shard, start_shard
 from bench.figures import Aim, Figure
 from bench.load import Clients
-from bench.mix import AGE, P99_LIMITS_MS, WRITE, Mix
+from bench.mix import AGE, WRITE, Mix
 from bench.scale import Scale
-from bench.shard_calls import ShardCalls
+from bench.shard_calls import ShardCalls, token_of
 from bench.systems import SHARD, VALKEY, note_of, system_of
 from bench.usage import usage_of
 from cluster.process_plan import calls_per_s
@@ -44,14 +43,9 @@ async def shard(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         ring = await start_shard(stack, source, folder)
         own, *peers = agents = [*ring.agents.values()]
         system = replace(await system_of(agents, [*map(workload.pid_of, agents)]), name="shard")
-        secret = (ring.folder / "ring.secret").read_bytes()
         calls = tuple(
-            ShardCalls(
-                shard_token(secret, agent.name, agent.settings["ring"]["name"]),
-                own_calls if agent is own else peer_calls,
-                local_per_s,
-            )
-            for agent in agents
+            ShardCalls(token_of(ring, agent), per_s, local_per_s)
+            for agent, per_s in zip(agents, (own_calls, peer_calls, peer_calls), strict=True)
         )
         rate = len(agents) * local_per_s
         mix = Mix(system.targets, players, rate, shares.long_s(scale), has_reads=False, calls=calls)
@@ -72,9 +66,7 @@ async def shard(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
     load = f"{players:,} players, {rate:.0f} results/s, {own_calls:.0f} calls/s"
     yield Figure("sustained shard: CPU use", "%", (own_us * rate / 1e4,), note=load)
     for kind in (WRITE, AGE):
-        aim = Aim(P99_LIMITS_MS[kind], at_least=False)
-        p99_ms = round_.played.latency_ms(kind, 0.99)
-        yield Figure(f"sustained shard: p99 of {kind}", "ms", (p99_ms,), aim, note=note)
+        yield round_.played.p99(f"sustained shard: p99 of {kind}", kind, note)
     yield Figure("sustained shard: began a flush", "times", (flushes,), Aim(1))
     for name, cost_us in (
         ("CPU per second of an idle shard", idle_us),

@@ -15,8 +15,9 @@ from rich.console import Console
 
 from agent.region.counting import ShardEntries
 from bench import mix, requests, usage
+from bench.__main__ import parse_names
 from bench.design_load.kept import kept
-from bench.design_load.parts import parse_parts
+from bench.design_load.parts import PARTS
 from bench.figures import Aim, Figure, show
 from bench.game import compared, parse_systems
 from bench.headline import table
@@ -175,9 +176,9 @@ async def test_data_is_built_once_and_a_failed_build_is_not_kept(tmp_path):
 
 
 def test_parts_are_selected_by_name():
-    assert parse_parts("shard,reads,shard") == ["shard", "reads"]
+    assert parse_names(PARTS, "shard,reads,shard") == ["shard", "reads"]
     with pytest.raises(ArgumentTypeError, match="'shards'"):
-        parse_parts("reads,shards")
+        parse_names(PARTS, "reads,shards")
 
 
 def test_systems_have_optional_first_rates():
