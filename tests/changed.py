@@ -34,7 +34,7 @@ COVERED_BY = {
     "agent/startup": "backups compatibility ring shards",
     "agent/store": "compatibility store",
     "agent/workers": "workers",
-    "bench": "shards",
+    "bench": "benchmarks",
     "client": "clients",
     "cluster": "commands",
     "cluster/checker": "commands property",
