@@ -43,9 +43,9 @@ class _Table(NamedTuple):
     """
 
     key: str
-    is_keyed: bool
-    fitting: int
-    is_alike: bool
+    is_keyed: bool = False
+    fitting: int = 0
+    is_alike: bool = True
 
     def contains(self, other: _Table) -> bool:
         return other.key != self.key and (self.key == ROOT or other.key.startswith(f"{self.key}."))
@@ -99,35 +99,51 @@ class JsonRows:
             self.lists[page.origin()] = Pages(saved_at=page.summary().saved_at)
 
     def _infer(self, first: dict[str, Any]) -> None:
-        names = [*self._flattened(first)]
-        has_members = any(table.key == ROOT and table.fitting > 1 for table in self._tables)
-        has_field = not has_members and any(field.matches(names) for field in self._required)
-        may_be_keyed = self._is_single and not has_field
+        """Look for rows with the required fields, then for a plain list, then for any rows."""
+        may_be_row = self._may_be_row(first)
+        may_be_keyed = self._is_single and not may_be_row
         tables = [table for table in self._tables if may_be_keyed or not table.is_keyed]
-        grids = [_Table(key, False, 0, True) for key, each in _leaves(first) if _is_grid(each)]
+        grids = [_Table(key) for key, each in _leaves(first) if _is_grid(each)]
         candidates = grids if self._header else _fitting(tables)
         if not candidates and self._may_be_bare:
-            for key, each in _leaves(first):
-                if not isinstance(each, list) or dict in map(type, each):
-                    continue
-                self._other_reading = f"if {key!r:.60} is the list, pass {_option(key)}"
-                if key == f"{self._value}s":
-                    candidates = [_Table(key, False, 0, True)]
-        if not candidates and (self._is_single or not has_field):
+            candidates = self._bare_lists(first)
+        if not candidates and (self._is_single or not may_be_row):
             candidates = _outermost([table for table in tables if table.is_alike]) or grids
-        if len(candidates) > 1:
-            choice = f"has several sets of rows; {_choose(candidates)}"
-            candidates = [table for table in candidates if table.fitting and not table.is_keyed]
-            if len(candidates) != 1:
-                raise LayoutError(choice)
-            self.warnings["sets"] = f"only {candidates[0].key!r:.60} is read, but the file {choice}"
-        if candidates:
-            self._key, self._is_keyed = candidates[0].key, candidates[0].is_keyed
-            if grids and candidates != grids:
-                self._other_reading = (
-                    f"if the rows are the arrays, pass {_option(grids[0].key)} or --header"
-                )
+        if not candidates:
+            self._infer_without_table(first, may_be_keyed=may_be_keyed)
             return
+        table = candidates[0] if len(candidates) == 1 else self._only_fitting_array(candidates)
+        self._key, self._is_keyed = table.key, table.is_keyed
+        if grids and grids != [table]:
+            option = _option(grids[0].key)
+            self._other_reading = f"if the rows are the arrays, pass {option} or --header"
+
+    def _may_be_row(self, document: dict[str, Any]) -> bool:
+        """Whether it has a required field. Among several keyed rows, that is a member's name."""
+        if any(table.key == ROOT and table.fitting > 1 for table in self._tables):
+            return False
+        names = [*self._flattened(document)]
+        return any(field.matches(names) for field in self._required)
+
+    def _bare_lists(self, document: dict[str, Any]) -> list[_Table]:
+        """The list that is named after the field, such as `members`. Others are only suggested."""
+        keys = [key for key, each in _leaves(document) if _is_bare_list(each)]
+        if keys:
+            self._other_reading = f"if {keys[-1]!r:.60} is the list, pass {_option(keys[-1])}"
+        plural = f"{self._value}s"
+        return [_Table(plural)] if plural in keys else []
+
+    def _only_fitting_array(self, candidates: list[_Table]) -> _Table:
+        """Choose among several sets of rows with a warning, or else raise LayoutError."""
+        choice = f"has several sets of rows; {_choose(candidates)}"
+        arrays = [table for table in candidates if table.fitting and not table.is_keyed]
+        if len(arrays) != 1:
+            raise LayoutError(choice)
+        self.warnings["sets"] = f"only {arrays[0].key!r:.60} is read, but the file {choice}"
+        return arrays[0]
+
+    def _infer_without_table(self, first: dict[str, Any], *, may_be_keyed: bool) -> None:
+        """The document itself is either one row, or a value for each member."""
         self._is_keyed = may_be_keyed and _is_keyed(first)
         if may_be_keyed and not self._is_keyed and any(each.is_number for each in self._required):
             self._infer_despite_text(first)
@@ -297,7 +313,7 @@ class JsonRows:
                 inner = f"{path}{name}."[:_KEY_CHARS_MAX]
                 yield from self._tables_in(child, inner, keys_are_members=keys_are_members)
             elif isinstance(child, list) and child and isinstance(child[0], dict):
-                yield _Table(path + name, False, self._fits(child[0]), is_alike=True)
+                yield _Table(path + name, fitting=self._fits(child[0]))
 
     def _fits(self, row: dict[str, Any]) -> bool:
         names = [*self._flattened(row)]
@@ -362,6 +378,10 @@ def _leaves(value: dict[str, Any], path: str = "") -> Iterator[tuple[str, Any]]:
 def _is_grid(value: object) -> bool:
     """Whether this is an array of arrays."""
     return isinstance(value, list) and bool(value) and isinstance(value[0], list)
+
+
+def _is_bare_list(value: object) -> bool:
+    return isinstance(value, list) and dict not in map(type, value)
 
 
 def _as_members(key: str) -> str:
