@@ -100,6 +100,20 @@ class Record(NamedTuple):
         return str(self.values.get(field, "")).strip() in ("", "null", *NULLS)
 
 
+class _Columns:
+    """What a CSV header implies for its rows. Columns are identified by their index."""
+
+    def __init__(self, header: list[str], selected: list[tuple[int, Field]]) -> None:
+        self.count = len(header)
+        self.named = max(index for index, name in enumerate(header) if name.strip()) + 1
+        self.values = [index for index, field in selected if not field.is_hint]
+        self.numbers = {index for index, field in selected if field.is_number}
+        self.nulls = {index: field.nulls for index, field in selected if field.nulls}
+        required = {index for index, field in selected if field.required}
+        self.required_end = max(required, default=-1) + 1  # a row needs this many cells
+        self.filled_end = max(required - self.nulls.keys(), default=-1) + 1  # the rest may be empty
+
+
 @contextmanager
 def rereadable(path: Path) -> Iterator[tuple[Path, str]]:
     """Yield a regular file and its name for messages. A pipe, or `-` for stdin, is copied."""
@@ -336,51 +350,60 @@ class Records:
         assert self.delimiter is not None
         indexes = self._select(header, line)
         self.is_export |= self._has_bom and head[0] == _PROFILE_EXPORT_HEADER
-        named = max(index for index, name in enumerate(header) if name.strip()) + 1
-        fields = {name: self.fields[name] for name in indexes}
-        nullable = {indexes[name]: field.nulls for name, field in fields.items() if field.nulls}
-        required = {indexes[name] for name, field in fields.items() if field.required}
-        required_end = max(required, default=-1) + 1
-        filled_end = max(required - nullable.keys(), default=-1) + 1
-        numbers = {indexes[name] for name, field in fields.items() if field.is_number}
-        number_at = min(numbers, default=None)
-        splits = SplitValues(self.delimiter, numbers, {*indexes.values()} - numbers)
+        columns = _Columns(header, [(i, self.fields[name]) for name, i in indexes.items()])
+        numbers = columns.numbers
         if self._layout.header is None and any(NUMBER.fullmatch(header[i]) for i in numbers):
             cause = "the header has a number as the name of the scores; if it is a row"
             self.warnings["header"] = str(self._error(line, f"{cause}, pass --header"))
-        is_export = self.is_export and self.delimiter == ","
-        checks_quotes = self._layout.quotes is None and not is_export
-        is_plain_tsv = self.delimiter == "\t" and not ('"' in header_text or self._is_declared_list)
-        for line, texts, cells in rows:
-            if not required_end <= len(cells) <= COLUMNS_MAX or "".join(cells[named:]).strip():
-                raise self._error(line, self._mismatch(named, len(cells)))
-            present = indexes
-            if len(cells) < named:
-                self._check_short_row((line, texts, cells), named)
-                present = {name: index for name, index in indexes.items() if index < len(cells)}
-            elif len(cells) > len(header) and "".join(cells[filled_end:]).strip():
-                self._check_padded_row((line, texts, cells), named)
-            if checks_quotes and '"' in texts[0]:
-                if joins_rows(texts, cells, self.delimiter, min(named, len(cells)), number_at):
-                    cause = f"quotes join {len(texts):,} lines that look like separate rows"
-                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
-                values = (cells[i] for name, i in present.items() if not fields[name].is_hint)
-                if is_plain_tsv and (value := needlessly_quoted(texts[0], values)):
-                    cause = f"the quotes around {value!r:.60} may be part of the value"
-                    raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
-            splits.add(line, "".join(texts), cells[:named])
-            for index, nulls in nullable.items():
+        splits = SplitValues(self.delimiter, numbers, {*indexes.values()} - numbers)
+        for row in rows:
+            line, texts, cells = row
+            self._check_width(row, columns)
+            if '"' in texts[0]:
+                self._check_quotes(row, columns, header_text)
+            splits.add(line, "".join(texts), cells[: columns.named])
+            for index, nulls in columns.nulls.items():
                 if index < len(cells) and cells[index].strip() in nulls:
                     cells[index] = ""
+            present = indexes
+            if len(cells) < columns.named:
+                present = {name: index for name, index in indexes.items() if index < len(cells)}
             yield self._record(line, header, cells, present)
         if not self._layout.uneven_rows and (warning := splits.warning()):
             self.warnings["split"] = str(self._error(*warning))
 
+    def _check_quotes(self, row: _Row, columns: _Columns, header_text: str) -> None:
+        """Reject quotes that may be part of values, unless an option or our export settles it."""
+        if self._layout.quotes is not None or (self.is_export and self.delimiter == ","):
+            return
+        assert self.delimiter is not None
+        line, texts, cells = row
+        width, number_at = min(columns.named, len(cells)), min(columns.numbers, default=None)
+        if joins_rows(texts, cells, self.delimiter, width, number_at):
+            cause = f"quotes join {len(texts):,} lines that look like separate rows"
+            raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
+        is_plain_tsv = self.delimiter == "\t" and not ('"' in header_text or self._is_declared_list)
+        values = (cells[index] for index in columns.values if index < len(cells))
+        if is_plain_tsv and (value := needlessly_quoted(texts[0], values)):
+            cause = f"the quotes around {value!r:.60} may be part of the value"
+            raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
+
+    def _check_width(self, row: _Row, columns: _Columns) -> None:
+        """Reject a row that lacks a required cell, or has a value beyond the named columns."""
+        line, _, cells = row
+        width, named = len(cells), columns.named
+        if not columns.required_end <= width <= COLUMNS_MAX or "".join(cells[named:]).strip():
+            raise self._error(line, self._mismatch(named, width))
+        if self._layout.uneven_rows:
+            return
+        if width < named:
+            self._check_short_row(row, named)
+        elif width > columns.count and "".join(cells[columns.filled_end :]).strip():
+            self._check_padded_row(row, named)
+
     def _check_short_row(self, row: _Row, named: int) -> None:
         """Accept a row without its last cells, unless it may be a sentence such as a footer."""
         line, texts, cells = row
-        if self._layout.uneven_rows:
-            return
         if splits_text(cells) or self.delimiter == _SPACES:  # any cell may be the missing one
             cause = f"{self._mismatch(named, len(cells))}; remove the line if it is not a row"
             raise self._error(line, f"{cause}, or pass --uneven-rows")
@@ -391,7 +414,7 @@ class Records:
     def _check_padded_row(self, row: _Row, named: int) -> None:
         """Reject extra empty cells that an unquoted delimiter may have shifted out of the row."""
         line, _, cells = row
-        if not self._layout.uneven_rows and (splits_text(cells) or not self._is_padded_alike):
+        if splits_text(cells) or not self._is_padded_alike:
             cause = f"expected {named} columns, found {len(cells)}"
             remedy = f"quote values that contain {self.delimiter!r}"
             raise self._error(line, f"{cause}; {remedy}, or pass --uneven-rows if none does")
