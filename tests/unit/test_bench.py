@@ -15,7 +15,7 @@ from rich.console import Console
 
 from agent.region.counting import ShardEntries
 from bench import mix, requests, usage
-from bench.__main__ import parse_names
+from bench.__main__ import GROUPS, main, parse_names
 from bench.design_load.kept import kept
 from bench.design_load.parts import PARTS
 from bench.figures import Aim, Figure, show
@@ -219,3 +219,39 @@ def test_the_headline_table_has_the_range_of_the_ratios():
     figures = [*compared("highest rate that holds for 1 s", "results/s", rates)]
     *_, row = table([*figures, Figure("a detail", "ms", (1,))])
     assert row.endswith("| postgresql service: 600 (500 to 750) | 1.2 (1 to 1.5) |")
+
+
+RELEASED_GROUPS = (
+    "archive background backups boards calls catch-up closing continuous counters design-load"
+    " erasures expiry failover failover-busy faults feeds fill finals fingerprints footprint game"
+    " groups history hot imports keys leagues links lookups maintenance match merges new outage"
+    " overload past peer profiles random rank-change ranks readers reads recovery refill regions"
+    " rewind scale shard-costs shards singles small-writes windows yesterday"
+)
+
+
+@pytest.fixture
+def groups_run_by(monkeypatch, capsys):
+    """Runs the command with groups that only report their names."""
+
+    async def report_name(folder, _):
+        yield Figure(folder.name, "s", (1,))
+
+    def run(*names):
+        monkeypatch.setattr("sys.argv", ["bench", "--json", *names])
+        assert main() == 0
+        return [figure["name"] for figure in json.loads(capsys.readouterr().out)]
+
+    monkeypatch.setattr("bench.__main__.GROUPS", dict.fromkeys(GROUPS, report_name))
+    monkeypatch.setattr("bench.__main__.log_warnings_only", lambda: None)
+    return run
+
+
+def test_every_released_name_runs_one_group(groups_run_by):
+    assert [name for name in RELEASED_GROUPS.split() if len(groups_run_by(name)) != 1] == []
+
+
+def test_former_names_run_their_successors_once(groups_run_by):
+    assert groups_run_by("lookups") == groups_run_by("lookups", "finals") == ["finals"]
+    assert groups_run_by("shard-costs") == ["design-load"]
+    assert groups_run_by() == [*GROUPS]
