@@ -29,7 +29,7 @@ from cluster.local_ring.ring import LocalRing
 
 RESULTS_PER_S = 250
 WARM_UP_S = 1.0
-SCRUB_TURN = 5  # in multiples of `Scale.seconds`
+SCRUB_TURN, SCRUB_REST = 5, 30  # in multiples of `Scale.seconds`; the rest is between passes
 
 
 class Intervals(dict[str, tuple[float, float]]):
@@ -115,7 +115,7 @@ async def _populated(ring: LocalRing, players: int, scale: Scale) -> MixLoad:
 
 async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
     """The daily scan of Redis repeats continuously here, on top of the usual scrub of cells."""
-    settings = {"projection": {"scan_s": 1.0}}
+    settings = {"projection": {"scan_s": 1.0}, "repair": {"rest_s": SCRUB_REST * scale.seconds}}
     ring = await workload.start_ring(stack, folder, REGIONS[:1], settings=settings)
     load = await _populated(ring, scale.mix_population // 10, scale)
     agent, audit = load.agent, f"{load.agent.url}/v1/audit"
@@ -126,12 +126,15 @@ async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) ->
             raise LoadError(f"the audit failed: {report}")
         return bool(report["state"] == "done")
 
+    async def scrubbed() -> bool:
+        """A pass over few players is short, so the turn may fall between two."""
+        return await metric(agent, "tallyring_repair_cells_total") > cells
+
     async with load.running():
+        cells = await metric(agent, "tallyring_repair_cells_total")
         with load.intervals.timing("scrub"):
-            cells = await metric(agent, "tallyring_repair_cells_total")
             await asyncio.sleep(SCRUB_TURN * scale.seconds)
-        if await metric(agent, "tallyring_repair_cells_total") == cells:
-            raise LoadError("the scrubber did not run")
+            await load.until("scrub", scrubbed)
         await call(audit, "POST", {})
         await load.until("audit", audited)
     return load
