@@ -127,7 +127,7 @@ async def start_postgres(
     stack: AsyncExitStack, folder: Path, players: int, keys: int
 ) -> Postgres | None:
     """Start and fill the server, its service and a Valkey; None if PostgreSQL is not installed."""
-    programs, port, service_port = _programs(), free_port(), free_port()
+    programs, port, service_port = find_programs(), free_port(), free_port()
     if programs is None:
         return None
     schema = SCHEMA.format(players=players, keys=keys, score_step=SCORE_STEP, scores=SCORES)
@@ -153,7 +153,8 @@ async def start_postgres(
     return started
 
 
-def _programs() -> Path | None:
+def find_programs() -> Path | None:
+    """Return the folder of PostgreSQL's server programs; None if they are not installed."""
     path = os.pathsep.join([*map(str, sorted(Path("/").glob(PLACES[1:]))), os.environ["PATH"]])
     pgbench = shutil.which("pgbench", path=path)
     return None if pgbench is None else Path(pgbench).resolve().parent
