@@ -8,7 +8,7 @@ import json
 import sys
 import tempfile
 from argparse import ArgumentTypeError
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import fields, replace
 from functools import partial
 from pathlib import Path
@@ -53,6 +53,7 @@ from bench.reads import reads
 from bench.recovery import STAGES, recovery
 from bench.replication import peer, regions
 from bench.rewind import rewind
+from bench.rig import Group, Rig, figures_of
 from bench.scale import DAILY, DATA_DIR, FULL, QUICK, TURNS, Scale
 from bench.shards import shards
 from bench.small_writes import small_writes
@@ -60,7 +61,7 @@ from bench.waits import waits
 from cluster.local_ring.ring import RingError
 from cluster.processes import log_warnings_only
 
-GROUPS: dict[str, Callable[[Path, Scale], AsyncIterator[Figure]]] = {
+GROUPS: dict[str, Group] = {
     "game": game,
     "waits": waits,
     "calls": call_costs,
@@ -122,14 +123,12 @@ WORKERS_MAX = 256  # each is a process
 DESIGN_PLAYERS_MIN = 1_000  # so that every shard has members
 
 
-async def run(
-    folder: Path, scale: Scale, groups: set[str], console: Console, figures: list[Figure]
-) -> None:
+async def run(rig: Rig, groups: set[str], console: Console, figures: list[Figure]) -> None:
     """Run the chosen groups of measurements, and add each one's figures."""
     for name, scenario in GROUPS.items():
         if name in groups:
             console.print(f"measuring {name} ...")
-            async for figure in scenario(folder / name, scale):
+            async for figure in figures_of(scenario, rig.part(name)):
                 console.print(f"  {figure.name}: {figure.middle:,.1f} {figure.unit}")
                 figures.append(figure)
 
@@ -335,7 +334,7 @@ def main() -> int:
             tempfile.TemporaryDirectory(prefix="tallyring-bench-") as folder,
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
-            runner.run(run(Path(folder), scale, groups, console, figures))
+            runner.run(run(Rig(Path(folder), scale), groups, console, figures))
     except (RingError, LoadError, ClientError) as error:  # what was measured until then is shown
         failed = f"error: {error}\n"
     if options.json:

@@ -10,9 +10,8 @@ import asyncio
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from redis.asyncio import Redis
 
@@ -21,6 +20,7 @@ from bench.delayed_ring import REGIONS, delay_links
 from bench.figures import Figure
 from bench.load import Clients, Load, LoadError
 from bench.mix import Mix, Played, play, pooled
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.systems import target_of
 from bench.workload import POLL_S, START_S, call, metric
@@ -99,11 +99,11 @@ class MixLoad:
         return not await self.is_flushing()
 
 
-async def background(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def background(rig: Rig) -> AsyncIterator[Figure]:
     """Measure p99 during each kind of background work."""
     for scenario in (_scrub_and_audit, _flush, _catch_up):
-        async with AsyncExitStack() as stack:
-            load = await scenario(stack, folder / scenario.__name__, scale)
+        async with rig.part(scenario.__name__) as part:
+            load = await scenario(part)
         for figure in load.figures:
             yield figure
 
@@ -113,11 +113,11 @@ async def _populated(ring: LocalRing, players: int, scale: Scale) -> MixLoad:
     return MixLoad(ring[REGIONS[0]], players, scale.rate or RESULTS_PER_S)
 
 
-async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
+async def _scrub_and_audit(rig: Rig) -> MixLoad:
     """The daily scan of Redis repeats continuously here, on top of the usual scrub of cells."""
-    settings = {"projection": {"scan_s": 1.0}, "repair": {"rest_s": SCRUB_REST * scale.seconds}}
-    ring = await workload.start_ring(stack, folder, REGIONS[:1], settings=settings)
-    load = await _populated(ring, scale.mix_population // 10, scale)
+    settings = {"projection": {"scan_s": 1.0}, "repair": {"rest_s": SCRUB_REST * rig.scale.seconds}}
+    ring = await workload.start_ring(rig, REGIONS[:1], settings=settings)
+    load = await _populated(ring, rig.scale.mix_population // 10, rig.scale)
     agent, audit = load.agent, f"{load.agent.url}/v1/audit"
 
     async def audited() -> bool:
@@ -133,17 +133,17 @@ async def _scrub_and_audit(stack: AsyncExitStack, folder: Path, scale: Scale) ->
     async with load.running():
         cells = await metric(agent, "tallyring_repair_cells_total")
         with load.intervals.timing("scrub"):
-            await asyncio.sleep(SCRUB_TURN * scale.seconds)
+            await asyncio.sleep(SCRUB_TURN * rig.scale.seconds)
             await load.until("scrub", scrubbed)
         await call(audit, "POST", {})
         await load.until("audit", audited)
     return load
 
 
-async def _flush(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
+async def _flush(rig: Rig) -> MixLoad:
     """Wait for the flush that follows four minutes of load."""
-    ring = await workload.start_ring(stack, folder, REGIONS[:1])
-    load = await _populated(ring, scale.mix_population, scale)
+    ring = await workload.start_ring(rig, REGIONS[:1])
+    load = await _populated(ring, rig.scale.mix_population, rig.scale)
     await workload.flushed(load.agent)
     async with load.running():
         await load.until("between flushes", load.is_flushing)
@@ -151,20 +151,20 @@ async def _flush(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
     return load
 
 
-async def _catch_up(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
+async def _catch_up(rig: Rig) -> MixLoad:
     """The loaded region returns from a partition, in which its peer accepted a backlog."""
-    ring = await workload.start_ring(stack, folder, REGIONS[:2], links=True)
-    load = await _populated(ring, scale.mix_population // 10, scale)
+    ring = await workload.start_ring(rig, REGIONS[:2], links=True)
+    load = await _populated(ring, rig.scale.mix_population // 10, rig.scale)
     agent, peer = ring.agents.values()
     delay_links(ring)
     ring.cut_off(agent.name)
-    batches = (scale.backlog or scale.mix_population // 5) // workload.BATCH
+    batches = (rig.scale.backlog or rig.scale.mix_population // 5) // workload.BATCH
     with Clients() as clients:
         backlog = Load(workload.batches, (load.players, 1, batches), connections=4, again=False)
         await clients.drive(backlog.at(peer.port, START_S))
     await workload.write(peer, {"member": "last", "add": 1})
     await workload.flushed(peer)
-    redis = await stack.enter_async_context(Redis.from_url(agent.redis_url))
+    redis = await rig.enter_async_context(Redis.from_url(agent.redis_url))
 
     async def caught_up() -> bool:
         return await redis.zscore((await target_of(agent)).key, "last") is not None

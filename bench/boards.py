@@ -10,20 +10,18 @@ import asyncio
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable
-from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any
 
 from bench import workload
 from bench.figures import Figure
 from bench.load import percentile_ms
 from bench.mix import P99_AIMS, RANK, WRITE
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.usage import tree_cpu_s
 from bench.workload import POLL_S, call
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 
@@ -127,15 +125,15 @@ class Levels:
         return latencies_s
 
 
-async def boards(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def boards(rig: Rig) -> AsyncIterator[Figure]:
     """Measure each layout with the most boards, compared with the other counts."""
-    *fewer, most = counts = sorted({*scale.boards})
-    for layout in [scale.layout] if scale.layout else LAYOUTS:
+    *fewer, most = counts = sorted({*rig.scale.boards})
+    for layout in [rig.scale.layout] if rig.scale.layout else LAYOUTS:
         runs = {}
         for count in counts:
-            async with AsyncExitStack() as stack:
-                levels = await _start(stack, folder / f"{layout}-{count}", layout, count)
-                runs[count] = [figure async for figure in _measure(levels, scale)]
+            async with rig.part(f"{layout}-{count}") as part:
+                levels = await _start(part, layout, count)
+                runs[count] = [figure async for figure in _measure(levels, rig.scale)]
         for at, figure in enumerate(runs[most]):
             yield replace(
                 figure,
@@ -144,7 +142,7 @@ async def boards(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             )
 
 
-async def _start(stack: AsyncExitStack, folder: Path, layout: str, count: int) -> Levels:
+async def _start(rig: Rig, layout: str, count: int) -> Levels:
     is_ring = layout == "ring"
     settings: dict[str, dict[str, Any]] = {
         "agent": {"clock": "manual"},
@@ -152,20 +150,17 @@ async def _start(stack: AsyncExitStack, folder: Path, layout: str, count: int) -
         "ring": {"shards": 2 if is_ring else 1},
     }
     if is_ring:
-        (store := folder / "store").mkdir(parents=True)
+        (store := rig.folder / "store").mkdir(parents=True)
         settings["backup"] = {"to": str(store), "continuous": True}
-    servers = {
-        name: await start_server(stack, folder / name, "--save", "")
-        for name in (("eu", "us") if is_ring else ("eu",))
-    }
+    servers = {name: await rig.valkey(name) for name in (("eu", "us") if is_ring else ("eu",))}
     urls = {name: server.url for name, server in servers.items()}
-    ring = LocalRing([*urls], folder=folder / "ring", redis_urls=urls, settings=settings)
-    await workload.enter_ring(stack, ring)
+    ring = LocalRing([*urls], folder=rig.folder / "ring", redis_urls=urls, settings=settings)
+    await workload.enter_ring(rig, ring)
     agents = [*ring.agents.values()]
     pids = [*map(workload.pid_of, agents), *(each.process.pid for each in servers.values())]
     if not is_ring:
         return Levels(count, agents, agents[0].url, pids)
-    reader = await stack.enter_async_context(LocalReader(agents[0]))
+    reader = await rig.enter_async_context(LocalReader(agents[0]))
     assert reader.process is not None
     return Levels(count, agents, reader.url, [*pids, reader.process.pid])
 

@@ -6,9 +6,6 @@ Both are ratios within one run: to a hand-written caller, and to single requests
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
-from dataclasses import replace
-from pathlib import Path
 from random import Random
 
 import msgspec
@@ -27,6 +24,7 @@ from bench.game_process import (
 )
 from bench.load import Clients, Load
 from bench.mix import RANK, TOP, serial_requests
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.systems import System, start_system
 from bench.workload import BOARD
@@ -40,17 +38,17 @@ BATCH_AIMS = {TOP: 1.0, RANK: 0.35}
 CONCURRENT, SERIAL = f"single requests, {BATCH_READS} at a time", "single requests, one at a time"
 
 
-async def call_costs(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def call_costs(rig: Rig) -> AsyncIterator[Figure]:
     """Yield the figures of the clients, and then those of batches."""
-    scale = replace(scale, mix_population=min(scale.mix_population, PLAYERS_MAX), regions=1)
-    async with AsyncExitStack() as stack:
-        system = await start_system(stack, folder, scale, details=True)
-        for client in BARE_CALLERS:
-            async for figure in _client_costs(client, system.targets[0].write_port, scale):
-                yield figure
-        clients = stack.enter_context(Clients())
-        for kind in BATCH_AIMS:
-            yield await _batch_cost(kind, system, clients, scale)
+    players = min(rig.scale.mix_population, PLAYERS_MAX)
+    rig = rig.at("agent", mix_population=players, regions=1)
+    system = await start_system(rig, details=True)
+    for client in BARE_CALLERS:
+        async for figure in _client_costs(client, system.targets[0].write_port, rig.scale):
+            yield figure
+    clients = rig.clients()
+    for kind in BATCH_AIMS:
+        yield await _batch_cost(kind, system, clients, rig.scale)
 
 
 async def _client_costs(client: str, port: int, scale: Scale) -> AsyncIterator[Figure]:

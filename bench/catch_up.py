@@ -12,7 +12,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from itertools import count
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -21,7 +20,7 @@ from bench import workload
 from bench.delayed_ring import DELAYS_S, REGIONS, DelayedRing, Region, delayed_ring, extract_commit
 from bench.figures import Aim, Figure
 from bench.load import LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from cluster.local_ring.latency import Latencies, Prober
 
 BASELINE = "4d0c380"
@@ -51,24 +50,24 @@ UNITS |= dict.fromkeys((CPU, LIVE_CPU, SOURCE_CPU), "µs")
 RATIO_AIMS = {RATE: Aim(2.5), FRESH: Aim(0.35, at_least=False)}
 
 
-async def catch_up(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def catch_up(rig: Rig) -> AsyncIterator[Figure]:
     """Measure this version, and then the baseline unless `Scale.backlog` is set."""
     trees = [workload.CHECKOUT]
-    if scale.backlog is None:
-        trees.append(scale.compare_with or extract_commit(BASELINE, folder))
-    backlog = scale.backlog or max(BATCH, scale.population // 5)
+    if rig.scale.backlog is None:
+        trees.append(rig.scale.compare_with or extract_commit(BASELINE, rig.folder))
+    backlog = rig.scale.backlog or max(BATCH, rig.scale.population // 5)
     runs = []
     for number, tree in enumerate(trees):
-        async with delayed_ring(folder / str(number), tree) as ring:
-            run = _Run(ring, min(backlog, PLAYERS_MAX))
+        async with rig.part(str(number)) as part:
+            run = _Run(await delayed_ring(part, tree), min(backlog, PLAYERS_MAX))
             await run.populate()
             await run.measure_backlog(backlog)
-            if scale.backlog is None:
-                await run.measure_visibility(2 * scale.seconds)
-                await run.measure_recovery(OUTAGE * scale.seconds)
+            if rig.scale.backlog is None:
+                await run.measure_visibility(2 * rig.scale.seconds)
+                await run.measure_recovery(OUTAGE * rig.scale.seconds)
             await run.check_totals()
             runs.append(run.values)
-    outage_s = OUTAGE * scale.seconds
+    outage_s = OUTAGE * rig.scale.seconds
     notes = {
         RATE: f"{backlog:,} keyed results",
         FRESH: f"{outage_s:g} s of outage; the load stops {LOAD_AFTER_OUTAGE * outage_s:g} s later",

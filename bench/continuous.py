@@ -10,7 +10,7 @@ import asyncio
 import shutil
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import closing, suppress
 from functools import cache
 from pathlib import Path
 
@@ -28,9 +28,9 @@ from bench import workload
 from bench.commands import start_restore
 from bench.design_load.shares import long_s
 from bench.figures import Aim, Figure
-from bench.load import Clients, LoadError
+from bench.load import LoadError
 from bench.mix import P99_AIMS, WRITE, Mix
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.systems import KEYS_MAX, VALKEY, Round, System, note_of, system_of
 from bench.workload import MIB, POLL_S, match_results, pid_of
 from cluster.local_ring.ring import LocalRing
@@ -63,51 +63,48 @@ class Stored:
         return zstandard.frame_content_size(read_piece(self._bucket, piece.data_key).commits)
 
 
-async def continuous(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def continuous(rig: Rig) -> AsyncIterator[Figure]:
     """Measure CPU time and uploads under writes, and then a restore."""
-    players, rate = scale.population, scale.rate or RESULTS_PER_S
-    (store := folder / "store").mkdir(parents=True)
-    async with AsyncExitStack() as stack:
-        clients, stored = stack.enter_context(Clients(2)), Stored(store)
-        (ring, on), (other, off) = await asyncio.gather(
-            _start(stack, folder, "on", players, store), _start(stack, folder, "off", players, None)
-        )
-        while not (before := stored.sizes())[0]:  # noqa: ASYNC110 -- no event
-            await asyncio.sleep(POLL_S)
+    players, rate = rig.scale.population, rig.scale.rate or RESULTS_PER_S
+    (store := rig.folder / "store").mkdir(parents=True)
+    clients, stored = rig.clients(2), Stored(store)
+    (ring, on), (other, off) = await asyncio.gather(
+        _start(rig, "on", players, store), _start(rig, "off", players, None)
+    )
+    while not (before := stored.sizes())[0]:  # noqa: ASYNC110 -- no event
+        await asyncio.sleep(POLL_S)
 
-        def play(system: System, seconds: float) -> asyncio.Task[Round]:
-            mix = Mix(system.targets, players, rate, seconds, has_reads=False, has_markers=False)
-            return asyncio.create_task(system.play(clients, mix))
+    def play(system: System, seconds: float) -> asyncio.Task[Round]:
+        mix = Mix(system.targets, players, rate, seconds, has_reads=False, has_markers=False)
+        return asyncio.create_task(system.play(clients, mix))
 
-        rounds = await asyncio.gather(play(on, long_s(scale)), play(off, long_s(scale)))
-        while await workload.metric(ring["on"], "tallyring_backup_pending_seconds"):  # noqa: ASYNC110
-            await asyncio.sleep(POLL_S)
-        other.kill("off")
-        for figure in _figures(rounds, players, before, stored.sizes()):
-            yield figure
+    rounds = await asyncio.gather(play(on, long_s(rig.scale)), play(off, long_s(rig.scale)))
+    while await workload.metric(ring["on"], "tallyring_backup_pending_seconds"):  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+    other.kill("off")
+    for figure in _figures(rounds, players, before, stored.sizes()):
+        yield figure
 
-        seed, limit = 0, min(FILL_SHARE * REPLAY_BYTES_MAX, 1_000 * players)
-        while stored.sizes()[2] < limit:
-            load = match_results(players, seed := seed + 1)
-            await clients.drive(load.at(ring["on"].port, FILL_TURN * scale.seconds))
-        interval_s = BackupSection().upload_every_ms / 1_000
-        end_s = (time.time() // interval_s + 2) * interval_s - 3 * POLL_S  # just before an upload
-        writes, acknowledged_s = play(on, 3 * interval_s), []
-        while time.time() < end_s:
-            await workload.write(ring["on"], {"member": MARKER, "add": 1})
-            acknowledged_s.append(time.monotonic())
-            await asyncio.sleep(POLL_S)
-        ring.kill("on")
-        shutil.rmtree(ring["on"].data_dir)
-        await asyncio.gather(writes, return_exceptions=True)  # its connections have failed
-        async for figure in _restore(ring, store, stored.sizes()[2], acknowledged_s):
-            yield figure
+    seed, limit = 0, min(FILL_SHARE * REPLAY_BYTES_MAX, 1_000 * players)
+    while stored.sizes()[2] < limit:
+        load = match_results(players, seed := seed + 1)
+        await clients.drive(load.at(ring["on"].port, FILL_TURN * rig.scale.seconds))
+    interval_s = BackupSection().upload_every_ms / 1_000
+    end_s = (time.time() // interval_s + 2) * interval_s - 3 * POLL_S  # just before an upload
+    writes, acknowledged_s = play(on, 3 * interval_s), []
+    while time.time() < end_s:
+        await workload.write(ring["on"], {"member": MARKER, "add": 1})
+        acknowledged_s.append(time.monotonic())
+        await asyncio.sleep(POLL_S)
+    ring.kill("on")
+    shutil.rmtree(ring["on"].data_dir)
+    await asyncio.gather(writes, return_exceptions=True)  # its connections have failed
+    async for figure in _restore(ring, store, stored.sizes()[2], acknowledged_s):
+        yield figure
 
 
-async def _start(
-    stack: AsyncExitStack, folder: Path, name: str, players: int, store: Path | None
-) -> tuple[LocalRing, System]:
-    ring = await workload.start_ring(stack, folder / name, (name,))
+async def _start(rig: Rig, name: str, players: int, store: Path | None) -> tuple[LocalRing, System]:
+    ring = await workload.start_ring(rig.at(name), (name,))
     if store is not None:
         ring.change(name, "backup", "to", str(store))
         ring.change(name, "backup", "continuous", value=True)

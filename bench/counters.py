@@ -8,15 +8,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
-from pathlib import Path
 
 from tallyring import Client
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.usage import suspended
 from bench.workload import AGENT
 from cluster.local_ring.agent import LocalAgent
@@ -31,14 +29,13 @@ DURABLE = ("--save", "", "--appendonly", "yes", "--appendfsync", "always")
 VALKEY = "Valkey INCR, appendfsync always"
 
 
-async def counters(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def counters(rig: Rig) -> AsyncIterator[Figure]:
     """Measure the increments per second of one counter."""
-    async with AsyncExitStack() as stack:
-        clients = stack.enter_context(Clients(TALLY_PROCESSES))
-        agent = (await workload.start_ring(stack, folder))[AGENT]
-        valkey = await start_server(stack, folder / "durable", *DURABLE)
-        yield await _single(clients, agent, valkey, TURN * scale.seconds)
-        yield await _tallied(clients, agent, TURN * scale.seconds)
+    clients = rig.clients(TALLY_PROCESSES)
+    agent = (await workload.start_ring(rig))[AGENT]
+    valkey = await start_server(rig, rig.folder / "durable", *DURABLE)
+    yield await _single(clients, agent, valkey, TURN * rig.scale.seconds)
+    yield await _tallied(clients, agent, TURN * rig.scale.seconds)
 
 
 async def _single(clients: Clients, agent: LocalAgent, valkey: Server, seconds: float) -> Figure:

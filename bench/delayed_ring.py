@@ -7,8 +7,7 @@ import os
 import subprocess
 import sys
 import tarfile
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
@@ -16,11 +15,12 @@ from pathlib import Path
 import aiohttp
 
 from bench import workload
+from bench.rig import Rig
 from bench.usage import tree_cpu_s
 from bench.workload import CHECKOUT
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import PROBE_BOARD
-from cluster.local_ring.rank_servers import Server, start_server
+from cluster.local_ring.rank_servers import Server
 from cluster.local_ring.ring import LocalRing, RingError
 
 REGIONS = ("eu", "us", "ap")
@@ -77,27 +77,25 @@ def delay_links(ring: LocalRing) -> None:
                 ring[callee].proxies[0].delay(delay_s, ring[caller].source)
 
 
-@asynccontextmanager
-async def delayed_ring(folder: Path, tree: Path) -> AsyncIterator[DelayedRing]:
+async def delayed_ring(rig: Rig, tree: Path) -> DelayedRing:
     """Start the agents of a source tree, and define the match board and the probe board."""
-    async with AsyncExitStack() as stack:
-        links = LocalRing((), folder=folder / "ring", links=True, settings={"ring": {"shards": 1}})
-        await stack.enter_async_context(links)
-        regions = [await _start_region(stack, links, name, tree) for name in REGIONS]
-        delay_links(links)
-        for region in regions:
-            await workload.call(f"{region.agent.url}/readyz")
-        await workload.define(regions[0].agent, workload.BOARD, workload.DEFINITION)
-        await links.define([PROBE_BOARD])
-        await workload.drain(*links.agents.values())
-        yield DelayedRing(links, regions, await stack.enter_async_context(aiohttp.ClientSession()))
+    links = LocalRing((), folder=rig.folder / "ring", links=True, settings={"ring": {"shards": 1}})
+    await rig.enter_async_context(links)
+    regions = [await _start_region(rig, links, name, tree) for name in REGIONS]
+    delay_links(links)
+    for region in regions:
+        await workload.call(f"{region.agent.url}/readyz")
+    await workload.define(regions[0].agent, workload.BOARD, workload.DEFINITION)
+    await links.define([PROBE_BOARD])
+    await workload.drain(*links.agents.values())
+    return DelayedRing(links, regions, await rig.enter_async_context(aiohttp.ClientSession()))
 
 
-async def _start_region(stack: AsyncExitStack, links: LocalRing, name: str, tree: Path) -> Region:
-    valkey = await start_server(stack, links.folder.parent / name, "--save", "")
+async def _start_region(rig: Rig, links: LocalRing, name: str, tree: Path) -> Region:
+    valkey = await rig.valkey(name)
     links.use_redis(name, valkey.url)
     agent = await links.add(name, start=False)
-    return Region(agent, await start_agent_of(stack, tree, agent), valkey)
+    return Region(agent, await start_agent_of(rig, tree, agent), valkey)
 
 
 async def start_agent_of(

@@ -34,7 +34,7 @@ from agent.store.identity import Identity
 from agent.store.sqlite import SqliteStore
 from bench.figures import Aim, Figure
 from bench.requests import now_ms
-from bench.scale import Scale
+from bench.rig import Rig
 
 TIMED = 10_000
 ROUNDS = 3
@@ -134,15 +134,15 @@ def _heap_bytes(root: object) -> int:
     return sum(sizes.values())
 
 
-async def erasures(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def erasures(rig: Rig) -> AsyncIterator[Figure]:
     """Compare the first erasures with those after `scale.population`."""
-    count = scale.population
-    timed, path = min(TIMED, count // 2), folder / "many.db"
+    count = rig.scale.population
+    timed, path = min(TIMED, count // 2), rig.folder / "many.db"
     note = f"after {count:,} preloaded erasures; one process, without HTTP, Redis or peers"
-    await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
+    await asyncio.to_thread(rig.folder.mkdir, parents=True, exist_ok=True)
     first = []
     for number in range(ROUNDS):
-        async with _agent(folder / f"first-{number}.db") as agent:
+        async with _agent(rig.folder / f"first-{number}.db") as agent:
             first.append(await agent.erase(b"first", timed))
     async with _agent(path) as agent:
         await agent.erase(b"first", timed)

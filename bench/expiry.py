@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count
@@ -21,7 +20,7 @@ from agent.store.manual_clock import ManualClock
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Driven
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import AGENT, BATCH, MIB, Monitor, call, match_results, metric
 from cluster.local_ring.agent import LocalAgent
 
@@ -83,71 +82,69 @@ def _clock_ms(data_dir: Path) -> int:
     return ManualClock.open(data_dir, START_MS).now_ms()
 
 
-async def _start(stack: AsyncExitStack, folder: Path, scale: Scale, period_s: float) -> _Run:
-    clients = stack.enter_context(Clients(2))
+async def _start(rig: Rig, period_s: float) -> _Run:
+    clients = rig.clients(2)
     settings = {"agent": {"clock": "manual"}}
-    ring = await workload.start_ring(stack, folder, (AGENT,), DEFINITION, settings)
+    ring = await workload.start_ring(rig, (AGENT,), DEFINITION, settings)
     await call(f"{ring['bench'].url}/v1/clock", "POST", {"now": START_MS})
-    await workload.populate(ring, scale.population, 0, START_MS)
-    run = _Run(ring[AGENT], clients, scale.population, RETENTION_S / period_s)
+    await workload.populate(ring, rig.scale.population, 0, START_MS)
+    run = _Run(ring[AGENT], clients, rig.scale.population, RETENTION_S / period_s)
     ticking = asyncio.create_task(run.tick())
-    stack.callback(lambda: ticking.cancel() or ticking.result())  # raises if the clock stopped
+    rig.callback(lambda: ticking.cancel() or ticking.result())  # raises if the clock stopped
     return run
 
 
-async def expiry(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def expiry(rig: Rig) -> AsyncIterator[Figure]:
     """Measure sustained throughput and storage at full load, then latency at half load."""
-    period_s = PERIOD * scale.seconds
-    async with AsyncExitStack() as stack:
-        run = await _start(stack, folder, scale, period_s)
-        monitor = Monitor.start(stack, run.agent)
-        await run.drive(WARM_UP_PERIODS * period_s)
-        rates, keys, sizes = [], [], []
-        for _ in range(PERIODS):
-            del run.live_keys[:-1]
-            rates.append((await run.drive(period_s)).per_s * BATCH)
-            keys.append(fmean(run.live_keys))
-            sizes.append((run.agent.data_dir / DATABASE).stat().st_size / MIB)
-        for name, unit, values in (
-            (f"sustained results with expiry, {scale.population:,} players", "results/s", rates),
-            ("live keys with expiry", "keys", keys),
-            ("database size with expiry", "MiB", sizes),
-        ):
-            note = "by retention period: " + "; ".join(f"{value:,.0f}" for value in values)
-            yield Figure(name, unit, tuple(values), note=note)
-        yield Figure("rank lag after full load", "s", (await workload.rank_lag_s(run.agent),))
-        flushes_before = monitor.flushes
-        background, probes = await asyncio.gather(
-            run.drive(1.5 * period_s, per_s=fmean(rates) / BATCH / 2),
-            run.drive(1.5 * period_s, 1, PROBES_PER_S),
-        )
-        yield Figure(
-            "p99 of a single write at half load, during flush and expiry",
-            "ms",
-            (probes.p99_ms,),
-            Aim(50, at_least=False),
-            note=f"median {probes.p50_ms:.1f} ms; {background.per_s * BATCH:,.0f} results/s and"
-            f" {monitor.flushes - flushes_before} flushes meanwhile",
-        )
-        yield monitor.memory("peak memory of the main process with expiry", max(keys))
+    period_s = PERIOD * rig.scale.seconds
+    run = await _start(rig, period_s)
+    monitor = Monitor.start(rig, run.agent)
+    await run.drive(WARM_UP_PERIODS * period_s)
+    rates, keys, sizes = [], [], []
+    for _ in range(PERIODS):
+        del run.live_keys[:-1]
+        rates.append((await run.drive(period_s)).per_s * BATCH)
+        keys.append(fmean(run.live_keys))
+        sizes.append((run.agent.data_dir / DATABASE).stat().st_size / MIB)
+    for name, unit, values in (
+        (f"sustained results with expiry, {rig.scale.population:,} players", "results/s", rates),
+        ("live keys with expiry", "keys", keys),
+        ("database size with expiry", "MiB", sizes),
+    ):
+        note = "by retention period: " + "; ".join(f"{value:,.0f}" for value in values)
+        yield Figure(name, unit, tuple(values), note=note)
+    yield Figure("rank lag after full load", "s", (await workload.rank_lag_s(run.agent),))
+    flushes_before = monitor.flushes
+    background, probes = await asyncio.gather(
+        run.drive(1.5 * period_s, per_s=fmean(rates) / BATCH / 2),
+        run.drive(1.5 * period_s, 1, PROBES_PER_S),
+    )
+    yield Figure(
+        "p99 of a single write at half load, during flush and expiry",
+        "ms",
+        (probes.p99_ms,),
+        Aim(50, at_least=False),
+        note=f"median {probes.p50_ms:.1f} ms; {background.per_s * BATCH:,.0f} results/s and"
+        f" {monitor.flushes - flushes_before} flushes meanwhile",
+    )
+    yield monitor.memory("peak memory of the main process with expiry", max(keys))
 
 
-async def maintenance(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def maintenance(rig: Rig) -> AsyncIterator[Figure]:
     """Measure an erasure and a recount at full load."""
-    async with AsyncExitStack() as stack:
-        run = await _start(stack, folder, scale, RETENTION_S)
-        erasure = f"{run.agent.url}/v1/members/{requests.member(scale.population - 1)}"
-        run.players -= 1
+    run = await _start(rig, RETENTION_S)
+    erasure = f"{run.agent.url}/v1/members/{requests.member(rig.scale.population - 1)}"
+    run.players -= 1
 
-        async def erased() -> bool:
-            return bool((await call(erasure))["complete"])
+    async def erased() -> bool:
+        return bool((await call(erasure))["complete"])
 
-        async def recounted() -> bool:
-            return await metric(run.agent, "tallyring_repair_recounts_total") > recounts
+    async def recounted() -> bool:
+        return await metric(run.agent, "tallyring_repair_recounts_total") > recounts
 
-        await run.drive(2 * scale.seconds)
-        await call(erasure, "DELETE")
-        yield await run.until("erasure at full load", erased)
-        recounts = await metric(run.agent, "tallyring_repair_recounts_total")
-        await call(f"{run.agent.url}/v1/audit", "POST", {})
-        yield await run.until("audit up to the end of its recount, at full load", recounted)
+    await run.drive(2 * rig.scale.seconds)
+    await call(erasure, "DELETE")
+    yield await run.until("erasure at full load", erased)
+    recounts = await metric(run.agent, "tallyring_repair_recounts_total")
+    await call(f"{run.agent.url}/v1/audit", "POST", {})
+    yield await run.until("audit up to the end of its recount, at full load", recounted)

@@ -11,7 +11,6 @@ import json
 import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import nan
@@ -28,7 +27,7 @@ from bench.load import Clients, LoadError, percentile_ms
 from bench.mix import WRITE
 from bench.production_ring import ProductionRing
 from bench.requests import member
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import BATCH, BOARD, first_score
 
 SENT = "failover: requests sent"
@@ -238,75 +237,71 @@ class _Run:
         return death
 
 
-async def failover_busy(
-    folder: Path, scale: Scale, victims: Sequence[str] = VICTIMS
-) -> AsyncIterator[Figure]:
+async def failover_busy(rig: Rig, victims: Sequence[str] = VICTIMS) -> AsyncIterator[Figure]:
     """Like `failover`, but the game server that loses its region is at 70% of its capacity."""
-    async for figure in failover(folder, scale, victims, is_busy=True):
+    async for figure in failover(rig, victims, is_busy=True):
         yield replace(figure, name=figure.name.replace("failover:", "failover-busy:"))
 
 
 async def failover(
-    folder: Path, scale: Scale, victims: Sequence[str] = VICTIMS, *, is_busy: bool = False
+    rig: Rig, victims: Sequence[str] = VICTIMS, *, is_busy: bool = False
 ) -> AsyncIterator[Figure]:
     """Yield figures with one value per death, and save the timelines in `scale.data_dir`."""
-    rate, round_s = scale.rate or RATE, END * scale.seconds
+    rate, round_s = rig.scale.rate or RATE, END * rig.scale.seconds
     # A player's amounts grow exponentially, so each must have few results.
-    players = max(min(PLAYERS, scale.mix_population), int(rate * round_s * len(victims)))
+    players = max(min(PLAYERS, rig.scale.mix_population), int(rate * round_s * len(victims)))
     homes = _by_home(range(players))
     usual_rate = victim_rate = rate / len(PEERS)
-    ring, random, played = ProductionRing(folder, [*PEERS]), Random(1), Counter[int]()
+    ring, random, played = ProductionRing(rig.folder, [*PEERS]), Random(1), Counter[int]()
     deaths, reported = list[_Death](), set[Request]()
-    with ExitStack() as stack:
-        processes = {home: stack.enter_context(Clients()) for home in PEERS}
-        run = _Run(ring, processes, {home: folder / f"{home}.ready" for home in PEERS})
-        for region in PEERS:
-            stack.callback(ring.kill, region)
-            ring.start(region)
-            await run.play(region, (), 0)  # starts the process
-        await ring.until_healthy()
-        for region in PEERS:
-            async with ring.operator(region) as client:
-                await client.define(BOARD, rule="sum", windows=WINDOWS)
+    processes = {home: rig.clients() for home in PEERS}
+    run = _Run(ring, processes, {home: rig.folder / f"{home}.ready" for home in PEERS})
+    for region in PEERS:
+        rig.callback(ring.kill, region)
+        ring.start(region)
+        await run.play(region, (), 0)  # starts the process
+    await ring.until_healthy()
+    for region in PEERS:
+        async with ring.operator(region) as client:
+            await client.define(BOARD, rule="sum", windows=WINDOWS)
+    await run.settle()
+    await run.populate(range(players))
+    if is_busy:
+        reserved = int(CAPACITY_PLAYERS * players)
+        capacity = await run.capacity(victims[0], range(reserved), usual_rate, rig.scale.seconds)
+        note = f"it then uses {capacity.cores:.0%} of a core"
+        yield Figure(CAPACITY, "results/s", (capacity.results_per_s,), note=note)
+        victim_rate = BUSY_SHARE * capacity.results_per_s
+        results = int((victim_rate + usual_rate) * round_s * len(victims))
+        extra_players = range(players, max(players, reserved + results))
+        await run.populate(extra_players)
+        players += len(extra_players)
+        homes = _by_home(range(reserved, players))
+    for victim in victims:
+        rates = {victim: victim_rate, PEERS[victim]: usual_rate}
+        plans = {
+            home: [*plan(random, own, rates[home], round_s, played)] for home, own in homes.items()
+        }
+        deaths.append(await run.death(victim, plans, rig.scale.seconds))
         await run.settle()
-        await run.populate(range(players))
-        if is_busy:
-            reserved = int(CAPACITY_PLAYERS * players)
-            capacity = await run.capacity(victims[0], range(reserved), usual_rate, scale.seconds)
-            note = f"it then uses {capacity.cores:.0%} of a core"
-            yield Figure(CAPACITY, "results/s", (capacity.results_per_s,), note=note)
-            victim_rate = BUSY_SHARE * capacity.results_per_s
-            results = int((victim_rate + usual_rate) * round_s * len(victims))
-            extra_players = range(players, max(players, reserved + results))
-            await run.populate(extra_players)
-            players += len(extra_players)
-            homes = _by_home(range(reserved, players))
-        for victim in victims:
-            rates = {victim: victim_rate, PEERS[victim]: usual_rate}
-            plans = {
-                home: [*plan(random, own, rates[home], round_s, played)]
-                for home, own in homes.items()
-            }
-            deaths.append(await run.death(victim, plans, scale.seconds))
-            await run.settle()
-            # A death can also lose the results of earlier rounds.
-            writes = [each for death in deaths for each in death.writes]
-            requests = [each.request for each in writes]
-            copies = (run.scores(home, window, requests) for home in PEERS for window in WINDOWS)
-            lost, doubled = audit(writes, await asyncio.gather(*copies))
-            deaths[-1].results |= {LOST: len(lost - reported), DOUBLED: len(doubled - reported)}
-            reported |= lost | doubled
+        # A death can also lose the results of earlier rounds.
+        writes = [each for death in deaths for each in death.writes]
+        requests = [each.request for each in writes]
+        copies = (run.scores(home, window, requests) for home in PEERS for window in WINDOWS)
+        lost, doubled = audit(writes, await asyncio.gather(*copies))
+        deaths[-1].results |= {LOST: len(lost - reported), DOUBLED: len(doubled - reported)}
+        reported |= lost | doubled
     document = {"format": FORMAT, "bucket_s": BUCKET_S, "deaths": [*map(_Death.timeline, deaths)]}
-    scale.data_dir.mkdir(parents=True, exist_ok=True)
+    rig.scale.data_dir.mkdir(parents=True, exist_ok=True)
     file_name = "failover-busy.json" if is_busy else "failover.json"
-    (scale.data_dir / file_name).write_text(json.dumps(document))
+    (rig.scale.data_dir / file_name).write_text(json.dumps(document))
     errors = Counter(each.error for death in deaths for each in death.requests if each.error)
     load = f"{victim_rate:.0f} and {usual_rate:.0f}" if is_busy else rate
     notes = NOTES | {
         SENT: f"{players:,} players; {load} results per second for {round_s:g} s per death",
         FAILED: "; ".join(f"{error} ({count} in total)" for error, count in errors.most_common()),
     }
-    rounds = [death.values(scale.seconds) for death in deaths]
+    rounds = [death.values(rig.scale.seconds) for death in deaths]
     for name, unit in rounds[0]:
         values = tuple(each[name, unit] for each in rounds)
         yield Figure(name, unit, values, note=notes.get(name, ""))

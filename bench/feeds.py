@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
-from pathlib import Path
 from random import Random
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import AGENT
 
 PATH = f"/v1/boards/{workload.BOARD}"
@@ -25,28 +23,28 @@ TURN = 45  # in multiples of `Scale.seconds`; all rounds together include a flus
 AIM = Aim(30, at_least=False)
 
 
-async def feeds(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def feeds(rig: Rig) -> AsyncIterator[Figure]:
     """Measure feeds on one shard and on four."""
-    with Clients(2) as clients:
-        for shards in (1, 4):
-            yield await _feed(folder / str(shards), scale, clients, shards)
+    clients = rig.clients(2)
+    for shards in (1, 4):
+        async with rig.part(str(shards)) as part:
+            yield await _feed(part, clients, shards)
 
 
-async def _feed(folder: Path, scale: Scale, clients: Clients, shards: int) -> Figure:
+async def _feed(rig: Rig, clients: Clients, shards: int) -> Figure:
     """Store `scale.population` likes, and measure the p99 of feeds of random items."""
-    items, seconds = scale.population // LIKES_PER_ITEM, TURN * scale.seconds
-    async with AsyncExitStack() as stack:
-        agent = (await workload.start_ring(stack, folder, definition=LIKES, shards=shards))[AGENT]
-        await _store_likes(agent.url, items)
-        await workload.flushed(agent)
-        rounds = []
-        for seed in range(ROUNDS):
-            loads = (
-                Load(build, (items, seed), again=False, per_s=per_s, tolerates_busy=True)
-                for build, per_s in ((_feeds, FEEDS_PER_S), (_likes, LIKES_PER_S))
-            )
-            driven = (clients.drive(load.at(agent.port, seconds)) for load in loads)
-            rounds.append((await asyncio.gather(*driven))[0])
+    items, seconds = rig.scale.population // LIKES_PER_ITEM, TURN * rig.scale.seconds
+    agent = (await workload.start_ring(rig, definition=LIKES, shards=shards))[AGENT]
+    await _store_likes(agent.url, items)
+    await workload.flushed(agent)
+    rounds = []
+    for seed in range(ROUNDS):
+        loads = (
+            Load(build, (items, seed), again=False, per_s=per_s, tolerates_busy=True)
+            for build, per_s in ((_feeds, FEEDS_PER_S), (_likes, LIKES_PER_S))
+        )
+        driven = (clients.drive(load.at(agent.port, seconds)) for load in loads)
+        rounds.append((await asyncio.gather(*driven))[0])
     note = (
         f"{items * LIKES_PER_ITEM:,} likes stored; {FEEDS_PER_S} feeds and {LIKES_PER_S} likes per"
         f" second; highest p50 {max(each.p50_ms for each in rounds):.1f} ms"

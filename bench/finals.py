@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
@@ -23,6 +22,7 @@ from bench.background import MixLoad
 from bench.figures import Aim, Figure
 from bench.filling import state_in
 from bench.load import Clients, Load, LoadError
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.usage import resident_bytes_of, tree_cpu_s
 from bench.workload import AGENT, MIB, call, first_score
@@ -48,10 +48,10 @@ class _Certification(NamedTuple):
     seconds: float
 
 
-async def finals(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def finals(rig: Rig) -> AsyncIterator[Figure]:
     """Measure the cost of a row, the game's latency meanwhile, and the cost of a lookup."""
-    rows, few = scale.final_rows, scale.final_rows // 10
-    small, large = [await _certify(folder / str(each), each) for each in (few, rows)]
+    rows, few = rig.scale.final_rows, rig.scale.final_rows // 10
+    small, large = [await _certify(rig, each) for each in (few, rows)]
     name, other = f"certification of {rows:,} rows", f"{few:,} rows"
     yield Figure(
         f"{name}, CPU per row",
@@ -70,12 +70,11 @@ async def finals(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         other,
     )
     yield Figure(f"{name}, duration", "s", (large.seconds,), beside={other: (small.seconds,)})
-    async with AsyncExitStack() as stack:
-        load = await _certify_under_mix(stack, folder / "mix", scale)
-        for figure in load.figures:
-            yield figure
-        for connections in (1, 64):
-            yield await _lookup_cost(load.agent, load.players, connections, scale)
+    load = await _certify_under_mix(rig.at("mix"))
+    for figure in load.figures:
+        yield figure
+    for connections in (1, 64):
+        yield await _lookup_cost(load.agent, load.players, connections, rig.scale)
 
 
 def score_rows(
@@ -110,15 +109,15 @@ def definition_of(end_ms: int, **options: str) -> dict[str, object]:
     return {"rule": "sum", "windows": [{"name": WINDOW, **bounds, **options}]}
 
 
-async def _filled(
-    stack: AsyncExitStack, folder: Path, definition: object, rows: int, players: int = 0
+async def filled(
+    rig: Rig, definition: object, windows: list[str], rows: int, *, shards: int, players: int = 0
 ) -> LocalRing:
-    """Return a stopped agent with the window's scores, and with the game's players."""
-    ring = await workload.start_ring(stack, folder, shards=SHARDS)
+    """Return a stopped agent with scores in these windows of `BOARD`, and the game's players."""
+    ring = await workload.start_ring(rig, shards=shards)
     await workload.define(ring[AGENT], BOARD, definition)
     if players:
         await workload.populate(ring, players, players)
-    await workload.fill_shards(ring, AGENT, partial(score_rows, [WINDOW], rows))
+    await workload.fill_shards(ring, AGENT, partial(score_rows, windows, rows))
     return ring
 
 
@@ -129,10 +128,10 @@ async def _is_certified(agent: LocalAgent, rows: int) -> bool:
     return bool(items)
 
 
-async def _certify(folder: Path, rows: int) -> _Certification:
+async def _certify(rig: Rig, rows: int) -> _Certification:
     definition = definition_of(time.time_ns() // 1_000_000 - HOUR_MS, grace="0s", keep="1s")
-    async with AsyncExitStack() as stack:
-        ring = await _filled(stack, folder, definition, rows)
+    async with rig.part(str(rows)) as part:
+        ring = await filled(part, definition, [WINDOW], rows, shards=SHARDS)
         began_s = time.monotonic()
         await start_closing(ring)
         pid = workload.pid_of(ring[AGENT])
@@ -144,11 +143,12 @@ async def _certify(folder: Path, rows: int) -> _Certification:
         return _Certification(tree_cpu_s(pid), peak_bytes, time.monotonic() - began_s)
 
 
-async def _certify_under_mix(stack: AsyncExitStack, folder: Path, scale: Scale) -> MixLoad:
-    end_ms, players = time.time_ns() // 1_000_000 - HOUR_MS, scale.mix_population
-    ring = await _filled(stack, folder, definition_of(end_ms, grace="1d"), players, players)
+async def _certify_under_mix(rig: Rig) -> MixLoad:
+    end_ms, players = time.time_ns() // 1_000_000 - HOUR_MS, rig.scale.mix_population
+    definition = definition_of(end_ms, grace="1d")
+    ring = await filled(rig, definition, [WINDOW], players, shards=SHARDS, players=players)
     await start_closing(ring)
-    load = MixLoad(ring[AGENT], players, scale.rate or RESULTS_PER_S)
+    load = MixLoad(ring[AGENT], players, rig.scale.rate or RESULTS_PER_S)
     await workload.drain(load.agent)
     await call(load.agent.url + RANK.format(requests.member(0)))  # waits for the window's rebuild
     async with load.running():

@@ -5,8 +5,7 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, closing
-from pathlib import Path
+from contextlib import closing
 from random import Random
 from typing import NamedTuple
 
@@ -21,6 +20,7 @@ from bench import profiles, requests, workload
 from bench.commands import measure
 from bench.figures import Figure
 from bench.load import Clients
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.workload import AGENT
 from cluster.local_ring.ring import LocalRing
@@ -40,38 +40,37 @@ class _Scores(NamedTuple):
     update_us: float
 
 
-async def footprint(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def footprint(rig: Rig) -> AsyncIterator[Figure]:
     """Measure bytes per score, key, profile and final row, and CPU time per update."""
-    players = min(scale.population, PLAYERS_MAX)
-    async with AsyncExitStack() as stack:
-        clients = stack.enter_context(Clients())
-        ring, redis = await _populated(stack, folder / "one", players)
-        plain, key_bytes = await _score_costs(ring, redis, clients, players, scale)
-        yield Figure("Redis memory per score", "bytes", (plain.redis_bytes,))
-        yield Figure("disk per score and writing region", "bytes", (plain.disk_bytes,))
-        yield Figure("Redis CPU per rank update", "µs", (plain.update_us,))
-        yield Figure("disk per idempotency key", "bytes", (key_bytes,))
-        backup = folder / "backup"
-        await measure("backup", str(backup), "--config", str(ring[AGENT].config))
-        percent = 100 * backup.stat().st_size / await _database_bytes(ring)
-        yield Figure("size of a backup, relative to the database", "%", (percent,))
+    players = min(rig.scale.population, PLAYERS_MAX)
+    clients = rig.clients()
+    ring, redis = await _populated(rig.at("one"), players)
+    plain, key_bytes = await _score_costs(ring, redis, clients, players, rig.scale)
+    yield Figure("Redis memory per score", "bytes", (plain.redis_bytes,))
+    yield Figure("disk per score and writing region", "bytes", (plain.disk_bytes,))
+    yield Figure("Redis CPU per rank update", "µs", (plain.update_us,))
+    yield Figure("disk per idempotency key", "bytes", (key_bytes,))
+    backup = rig.folder / "backup"
+    await measure("backup", str(backup), "--config", str(ring[AGENT].config))
+    percent = 100 * backup.stat().st_size / await _database_bytes(ring)
+    yield Figure("size of a backup, relative to the database", "%", (percent,))
 
-        async with AsyncExitStack() as inner:
-            other = await _populated(inner, folder / "grouped", players, is_grouped=True)
-            grouped, _ = await _score_costs(*other, clients, players, scale)
-            memory, disk, update_us = (a - b for a, b in zip(grouped, plain, strict=True))
-            yield Figure("Redis memory per score and grouping", "bytes", (memory,))
-            yield Figure("disk per score and grouping", "bytes", (disk,))
-            yield Figure("Redis CPU per rank update and grouping", "µs", (update_us,))
-            memory, disk = await _profile_overhead(*other, players)
-            yield Figure("Redis memory per profile, besides its JSON", "bytes", (memory,))
-            yield Figure("disk per profile, besides its JSON", "bytes", (disk,))
+    async with rig.part("grouped") as part:
+        other = await _populated(part, players, is_grouped=True)
+        grouped, _ = await _score_costs(*other, clients, players, rig.scale)
+        memory, disk, update_us = (a - b for a, b in zip(grouped, plain, strict=True))
+        yield Figure("Redis memory per score and grouping", "bytes", (memory,))
+        yield Figure("disk per score and grouping", "bytes", (disk,))
+        yield Figure("Redis CPU per rank update and grouping", "µs", (update_us,))
+        memory, disk = await _profile_overhead(*other, players)
+        yield Figure("Redis memory per profile, besides its JSON", "bytes", (memory,))
+        yield Figure("disk per profile, besides its JSON", "bytes", (disk,))
 
-        async with AsyncExitStack() as inner:
-            _, other_redis = await _populated(inner, folder / "details", players, details=True)
-            (key,) = await other_redis.keys(f"*:{workload.SEASON['name']}:details")
-            memory = (await other_redis.memory_usage(key, samples=0) or 0) / players
-            yield Figure("Redis memory per score for details, besides data", "bytes", (memory,))
+    async with rig.part("details") as part:
+        _, other_redis = await _populated(part, players, details=True)
+        (key,) = await other_redis.keys(f"*:{workload.SEASON['name']}:details")
+        memory = (await other_redis.memory_usage(key, samples=0) or 0) / players
+        yield Figure("Redis memory per score for details, besides data", "bytes", (memory,))
     (row, index), with_groups = _final_bytes(is_grouped=False), _final_bytes(is_grouped=True)
     yield Figure("disk per row of final standings", "bytes", (row,))
     yield Figure("index per row of final standings", "bytes", (index,))
@@ -105,23 +104,18 @@ async def _profile_overhead(ring: LocalRing, redis: Redis, players: int) -> tupl
 
 
 async def _populated(
-    stack: AsyncExitStack,
-    folder: Path,
-    players: int,
-    *,
-    is_grouped: bool = False,
-    details: bool = False,
+    rig: Rig, players: int, *, is_grouped: bool = False, details: bool = False
 ) -> tuple[LocalRing, Redis]:
     definition = workload.DEFINITION | {"groups": [DIVISIONS] if is_grouped else []}
     groups = {DIVISIONS["name"]: "bronze"} if is_grouped else {}
     settings = {"redis": {"details": details}}
-    ring = await workload.start_ring(stack, folder, (AGENT,), definition, settings, shards=1)
+    ring = await workload.start_ring(rig, (AGENT,), definition, settings, shards=1)
     numbers = Random(0).sample(range(players), players)
     entries = ({"member": requests.member(n), "add": n + 1, "groups": groups} for n in numbers)
     await workload.write_all(ring[AGENT], workload.BOARD, entries, BATCH)
     await workload.drain(ring[AGENT])
     await _database_bytes(ring)  # a pending flush would be charged to the next measurement
-    return ring, await stack.enter_async_context(Redis.from_url(ring[AGENT].redis_url))
+    return ring, await rig.enter_async_context(Redis.from_url(ring[AGENT].redis_url))
 
 
 async def _database_bytes(ring: LocalRing) -> int:

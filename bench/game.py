@@ -28,11 +28,10 @@ from __future__ import annotations
 import secrets
 from argparse import ArgumentTypeError
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from math import ceil
-from pathlib import Path
 from statistics import fmean
 
 from bench import workload
@@ -43,6 +42,7 @@ from bench.mix import PER_RESULT, RANK, TOP, WRITE, Mix, Played, Target, pooled,
 from bench.postgres import Postgres, start_postgres
 from bench.postgres_service import RANKED_WINDOW
 from bench.rate_search import RateSearch
+from bench.rig import Rig
 from bench.scale import FULL, Scale
 from bench.systems import (
     KEYS_MAX,
@@ -123,74 +123,69 @@ def parse_systems(text: str) -> dict[str, int | None]:
     return systems
 
 
-async def game(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def game(rig: Rig) -> AsyncIterator[Figure]:
     """Measure CPU time per request, the highest rate within the limits, and latencies."""
-    is_raw = scale.serial or scale.regions > 1
-    chosen = scale.systems or dict.fromkeys(RAW_SYSTEMS if is_raw else DEFAULT_SYSTEMS)
+    is_raw = rig.scale.serial or rig.scale.regions > 1
+    chosen = rig.scale.systems or dict.fromkeys(RAW_SYSTEMS if is_raw else DEFAULT_SYSTEMS)
     if is_raw and chosen.keys() & {*DEFAULT_SYSTEMS}:
         raise LoadError("game servers cannot be combined with --serial or --regions 3")
-    if scale.rate is not None and {*(scale.systems or ())} & {*WORKER_SYSTEMS}:
+    if rig.scale.rate is not None and {*(rig.scale.systems or ())} & {*WORKER_SYSTEMS}:
         raise LoadError("blocking workers cannot be combined with --rate")
-    async with AsyncExitStack() as stack:
-        clients = stack.enter_context(Clients())
-        systems = await _start_systems(stack, folder, scale, [*chosen])
-        workers = [system for system in systems if system.name in WORKER_SYSTEMS]
-        if workers and scale.rate is None:
-            async for figure in _from_workers(workers, scale):
-                yield figure
-        systems = [system for system in systems if system.name not in WORKER_SYSTEMS]
-        if not systems:
-            return
-        turns = _Turns(systems, clients, scale, stack.enter_context(ExitStack()))
-        await turns.warm_up()
-        if scale.rate is not None:
-            for figure in await turns.at_rate(scale.rate):
-                yield figure
-            return
-        if scale.serial or (scale.search_rounds and scale.regions == 1):
-            async for figure in turns.serial():
-                yield figure
-        if not scale.serial:
-            rates = [chosen[s.name] or FIRST_RATES[s.name] // scale.regions for s in systems]
-            async for figure in turns.highest_rates(rates):
-                yield figure
+    clients = rig.clients()
+    systems = await _start_systems(rig, [*chosen])
+    workers = [system for system in systems if system.name in WORKER_SYSTEMS]
+    if workers and rig.scale.rate is None:
+        async for figure in _from_workers(workers, rig.scale):
+            yield figure
+    systems = [system for system in systems if system.name not in WORKER_SYSTEMS]
+    if not systems:
+        return
+    turns = _Turns(systems, clients, rig.scale, rig.enter_context(ExitStack()))
+    await turns.warm_up()
+    if rig.scale.rate is not None:
+        for figure in await turns.at_rate(rig.scale.rate):
+            yield figure
+        return
+    if rig.scale.serial or (rig.scale.search_rounds and rig.scale.regions == 1):
+        async for figure in turns.serial():
+            yield figure
+    if not rig.scale.serial:
+        rates = [chosen[s.name] or FIRST_RATES[s.name] // rig.scale.regions for s in systems]
+        async for figure in turns.highest_rates(rates):
+            yield figure
 
 
-async def _start_systems(
-    stack: AsyncExitStack, folder: Path, scale: Scale, names: Sequence[str]
-) -> list[System]:
+async def _start_systems(rig: Rig, names: Sequence[str]) -> list[System]:
     """Start the named systems, in that order. Default baselines are left out without PostgreSQL."""
     servers: dict[str, System] = {}
     if {*names} & BASELINES.keys():
-        servers |= await _layouts(stack, folder, scale, names)
+        servers |= await _layouts(rig, names)
         servers |= dict.fromkeys((*BARE_CALLERS, WORKERS), servers[AGENT])
     if {*names} - BASELINES.keys():
-        players, baseline = scale.mix_population, None
-        if scale.regions == 1:
-            baseline = await start_postgres(stack, folder / "pg", players, min(players, KEYS_MAX))
+        players, baseline = rig.scale.mix_population, None
+        if rig.scale.regions == 1:
+            baseline = await start_postgres(rig, rig.folder / "pg", players, min(players, KEYS_MAX))
         if baseline:
             servers |= dict.fromkeys(BASELINES.values(), _service(baseline))
-        elif scale.systems:
+        elif rig.scale.systems:
             raise LoadError("the service needs PostgreSQL to be installed, and one region")
     systems = [replace(servers[name], name=name) for name in names if name in servers]
     for system in systems:
         if system.name in CALLER_LABELS:
-            process = game_server(system.name, scale.page_age_s)
-            system.game_server = await stack.enter_async_context(process)
+            process = game_server(system.name, rig.scale.page_age_s)
+            system.game_server = await rig.enter_async_context(process)
     return systems
 
 
-async def _layouts(
-    stack: AsyncExitStack, folder: Path, scale: Scale, names: Sequence[str]
-) -> dict[str, System]:
+async def _layouts(rig: Rig, names: Sequence[str]) -> dict[str, System]:
     """Start one ring, and return its layouts, which include the named ones."""
-    layouts = {AGENT: await start_system(stack, folder, scale, details=True)}
+    layouts = {AGENT: await start_system(rig, details=True)}
     if {*names} & {READER, FORWARDING, RECEIVER}:
-        read = layouts[READER] = await with_readers(stack, layouts[AGENT], READER)
+        read = layouts[READER] = await with_readers(rig, layouts[AGENT], READER)
         targets = tuple(each._replace(write_port=each.read_port) for each in read.targets)
         layouts[FORWARDING] = replace(read, targets=targets)
     if RECEIVER in names:
-        layouts[RECEIVER] = await with_readers(stack, layouts[READER], RECEIVER)
+        layouts[RECEIVER] = await with_readers(rig, layouts[READER], RECEIVER)
     return layouts
 
 

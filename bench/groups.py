@@ -6,8 +6,6 @@ import asyncio
 import time
 from array import array
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import AsyncExitStack
-from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
@@ -17,6 +15,7 @@ from redis.asyncio import Redis
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.workload import AGENT, BATCH, BOARD, CONNECTIONS, SEASON, drain
 from cluster.local_ring.agent import LocalAgent
@@ -57,41 +56,40 @@ VARIANTS = {
 }
 
 
-async def groups(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def groups(rig: Rig) -> AsyncIterator[Figure]:
     """Measure each variant on its own agent, in alternating rounds, with one window."""
-    members = scale.population
-    async with AsyncExitStack() as stack:
-        clients = stack.enter_context(Clients())
-        agents = dict[str, LocalAgent]()
-        for number, (name, variant) in enumerate(VARIANTS.items()):
-            definition = {"rule": "sum", "windows": [SEASON], "groups": variant.groupings}
-            ring = await workload.start_ring(stack, folder / str(number), (AGENT,), definition)
-            agents[name] = ring[AGENT]
-        filled = await asyncio.gather(
-            *(_fill(agents[name], variant, members) for name, variant in VARIANTS.items())
+    members = rig.scale.population
+    clients = rig.clients()
+    agents = dict[str, LocalAgent]()
+    for number, (name, variant) in enumerate(VARIANTS.items()):
+        definition = {"rule": "sum", "windows": [SEASON], "groups": variant.groupings}
+        ring = await workload.start_ring(rig.at(str(number)), (AGENT,), definition)
+        agents[name] = ring[AGENT]
+    filled = await asyncio.gather(
+        *(_fill(agents[name], variant, members) for name, variant in VARIANTS.items())
+    )
+    redis_bytes = {name: size / members for name, size in zip(VARIANTS, filled, strict=True)}
+    for name in [*VARIANTS][1:]:
+        added = (redis_bytes[name] - redis_bytes[PLAIN],)
+        yield Figure(f"added Redis memory, {name}", "B/score", added, Aim(150, at_least=False))
+
+    rates: dict[str, list[float]] = {name: [] for name in VARIANTS}
+    for name in [*VARIANTS] * ROUNDS:
+        query = "" if name == PLAIN else "?group=group"
+        path = f"/v1/boards/{BOARD}/entries/{{}}{query}"
+        load = Load(requests.member_reads, (path, members))
+        rates[name].append(
+            (await clients.drive(load.at(agents[name].port, rig.scale.seconds))).per_s
         )
-        redis_bytes = {name: size / members for name, size in zip(VARIANTS, filled, strict=True)}
-        for name in [*VARIANTS][1:]:
-            added = (redis_bytes[name] - redis_bytes[PLAIN],)
-            yield Figure(f"added Redis memory, {name}", "B/score", added, Aim(150, at_least=False))
+    for figure in _compared("ranks within a group", "reads/s", rates, 0.7):
+        yield figure
 
-        rates: dict[str, list[float]] = {name: [] for name in VARIANTS}
-        for name in [*VARIANTS] * ROUNDS:
-            query = "" if name == PLAIN else "?group=group"
-            path = f"/v1/boards/{BOARD}/entries/{{}}{query}"
-            load = Load(requests.member_reads, (path, members))
-            rates[name].append(
-                (await clients.drive(load.at(agents[name].port, scale.seconds))).per_s
-            )
-        for figure in _compared("ranks within a group", "reads/s", rates, 0.7):
-            yield figure
-
-        writers = {name: (agents[name], variant) for name, variant in VARIANTS.items()}
-        agent, countries = writers["200 countries"]
-        writers["200 countries, not repeated"] = agent, countries._replace(repeats=False)
-        rates = await write_rates(clients, writers, scale)
-        for figure in _compared("batched results", "results/s", rates, 0.6):
-            yield figure
+    writers = {name: (agents[name], variant) for name, variant in VARIANTS.items()}
+    agent, countries = writers["200 countries"]
+    writers["200 countries, not repeated"] = agent, countries._replace(repeats=False)
+    rates = await write_rates(clients, writers, rig.scale)
+    for figure in _compared("batched results", "results/s", rates, 0.6):
+        yield figure
 
 
 async def write_rates(

@@ -9,16 +9,15 @@ import asyncio
 import io
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, redirect_stdout
+from contextlib import redirect_stdout
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from operator import itemgetter
-from pathlib import Path
 
 from bench import workload
 from bench.figures import Aim, Figure
 from bench.finals import BOARD, score_rows, start_closing
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import AGENT, POLL_S, call
 from cluster.commands.ring_split import split
 from cluster.local_ring.agent import LocalAgent
@@ -28,10 +27,10 @@ ROUNDS = 5
 DEFINITION = {"rule": "sum", "windows": [{"name": "day", "grace": "0s", "keep": "1s"}]}
 
 
-async def history(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def history(rig: Rig) -> AsyncIterator[Figure]:
     """Compare an agent that has many lists with one that has a single list."""
-    players = scale.mix_population // 20
-    few, many = [await _durations_s(folder / str(lists), lists, players) for lists in (1, LISTS)]
+    players = rig.scale.mix_population // 20
+    few, many = [await _durations_s(rig, lists, players) for lists in (1, LISTS)]
     for name, values in many.items():
         yield Figure(
             f"{name}, with {LISTS} lists",
@@ -44,11 +43,11 @@ async def history(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         )
 
 
-async def _durations_s(folder: Path, lists: int, players: int) -> dict[str, tuple[float, ...]]:
+async def _durations_s(rig: Rig, lists: int, players: int) -> dict[str, tuple[float, ...]]:
     now = datetime.now(UTC)
     days = [f"day:{now - timedelta(days=ago):%Y-%m-%d}" for ago in range(lists + 1, 1, -1)]
-    async with AsyncExitStack() as stack, asyncio.timeout(workload.START_S):
-        ring = await workload.start_ring(stack, folder, shards=1)
+    async with rig.part(str(lists)) as part, asyncio.timeout(workload.START_S):
+        ring = await workload.start_ring(part, shards=1)
         agent = ring[AGENT]
         await workload.define(agent, BOARD, DEFINITION)
         await workload.populate(ring, players, 0)

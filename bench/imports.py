@@ -9,7 +9,7 @@ from bench import requests
 from bench.commands import measure
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import AGENT, drain
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
@@ -21,17 +21,17 @@ BASELINE = "batches of 100"
 WRITE_S_MAX = 3_600.0
 
 
-async def imports(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def imports(rig: Rig) -> AsyncIterator[Figure]:
     """Time both on an empty agent, until every member is in Redis."""
-    rows = scale.population
-    async with LocalRing((AGENT,), folder=folder / "writes") as ring:
+    rows = rig.scale.population
+    async with LocalRing((AGENT,), folder=rig.folder / "writes") as ring:
         await ring.define([NEW])
         write_s = await _write(ring[AGENT], rows) + await drain(ring[AGENT], board=NEW.name)
-    source = folder / "scores.csv"
+    source = rig.folder / "scores.csv"
     with source.open("w") as file:
         file.write("member,score\n")
         file.writelines(f"n{requests.placed_at(n, rows):010},{n}\n" for n in range(rows))
-    async with LocalRing((AGENT,), folder=folder / "import") as ring:
+    async with LocalRing((AGENT,), folder=rig.folder / "import") as ring:
         await ring.define([NEW])
         import_s, peak_mib = await _import(ring[AGENT], source, rows)
         import_s += await drain(ring[AGENT], board=NEW.name)

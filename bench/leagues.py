@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,8 +17,9 @@ from bench import finals, requests, workload
 from bench.background import MixLoad
 from bench.figures import Aim, Figure
 from bench.groups import FILL_BATCH, PLAIN, Variant, write_rates
-from bench.load import Clients, LoadError
-from bench.scale import FULL, Scale
+from bench.load import LoadError
+from bench.rig import Rig
+from bench.scale import FULL
 from bench.workload import AGENT, BOARD, SEASON, call, rank_lag_s
 from cluster.local_ring.agent import LocalAgent
 
@@ -39,11 +39,11 @@ MIX_S_MIN = 5.0
 POLL_S = 0.25
 
 
-async def leagues(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def leagues(rig: Rig) -> AsyncIterator[Figure]:
     """Measure writes against a board without groups, then the change of windows."""
     for scenario in (_writes, _seating):
-        async with AsyncExitStack() as stack:
-            figures = await scenario(stack, folder / scenario.__name__, scale)
+        async with rig.part(scenario.__name__) as part:
+            figures = await scenario(part)
         for figure in figures:
             yield figure
 
@@ -61,18 +61,18 @@ async def _enter(agent: LocalAgent, board: str, numbers: range) -> float:
     return time.monotonic() - began_s
 
 
-async def _writes(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Figure]:
-    members, clients = scale.population, stack.enter_context(Clients())
+async def _writes(rig: Rig) -> list[Figure]:
+    members, clients = rig.scale.population, rig.clients()
     agents, first = dict[str, LocalAgent](), dict[str, tuple[float, ...]]()
     for name, groups in ((PLAIN, []), ("league", [LEAGUE])):
         definition = _weekly(SEASON["name"], 1) | {"groups": groups}
-        ring = await workload.start_ring(stack, folder / str(len(groups)), (AGENT,), definition)
+        ring = await workload.start_ring(rig.at(str(len(groups))), (AGENT,), definition)
         agent = agents[name] = ring[AGENT]
         seconds = await _enter(agent, BOARD, range(members)) + await rank_lag_s(agent)
         first[name] = (members / seconds,)
         await workload.flushed(agent)
     writers = {name: (agent, Variant([])) for name, agent in agents.items()}
-    rates = await write_rates(clients, writers, scale)
+    rates = await write_rates(clients, writers, rig.scale)
     league, plain = tuple(rates["league"]), {PLAIN: tuple(rates[PLAIN])}
     return [
         Figure(
@@ -91,10 +91,10 @@ def _played_rows(window: str, members: int, database: Path, owns: workload.Owns)
         yield row_of((*row[:2], slot, *group.seat(division, row.minor), row.inc, row.seq))
 
 
-async def _seating(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Figure]:
-    members, players = scale.population, min(scale.mix_population, FULL.mix_population)
+async def _seating(rig: Rig) -> list[Figure]:
+    members, players = rig.scale.population, min(rig.scale.mix_population, FULL.mix_population)
     early = range(0, members, EARLY_EVERY)
-    ring = await workload.start_ring(stack, folder)
+    ring = await workload.start_ring(rig)
     agent = ring[AGENT]
     url, previous = f"{agent.url}/v1/boards/{finals.BOARD}", "previous:season:week"
     definition = _weekly("season:week", 8, grace="0s", keep="1s") | {"groups": [LEAGUE]}
@@ -121,7 +121,7 @@ async def _seating(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[Fi
     await finals.start_closing(ring)
     await finals.until_certified(agent, finals.BOARD)
     certified_s = time.monotonic()
-    load = MixLoad(agent, players, scale.rate or finals.RESULTS_PER_S)
+    load = MixLoad(agent, players, rig.scale.rate or finals.RESULTS_PER_S)
 
     async def all_seated() -> float:
         while await seated() < len(early):  # noqa: ASYNC110 -- another process

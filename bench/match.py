@@ -9,15 +9,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from itertools import count
-from pathlib import Path
 from statistics import fmean
 
 from bench import workload
 from bench.figures import Aim, Figure
 from bench.load import Clients
 from bench.postgres import Postgres, start_postgres
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.usage import suspended, usage_of
 from bench.workload import AGENT, BATCH, CONNECTIONS, Monitor, call, match_results, pid_of
@@ -31,24 +30,23 @@ REQUIRED_RATIO = {BATCH: 0.4, 1: 0.7}
 SERVICE, PGBENCH = "postgresql service", "bare pgbench"
 
 
-async def match(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def match(rig: Rig) -> AsyncIterator[Figure]:
     """Measure throughput, cost per result, memory and crash recovery."""
-    players, keys = scale.population, min(KEYS_PER_PLAYER * scale.population, KEYS_MAX)
-    async with AsyncExitStack() as stack:
-        clients = stack.enter_context(Clients())
-        ring = await workload.start_ring(stack, folder)
-        baseline, _ = await asyncio.gather(
-            start_postgres(stack, folder / "pg", players, keys),
-            workload.populate(ring, players, keys),
-        )
-        monitor = Monitor.start(stack, ring[AGENT])
-        for size in (1, BATCH):  # single results first, or they would pay for the batches' flush
-            async for figure in _in_turns(monitor, baseline, clients, scale, size):
-                yield figure
-        live_keys = await workload.metric(ring[AGENT], "tallyring_facts")
-        yield monitor.memory("peak memory of the main process", live_keys)
-        with suspended(*(baseline.pids if baseline else ())):
-            yield await _recovery(ring, clients, players, monitor.peak_journal_bytes)
+    players, keys = rig.scale.population, min(KEYS_PER_PLAYER * rig.scale.population, KEYS_MAX)
+    clients = rig.clients()
+    ring = await workload.start_ring(rig)
+    baseline, _ = await asyncio.gather(
+        start_postgres(rig, rig.folder / "pg", players, keys),
+        workload.populate(ring, players, keys),
+    )
+    monitor = Monitor.start(rig, ring[AGENT])
+    for size in (1, BATCH):  # single results first, or they would pay for the batches' flush
+        async for figure in _in_turns(monitor, baseline, clients, rig.scale, size):
+            yield figure
+    live_keys = await workload.metric(ring[AGENT], "tallyring_facts")
+    yield monitor.memory("peak memory of the main process", live_keys)
+    with suspended(*(baseline.pids if baseline else ())):
+        yield await _recovery(ring, clients, players, monitor.peak_journal_bytes)
 
 
 async def _in_turns(

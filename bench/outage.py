@@ -31,7 +31,7 @@ from bench.delayed_ring import REGIONS, delay_links
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from cluster.local_ring.ring import LocalRing
 
 MEASURED, HEALTHY, ABSENT = REGIONS
@@ -45,15 +45,15 @@ NONE_WAITING = "none waiting"
 MEMORY_AIM = Aim(1.2, at_least=False)
 
 
-async def outage(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def outage(rig: Rig) -> AsyncIterator[Figure]:
     """Measure memory and restarts with and without waiting keys, and the recovery."""
-    facts_max = max(BATCH, scale.population // 50 // BATCH * BATCH)
+    facts_max = max(BATCH, rig.scale.population // 50 // BATCH * BATCH)
     settings: dict[str, dict[str, Any]] = {
         "agent": {"clock": "manual", "facts_max": facts_max},
         "ring": {"shards": 1},
     }
     async with (
-        LocalRing(REGIONS, folder=folder, links=True, settings=settings) as ring,
+        LocalRing(REGIONS, folder=rig.folder, links=True, settings=settings) as ring,
         aiohttp.ClientSession() as session,
     ):
         run = _Run(ring, session, facts_max)

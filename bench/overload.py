@@ -12,7 +12,7 @@ import shutil
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from statistics import median
@@ -23,7 +23,7 @@ from bench import workload
 from bench.figures import Aim, Figure
 from bench.load import LoadError
 from bench.overload_client import Call, Plan
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import AGENT, CHECKOUT
 
 CLIENTS = {
@@ -64,44 +64,41 @@ class Round:
         return len(self.successes) / self.elapsed_s
 
 
-async def overload(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def overload(rig: Rig) -> AsyncIterator[Figure]:
     """Yield each client's capacity, and then its figures at each multiple of that."""
     if not shutil.which("node"):
         raise LoadError("overload needs Node.js on the PATH")
-    async with AsyncExitStack() as stack:
-        url = (await workload.start_ring(stack, folder))[AGENT].url
-        closed_loop = Plan(
-            url=url,
-            board=workload.BOARD,
-            warm_up_board=workload.BOARD,
-            members=MEMBERS,
-            concurrency=CONCURRENCY,
-            warm_up_s=WARM_UP * scale.seconds,
-            seconds=CAPACITY * scale.seconds,
-        )
-        capacities = {}
-        for client, command in CLIENTS.items():
-            measured = await run_round(command, closed_loop, folder)
-            if measured.status or not measured.successes:
-                raise LoadError(f"the {client} client failed without overload: {_errors(measured)}")
-            capacities[client] = measured.successes_per_s
-            note = f"keyed adds, {CONCURRENCY} at a time"
-            yield Figure(
-                f"overload, {client}: capacity", "calls/s", (capacities[client],), note=note
-            )
+    url = (await workload.start_ring(rig))[AGENT].url
+    closed_loop = Plan(
+        url=url,
+        board=workload.BOARD,
+        warm_up_board=workload.BOARD,
+        members=MEMBERS,
+        concurrency=CONCURRENCY,
+        warm_up_s=WARM_UP * rig.scale.seconds,
+        seconds=CAPACITY * rig.scale.seconds,
+    )
+    capacities = {}
+    for client, command in CLIENTS.items():
+        measured = await run_round(command, closed_loop, rig.folder)
+        if measured.status or not measured.successes:
+            raise LoadError(f"the {client} client failed without overload: {_errors(measured)}")
+        capacities[client] = measured.successes_per_s
+        note = f"keyed adds, {CONCURRENCY} at a time"
+        yield Figure(f"overload, {client}: capacity", "calls/s", (capacities[client],), note=note)
 
-        seconds = ARRIVALS * scale.seconds
-        for multiple in MULTIPLES:
-            for client, capacity in capacities.items():
-                board = f"{client.lower()}-{multiple}"
-                await workload.call(f"{url}/v1/boards/{board}", "PUT", workload.DEFINITION)
-                arrivals = max(1, round(multiple * capacity * seconds))
-                plan = replace(closed_loop, board=board, seconds=seconds, arrivals=arrivals)
-                offered = await run_round(CLIENTS[client], plan, folder)
-                stored = await _settled_total(url, board, pause_s=scale.seconds / 2)
-                name = f"overload, {client} at {multiple}x"
-                for figure in round_figures(name, offered, capacity, stored):
-                    yield figure if multiple <= AIMS_MULTIPLE_MAX else replace(figure, aim=None)
+    seconds = ARRIVALS * rig.scale.seconds
+    for multiple in MULTIPLES:
+        for client, capacity in capacities.items():
+            board = f"{client.lower()}-{multiple}"
+            await workload.call(f"{url}/v1/boards/{board}", "PUT", workload.DEFINITION)
+            arrivals = max(1, round(multiple * capacity * seconds))
+            plan = replace(closed_loop, board=board, seconds=seconds, arrivals=arrivals)
+            offered = await run_round(CLIENTS[client], plan, rig.folder)
+            stored = await _settled_total(url, board, pause_s=rig.scale.seconds / 2)
+            name = f"overload, {client} at {multiple}x"
+            for figure in round_figures(name, offered, capacity, stored):
+                yield figure if multiple <= AIMS_MULTIPLE_MAX else replace(figure, aim=None)
 
 
 async def run_round(command: Sequence[str], plan: Plan, folder: Path) -> Round:

@@ -22,7 +22,7 @@ import aiohttp
 from bench.commands import measure
 from bench.figures import Figure
 from bench.load import LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.usage import resident_bytes_of
 from bench.workload import drain
 from cluster.local_ring.ring import LocalRing
@@ -45,11 +45,11 @@ SETTINGS: dict[str, dict[str, Any]] = {
 }
 
 
-async def past(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def past(rig: Rig) -> AsyncIterator[Figure]:
     """Import the history of one item per 1,000 players."""
-    items = max(1, scale.population // PLAYERS_PER_ITEM)
+    items = max(1, rig.scale.population // PLAYERS_PER_ITEM)
     for kills in (False, True):
-        for figure in await migrate(folder / f"kills-{kills}", items, DAYS, kills=kills):
+        for figure in await migrate(rig.folder / f"kills-{kills}", items, DAYS, kills=kills):
             yield figure
 
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from pathlib import Path
 from random import Random
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
-from bench.load import Clients, Load
+from bench.load import Load
 from bench.reads import BATCH, BOARD, CONNECTIONS, ROUNDS, WARM_UP_S, filled_region
-from bench.scale import Scale
+from bench.rig import Rig
 from cluster.local_ring.agent import LocalAgent
 
 LIMITS = (10, 100)
@@ -24,22 +23,21 @@ def pages(limit: int, offset_max: int, query: str) -> list[bytes]:
     return [requests.http("GET", f"{path}&offset={at}") for at in offsets]
 
 
-async def profiles(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def profiles(rig: Rig) -> AsyncIterator[Figure]:
     """Measure both in alternating rounds. Every member has a name and an avatar URL."""
-    offset_max = min(OFFSET_MAX, scale.population - max(LIMITS))
-    with Clients() as clients:
-        async with filled_region(folder, scale.population, 1) as agent:
-            await name_all(agent, scale.population)
-            await workload.drain(agent, board=BOARD)
-            for limit in LIMITS:
-                rates: dict[str, list[float]] = {"": [], "&profiles=true": []}
-                for seconds in (WARM_UP_S, *[scale.seconds / 2] * ROUNDS):
-                    for query, rounds in rates.items():
-                        load = Load(pages, (limit, offset_max, query), CONNECTIONS)
-                        rounds.append((await clients.drive(load.at(agent.port, seconds))).per_s)
-                plain, named = (tuple(rounds[1:]) for rounds in rates.values())
-                name = f"pages of {limit} with profiles"
-                yield Figure(name, "pages/s", named, Aim(0.7), {"without": plain}, "without")
+    offset_max = min(OFFSET_MAX, rig.scale.population - max(LIMITS))
+    clients, agent = rig.clients(), await filled_region(rig, rig.scale.population, 1)
+    await name_all(agent, rig.scale.population)
+    await workload.drain(agent, board=BOARD)
+    for limit in LIMITS:
+        rates: dict[str, list[float]] = {"": [], "&profiles=true": []}
+        for seconds in (WARM_UP_S, *[rig.scale.seconds / 2] * ROUNDS):
+            for query, rounds in rates.items():
+                load = Load(pages, (limit, offset_max, query), CONNECTIONS)
+                rounds.append((await clients.drive(load.at(agent.port, seconds))).per_s)
+        plain, named = (tuple(rounds[1:]) for rounds in rates.values())
+        name = f"pages of {limit} with profiles"
+        yield Figure(name, "pages/s", named, Aim(0.7), {"without": plain}, "without")
 
 
 def profile_of(number: int) -> dict[str, object]:

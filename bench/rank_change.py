@@ -7,18 +7,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
-from functools import partial
 from itertools import product
-from pathlib import Path
 from random import Random
 
 from agent.entry import rfc3339
 from bench import finals, requests, workload
 from bench.figures import Aim, Figure
-from bench.finals import BOARD, HOUR_MS, POLL_S, SHARDS, WINDOW, score_rows, start_closing
+from bench.finals import BOARD, HOUR_MS, POLL_S, SHARDS, WINDOW, start_closing
 from bench.load import Clients, Load, LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import AGENT, call, poll
 from cluster.local_ring.agent import LocalAgent
 
@@ -28,32 +25,32 @@ PAGE = f"/v1/boards/{BOARD}/entries?limit={PAGE_ROWS}"
 COMPARED = f"{PAGE}&compare={WINDOW}"
 
 
-async def rank_change(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def rank_change(rig: Rig) -> AsyncIterator[Figure]:
     """Pages compared with a certified window."""
-    active = Random(1).sample(range(scale.population), min(ACTIVE_MEMBERS, scale.population))
+    rows = rig.scale.population
+    active = Random(1).sample(range(rows), min(ACTIVE_MEMBERS, rows))
     for shards in (1, SHARDS):
-        async with AsyncExitStack() as stack:
-            agent = await _certified(stack, folder / str(shards), shards, scale.population)
+        async with rig.part(str(shards)) as part:
+            agent = await _certified(part, shards, rows)
             await _play(agent, active)
-            yield await _latency(agent, COMPARED, f"{scale.population:,} rows")
+            yield await _latency(agent, COMPARED, f"{rows:,} rows")
 
 
-async def yesterday(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def yesterday(rig: Rig) -> AsyncIterator[Figure]:
     """Pages compared with yesterday, in a window with many ties, and the time to copy it."""
+    members = rig.scale.population
     for shards in (1, SHARDS):
-        async with AsyncExitStack() as stack:
-            ring = await workload.start_ring(stack, folder / str(shards), shards=shards)
+        async with rig.part(str(shards)) as part:
+            ring = await finals.filled(part, {"rule": "sum"}, ["all"], members, shards=shards)
             agent, board = ring[AGENT], f"{ring[AGENT].url}/v1/boards/{BOARD}"
-            await call(board, "PUT", {"rule": "sum"})
-            await workload.fill_shards(ring, AGENT, partial(score_rows, ["all"], scale.population))
             await ring.start(AGENT, workload.START_S)
             await workload.drain(agent, board=BOARD)
             await call(board, "PATCH", {"windows": [{"name": "all", "keep_yesterday": True}]})
             began_s, path = time.monotonic(), f"{PAGE}&compare=yesterday"
             await poll(agent.url + path, lambda page: "taken_at" in page["compared"], POLL_S)
-            name = f"time to copy {scale.population:,} members, shards: {shards}"
+            name = f"time to copy {members:,} members, shards: {shards}"
             yield Figure(name, "s", (time.monotonic() - began_s,))
-            yield await _latency(agent, path, f"yesterday's {scale.population:,} members")
+            yield await _latency(agent, path, f"yesterday's {members:,} members")
 
 
 async def _latency(agent: LocalAgent, compared: str, subject: str) -> Figure:
@@ -84,17 +81,17 @@ def _pages(path: str, cursors: list[str]) -> list[bytes]:
     return [requests.http("GET", f"{path}&cursor={cursor}") for cursor in cursors]
 
 
-async def _certified(stack: AsyncExitStack, folder: Path, shards: int, rows: int) -> LocalAgent:
+async def _certified(rig: Rig, shards: int, rows: int) -> LocalAgent:
     """Start an agent with a certified season and an open one, and wait until it is idle."""
-    ring = await workload.start_ring(stack, folder, shards=shards)
-    agent, now_ms = ring[AGENT], time.time_ns() // 1_000_000
+    now_ms = requests.now_ms()
     start, middle, end = (rfc3339(now_ms + hours * HOUR_MS) for hours in (-2, -1, 24))
     windows = [
         {"name": "season:1", "start": middle, "end": end},
         {"name": WINDOW, "start": start, "end": middle, "grace": "0s"},
     ]
-    await workload.define(agent, BOARD, {"rule": "sum", "windows": windows})
-    await workload.fill_shards(ring, AGENT, partial(score_rows, [WINDOW], rows))
+    definition = {"rule": "sum", "windows": windows}
+    ring = await finals.filled(rig, definition, [WINDOW], rows, shards=shards)
+    agent = ring[AGENT]
     await start_closing(ring)
     await finals.until_certified(agent, BOARD)
     await call(f"{agent.url}{PAGE}&window={WINDOW}")  # waits for the window's rebuild

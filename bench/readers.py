@@ -9,17 +9,15 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from itertools import product
-from pathlib import Path
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load
 from bench.mix import RANK, serial_requests
-from bench.postgres import start_postgres
-from bench.scale import Scale
+from bench.postgres import Postgres, start_postgres
+from bench.rig import Rig
 from bench.usage import resident_bytes_of, tree_cpu_s
 from bench.workload import AGENT
 from cluster.local_ring.reader import LocalReader
@@ -57,27 +55,27 @@ class _Meter:
         ]
 
 
-async def readers(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def readers(rig: Rig) -> AsyncIterator[Figure]:
     """Measure a reader in front of one shard, and in front of many."""
+    players = rig.scale.mix_population
     for shards, details in product((1, MANY_SHARDS), (False, True)):
         layout = f"{shards} shards{', details in Redis' if details else ''}"
-        async with AsyncExitStack() as stack:
-            place, players = folder / f"{shards}-{details}", scale.mix_population
+        async with rig.part(f"{shards}-{details}") as part:
             settings = {"redis": {"details": details}}
-            ring = await workload.start_ring(stack, place, settings=settings, shards=shards)
+            ring = await workload.start_ring(part, settings=settings, shards=shards)
             await workload.populate(ring, players, 0)
             agent = ring[AGENT]
-            reader = await stack.enter_async_context(LocalReader(agent))
+            reader = await part.enter_async_context(LocalReader(agent))
             assert reader.process is not None
             pids = workload.pid_of(agent), reader.process.pid
-            meter = _Meter(stack.enter_context(Clients()), pids, scale.seconds)
+            meter = _Meter(part.clients(), pids, rig.scale.seconds)
             for query in [""] if details else AGENT_SHARES:
                 yield await _agent_share(meter, (agent.port, reader.port), players, query, layout)
             if shards == 1:
                 name = f"reader CPU per {RANK}, {layout}"
-                yield await _beside_service(
-                    name, stack, meter, reader.port, players, folder / f"pg-{details}"
-                )
+                folder = rig.folder / f"pg-{details}"
+                baseline = await start_postgres(part, folder, players, 1)
+                yield await _beside_service(name, baseline, meter, reader.port, players)
                 memory_mib = resident_bytes_of(pids[1]) / workload.MIB
                 yield Figure(f"memory of a reader, {layout}", "MiB", (memory_mib,))
 
@@ -102,10 +100,10 @@ async def _agent_share(
 
 
 async def _beside_service(
-    name: str, stack: AsyncExitStack, meter: _Meter, port: int, players: int, folder: Path
+    name: str, baseline: Postgres | None, meter: _Meter, port: int, players: int
 ) -> Figure:
     load = Load(serial_requests, (RANK, players), BUSY, again=False)
-    baseline, own, theirs = await start_postgres(stack, folder, players, 1), [], []
+    own, theirs = [], []
     for _ in range(ROUNDS):
         own.append((await meter.costs_us(load, port))[1])
         if baseline is not None:

@@ -9,7 +9,7 @@ import asyncio
 import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Iterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -28,7 +28,7 @@ from bench.figures import Aim, Figure
 from bench.filling import state_in
 from bench.load import LoadError
 from bench.requests import place_of, placed_at
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.usage import cpu_s_of, tree_cpu_s
 from bench.workload import BOARD, POLL_S, START_S, call
 from cluster.local_ring.agent import LocalAgent
@@ -57,9 +57,9 @@ async def _build(members: int, folder: Path) -> None:
         workload.SEASON | {"name": name} | (past if name in PAST_WINDOWS else {})
         for name in WINDOWS
     ]
-    async with AsyncExitStack() as stack:
+    async with Rig(folder / "work") as rig:
         definition = workload.DEFINITION | {"windows": windows}
-        ring = await workload.start_ring(stack, folder / "work", (HOME,), definition, SETTINGS)
+        ring = await workload.start_ring(rig, (HOME,), definition, SETTINGS)
         await workload.define(ring[HOME], SMALL_BOARD, {"rule": "sum"})
         entry = {"member": requests.member(0), "add": SCORE_GAP}
         await workload.write(ring[HOME], entry, SMALL_BOARD)
@@ -210,18 +210,18 @@ class _Stage:
 STAGES = {each.__name__: each for each in (_Stage.start, _Stage.flush, _Stage.restart, _Stage.join)}
 
 
-async def recovery(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def recovery(rig: Rig) -> AsyncIterator[Figure]:
     """Run the chosen stages, or all of them, on one agent with an embedded Valkey."""
-    source, chosen = await kept_windows(scale.data_dir, scale.population), scale.stages or STAGES
-    async with AsyncExitStack() as stack:
-        ring = await workload.enter_ring(stack, LocalRing((), folder=folder, settings=SETTINGS))
-        agent = await ring.add(HOME, start=False)
-        await asyncio.to_thread(shutil.copytree, source, agent.data_dir)
-        session = aiohttp.ClientSession(headers={"Cache-Control": "no-cache"})
-        await stack.enter_async_context(session)
-        if "start" not in chosen:
-            await ring.start(HOME, START_S)
-        for name, measure in STAGES.items():
-            if name in chosen:
-                async for figure in measure(_Stage(name, ring, session, scale.population)):
-                    yield figure
+    source = await kept_windows(rig.scale.data_dir, rig.scale.population)
+    chosen = rig.scale.stages or STAGES
+    ring = await workload.enter_ring(rig, LocalRing((), folder=rig.folder, settings=SETTINGS))
+    agent = await ring.add(HOME, start=False)
+    await asyncio.to_thread(shutil.copytree, source, agent.data_dir)
+    session = aiohttp.ClientSession(headers={"Cache-Control": "no-cache"})
+    await rig.enter_async_context(session)
+    if "start" not in chosen:
+        await ring.start(HOME, START_S)
+    for name, measure in STAGES.items():
+        if name in chosen:
+            async for figure in measure(_Stage(name, ring, session, rig.scale.population)):
+                yield figure

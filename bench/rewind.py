@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 from bench.commands import measure
 from bench.figures import Aim, Figure
 from bench.load import LoadError
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import AGENT, drain, write_all
 from cluster.expected import BoardSpec
 from cluster.local_ring.ring import LocalRing
@@ -18,10 +17,10 @@ BATCH = 2_000
 GOOD, BAD = 42, 1_000_000
 
 
-async def rewind(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def rewind(rig: Rig) -> AsyncIterator[Figure]:
     """Time the rewind, from unpacking both backups until Redis has every score."""
-    members = scale.population
-    async with LocalRing((AGENT,), folder=folder / "ring") as ring:
+    members = rig.scale.population
+    async with LocalRing((AGENT,), folder=rig.folder / "ring") as ring:
         agent = ring[AGENT]
         await ring.define([BOARD])
         line = ["board", "rewind", BOARD.name, "--url", agent.url]
@@ -29,7 +28,7 @@ async def rewind(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
             entries = ({"member": f"p{number:010}", "add": amount} for number in range(members))
             await write_all(agent, BOARD.name, entries, BATCH)
             await drain(agent, board=BOARD.name)
-            line += [option, str(folder / f"{amount}.backup")]
+            line += [option, str(rig.folder / f"{amount}.backup")]
             await measure("backup", line[-1], "--config", str(agent.config))
         run = await measure(*line)
         seconds = run.seconds + await drain(agent, board=BOARD.name)

@@ -7,16 +7,15 @@ had been idle, so each turn first waits for that; a busy agent flushes only ever
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import ExitStack
 from dataclasses import replace
-from pathlib import Path
 from statistics import median
 
 from bench.figures import Figure
-from bench.load import Clients, Load, LoadError
+from bench.load import Load, LoadError
 from bench.mix import WRITE, Mix, serial_requests
 from bench.rate_search import RateSearch
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.small_writes import PLAYERS_MAX
 from bench.systems import RECEIVER, SHARD, System, start_system, with_readers
 
@@ -25,61 +24,58 @@ TURN, SERIAL_TURN = 2, 0.4  # in multiples of `Scale.seconds`
 CLIENTS, SERIAL_ROUNDS = (1, 3, 16), 3
 
 
-async def shards(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def shards(rig: Rig) -> AsyncIterator[Figure]:
     """Measure sequential clients, the highest rates, and the busiest shard near those."""
-    players = min(scale.mix_population, PLAYERS_MAX)
-    async with AsyncExitStack() as stack:
-        clients = stack.enter_context(Clients())
-        systems = await _start(stack, folder, replace(scale, mix_population=players))
-        suspensions = stack.enter_context(ExitStack())
+    players = min(rig.scale.mix_population, PLAYERS_MAX)
+    clients = rig.clients()
+    systems = await _start(rig, players)
+    suspensions = rig.enter_context(ExitStack())
 
-        def compared(name: str, unit: str, values: list[list[float]]) -> list[Figure]:
-            beside = {systems[0].name: tuple(values[0])}
-            pairs = zip(systems[1:], values[1:], strict=True)
-            return [Figure(f"{s.name}: {name}", unit, tuple(own), None, beside) for s, own in pairs]
+    def compared(name: str, unit: str, values: list[list[float]]) -> list[Figure]:
+        beside = {systems[0].name: tuple(values[0])}
+        pairs = zip(systems[1:], values[1:], strict=True)
+        return [Figure(f"{s.name}: {name}", unit, tuple(own), None, beside) for s, own in pairs]
 
-        for count in CLIENTS:
-            load = Load(serial_requests, (WRITE, players), count, again=False)
-            rates: list[list[float]] = [[] for _ in systems]
-            for system, own in [*zip(systems, rates, strict=True)] * SERIAL_ROUNDS:
-                system.switch_to(systems, suspensions)
-                await system.flush()
-                turn = load.at(system.targets[0].write_port, SERIAL_TURN * scale.seconds)
-                own.append((await clients.drive(turn)).per_s)
-            for figure in compared(f"{count} sequential clients", "writes/s", rates):
-                yield figure
-        searches = [(system, RateSearch(scale.rate or FIRST_RATE)) for system in systems]
-        for system, search in searches * scale.search_rounds:
+    for count in CLIENTS:
+        load = Load(serial_requests, (WRITE, players), count, again=False)
+        rates: list[list[float]] = [[] for _ in systems]
+        for system, own in [*zip(systems, rates, strict=True)] * SERIAL_ROUNDS:
             system.switch_to(systems, suspensions)
             await system.flush()
-            mix = Mix(system.targets, players, search.rate, TURN * scale.seconds, has_reads=False)
-            search.record((await system.play(clients, mix, mix.seconds / 8)).played.holds)
-        if not all(search.highest for _, search in searches):
-            raise LoadError("no rate was within the limits; is the machine busy?")
-        highest = [[float(search.highest)] for _, search in searches]
-        busiest = [
-            [median(max(each.cost.each_us(SHARD)) for each in system.near(search.highest))]
-            for system, search in searches
-        ]
-        for figure in (
-            *compared("highest rate of small writes", "results/s", highest),
-            *compared("CPU per result of the busiest shard near that rate", "µs", busiest),
-        ):
+            turn = load.at(system.targets[0].write_port, SERIAL_TURN * rig.scale.seconds)
+            own.append((await clients.drive(turn)).per_s)
+        for figure in compared(f"{count} sequential clients", "writes/s", rates):
             yield figure
-        for system, search in searches:
-            used = (r.rate * max(r.cost.each_us(SHARD)) / 1e4 for r in system.near(search.highest))
-            yield Figure(
-                f"{system.name}: CPU use of the busiest shard near that rate", "%", (*used,)
-            )
+    searches = [(system, RateSearch(rig.scale.rate or FIRST_RATE)) for system in systems]
+    for system, search in searches * rig.scale.search_rounds:
+        system.switch_to(systems, suspensions)
+        await system.flush()
+        mix = Mix(system.targets, players, search.rate, TURN * rig.scale.seconds, has_reads=False)
+        search.record((await system.play(clients, mix, mix.seconds / 8)).played.holds)
+    if not all(search.highest for _, search in searches):
+        raise LoadError("no rate was within the limits; is the machine busy?")
+    highest = [[float(search.highest)] for _, search in searches]
+    busiest = [
+        [median(max(each.cost.each_us(SHARD)) for each in system.near(search.highest))]
+        for system, search in searches
+    ]
+    for figure in (
+        *compared("highest rate of small writes", "results/s", highest),
+        *compared("CPU per result of the busiest shard near that rate", "µs", busiest),
+    ):
+        yield figure
+    for system, search in searches:
+        used = (r.rate * max(r.cost.each_us(SHARD)) / 1e4 for r in system.near(search.highest))
+        yield Figure(f"{system.name}: CPU use of the busiest shard near that rate", "%", (*used,))
 
 
-async def _start(stack: AsyncExitStack, folder: Path, scale: Scale) -> list[System]:
-    systems, many = [], scale.shards if scale.shards > 1 else SHARDS
-    for tree in (scale.compare_with, None) if scale.compare_with else (None,):
+async def _start(rig: Rig, players: int) -> list[System]:
+    systems, many = [], rig.scale.shards if rig.scale.shards > 1 else SHARDS
+    for tree in (rig.scale.compare_with, None) if rig.scale.compare_with else (None,):
         for count in (1, many):
             name = f"{count} shard{'s' * (count > 1)}{f' of {tree.name}' if tree else ''}"
-            layout = replace(scale, shards=count)
-            system = await start_system(stack, folder / name, layout, details=False, tree=tree)
+            layout = rig.at(name, mix_population=players, shards=count)
+            system = await start_system(layout, details=False, tree=tree)
             systems.append(replace(system, name=name))
-    received = await with_readers(stack, systems[-1], RECEIVER)
+    received = await with_readers(rig, systems[-1], RECEIVER)
     return [*systems, replace(received, name=f"{received.name} and a receiver")]

@@ -21,7 +21,7 @@ from bench.figures import Figure
 from bench.game_process import GameServer
 from bench.load import Clients
 from bench.mix import Mix, Played, Target, play
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.usage import StolenTime, cpu_s_of, listener_of, suspended, tree_cpu_s
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.reader import LocalReader
@@ -148,19 +148,17 @@ class System:
         suspensions.enter_context(suspended(*others))
 
 
-async def start_system(
-    stack: AsyncExitStack, folder: Path, scale: Scale, *, details: bool, tree: Path | None = None
-) -> System:
+async def start_system(rig: Rig, *, details: bool, tree: Path | None = None) -> System:
     """Start agents that have all players. Clients and peers use only the base port.
 
     Args:
         tree: the source of another version for the agents to run.
     """
-    names, players = REGIONS[: scale.regions], scale.mix_population
+    names, players = REGIONS[: rig.scale.regions], rig.scale.mix_population
     settings: dict[str, dict[str, object]] = {"redis": {"details": details}}
-    settings["ring"] = {"shards": scale.shards}
+    settings["ring"] = {"shards": rig.scale.shards}
     ring = await workload.start_ring(
-        stack, folder, names, settings=settings, links=len(names) > 1, cluster=scale.cluster
+        rig, names, settings=settings, links=len(names) > 1, cluster=rig.scale.cluster
     )
     agents, pids = [*ring.agents.values()], []
     for agent in agents:
@@ -173,7 +171,7 @@ async def start_system(
         pids.append(workload.pid_of(agent))
         if tree is not None:
             await ring.stop(agent.name)
-            pids[-1] = (await start_agent_of(stack, tree, agent)).pid
+            pids[-1] = (await start_agent_of(rig, tree, agent)).pid
             for url in agent.urls:
                 await workload.call(f"{url}/readyz?for=ranks")
     return await system_of(agents, pids)

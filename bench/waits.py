@@ -8,8 +8,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack
-from pathlib import Path
 from random import randrange, uniform
 from statistics import median
 
@@ -17,7 +15,7 @@ from tallyring import Client
 
 from bench import requests, workload
 from bench.figures import Aim, Figure
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.workload import BOARD
 
 PLAYERS_MAX, ROUNDS = 20_000, 3
@@ -32,25 +30,24 @@ Waits = Mapping[str, Callable[[str], object]]
 """By name, the calls that a player waits for."""
 
 
-async def waits(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def waits(rig: Rig) -> AsyncIterator[Figure]:
     """Yield the median of each kind of wait."""
-    players = min(scale.mix_population, PLAYERS_MAX)
-    samples = max(1, round(SAMPLES_PER_S * scale.seconds))
-    async with AsyncExitStack() as stack:
-        settings = {"redis": {"details": True}}
-        ring = await workload.start_ring(stack, folder, ("eu", "us"), settings=settings)
-        await workload.populate(ring, players, players)
-        for agent in ring.agents.values():
-            await workload.flushed(agent)
-        eu, us = (stack.enter_context(Client(agent.url)) for agent in ring.agents.values())
-        calls: Waits = {
-            PLAIN: lambda member: eu.add(BOARD, member, 1),
-            WITH_RANK: lambda member: eu.add(BOARD, member, 1, rank=True),
-            THEN_RANK: lambda member: eu.rank(BOARD, member, after=eu.add(BOARD, member, 1)),
-            REPLICATED: lambda member: eu.add(BOARD, member, 1, ack="replicated"),
-            RANK_ELSEWHERE: lambda member: us.rank(BOARD, member, after=eu.add(BOARD, member, 1)),
-        }
-        rounds = [await asyncio.to_thread(_round, calls, players, samples) for _ in range(ROUNDS)]
+    players = min(rig.scale.mix_population, PLAYERS_MAX)
+    samples = max(1, round(SAMPLES_PER_S * rig.scale.seconds))
+    settings = {"redis": {"details": True}}
+    ring = await workload.start_ring(rig, ("eu", "us"), settings=settings)
+    await workload.populate(ring, players, players)
+    for agent in ring.agents.values():
+        await workload.flushed(agent)
+    eu, us = (rig.enter_context(Client(agent.url)) for agent in ring.agents.values())
+    calls: Waits = {
+        PLAIN: lambda member: eu.add(BOARD, member, 1),
+        WITH_RANK: lambda member: eu.add(BOARD, member, 1, rank=True),
+        THEN_RANK: lambda member: eu.rank(BOARD, member, after=eu.add(BOARD, member, 1)),
+        REPLICATED: lambda member: eu.add(BOARD, member, 1, ack="replicated"),
+        RANK_ELSEWHERE: lambda member: us.rank(BOARD, member, after=eu.add(BOARD, member, 1)),
+    }
+    rounds = [await asyncio.to_thread(_round, calls, players, samples) for _ in range(ROUNDS)]
     plain = {PLAIN: tuple(each[PLAIN] for each in rounds)}
     for name, ratio in AIMS.items():
         medians_ms = tuple(each[name] for each in rounds)

@@ -31,6 +31,7 @@ from bench import requests
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import Clients, Driven, Load
+from bench.rig import Rig
 from cluster.local_ring import rank_servers
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
@@ -179,8 +180,7 @@ async def flushing(agent: LocalAgent) -> None:
 
 
 async def start_ring(
-    stack: AsyncExitStack,
-    folder: Path,
+    rig: Rig,
     names: Sequence[str] = (AGENT,),
     definition: Mapping[str, object] = DEFINITION,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
@@ -195,11 +195,13 @@ async def start_ring(
     urls = {}
     for name in names:
         if cluster:
-            urls[name] = (await stack.enter_async_context(rank_servers.cluster(folder / name))).url
+            servers = await rig.enter_async_context(rank_servers.cluster(rig.folder / name))
+            urls[name] = servers.url
         else:
-            urls[name] = (await rank_servers.start_server(stack, folder / name, "--save", "")).url
-    ring = LocalRing(names, folder=folder / "ring", links=links, redis_urls=urls, settings=settings)
-    await enter_ring(stack, ring)
+            urls[name] = (await rig.valkey(name)).url
+    folder = rig.folder / "ring"
+    ring = LocalRing(names, folder=folder, links=links, redis_urls=urls, settings=settings)
+    await enter_ring(rig, ring)
     await define(ring[names[0]], BOARD, definition)
     await drain(*ring.agents.values())
     return ring

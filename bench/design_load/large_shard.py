@@ -13,7 +13,6 @@ import asyncio
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -26,7 +25,7 @@ from bench import requests, workload
 from bench.delayed_ring import REGIONS
 from bench.design_load.kept import kept
 from bench.filling import state_in
-from cluster.local_ring.rank_servers import start_server
+from bench.rig import Rig
 from cluster.local_ring.ring import LocalRing
 
 FORMAT = 1  # part of the folder's name; increase it when the data changes
@@ -49,9 +48,8 @@ async def kept_shard(data_dir: Path, players: int) -> Path:
 
 
 async def _build(players: int, folder: Path) -> None:
-    work = folder / "work"
-    async with AsyncExitStack() as stack:
-        ring = await workload.start_ring(stack, work, REGIONS, DEFINITION, SETTINGS)
+    async with Rig(folder / "work") as rig:
+        ring = await workload.start_ring(rig, REGIONS, DEFINITION, SETTINGS)
         agents, at_ms = [*ring.agents.values()], time.time_ns() // 1_000_000
         await asyncio.gather(*map(ring.stop, REGIONS))
         for home, agent in enumerate(agents):
@@ -63,7 +61,7 @@ async def _build(players: int, folder: Path) -> None:
         await asyncio.gather(*map(ring.stop, REGIONS))
         for agent in agents:
             agent.data_dir.rename(folder / agent.name)
-    shutil.rmtree(work)
+    shutil.rmtree(rig.folder)
 
 
 def shard_rows(
@@ -79,13 +77,13 @@ def shard_rows(
             yield row_of((route.space, name, slot, score, at_ms, b"", state.inc, state.seq + 1))
 
 
-async def start_shard(stack: AsyncExitStack, source: Path, folder: Path) -> LocalRing:
+async def start_shard(rig: Rig, source: Path) -> LocalRing:
     """Start the three regions on a copy of a kept shard, and wait until they have converged."""
-    ring = LocalRing((), folder=folder / "ring", settings=SETTINGS)
+    ring = LocalRing((), folder=rig.folder / "ring", settings=SETTINGS)
     for name in REGIONS:
-        valkey = await start_server(stack, folder / name, "--save", "")
+        valkey = await rig.valkey(name)
         ring.use_redis(name, valkey.url)
-    await workload.enter_ring(stack, ring)
+    await workload.enter_ring(rig, ring)
     for name in REGIONS:
         agent = await ring.add(name, start=False)
         await asyncio.to_thread(shutil.copytree, source / name, agent.data_dir)

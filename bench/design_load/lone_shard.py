@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import AsyncExitStack
 from itertools import count
-from pathlib import Path
 
 from agent.shards import shard_of
 from bench import requests, workload
+from bench.rig import Rig
 from cluster.local_ring.ring import LocalRing
 
 REGION = "eu"
 
 
 async def start_lone_shard(
-    stack: AsyncExitStack,
-    folder: Path,
+    rig: Rig,
     redis_url: str,
     settings: Mapping[str, Mapping[str, object]],
     definition: Mapping[str, object],
 ) -> LocalRing:
     """Return a ring whose agent REGION runs shard 0 and knows the board."""
     settings = {**settings, "agent": {"run": "0"}}
-    ring = LocalRing((), folder=folder, redis_urls={REGION: redis_url}, settings=settings)
-    await workload.enter_ring(stack, ring)
+    ring = LocalRing((), folder=rig.folder, redis_urls={REGION: redis_url}, settings=settings)
+    await workload.enter_ring(rig, ring)
     agent = await ring.add(REGION, start=False)
     ring.launch(REGION)
     await workload.define(agent, workload.BOARD, definition)

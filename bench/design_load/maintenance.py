@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -25,9 +24,8 @@ from bench.background import Intervals
 from bench.design_load import shares
 from bench.design_load.large_shard import DEFINITION, SETTINGS, shard_rows
 from bench.figures import Aim, Figure
-from bench.load import Clients
 from bench.mix import Mix, Played, play, pooled
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.shard_calls import ShardCalls, token_of
 from bench.systems import target_of
 from bench.usage import resident_bytes_of
@@ -118,8 +116,8 @@ def _rows(players: int, database: Path, owns: workload.Owns) -> Iterator[Row]:
     yield from finals.score_rows([finals.WINDOW], players, database, owns)
 
 
-async def _filled(stack: AsyncExitStack, folder: Path, players: int, end_ms: int) -> LocalRing:
-    ring = await workload.start_ring(stack, folder, (AGENT,), DEFINITION, SETTINGS)
+async def _filled(rig: Rig, players: int, end_ms: int) -> LocalRing:
+    ring = await workload.start_ring(rig, (AGENT,), DEFINITION, SETTINGS)
     for board in (finals.BOARD, TOURNAMENT):
         await workload.define(ring[AGENT], board, finals.definition_of(end_ms, grace="1d"))
     await workload.write(ring[AGENT], {"member": "a", "add": 1, "at": end_ms - 1}, TOURNAMENT)
@@ -127,36 +125,35 @@ async def _filled(stack: AsyncExitStack, folder: Path, players: int, end_ms: int
     return ring
 
 
-async def maintenance(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def maintenance(rig: Rig) -> AsyncIterator[Figure]:
     """Measure latencies during each kind of work, and how long certification takes."""
-    players, seconds = scale.design_players // shares.SHARDS, 2 * shares.long_s(scale)
+    players, seconds = rig.scale.design_players // shares.SHARDS, 2 * shares.long_s(rig.scale)
     end_ms = time.time_ns() // 1_000_000 - finals.HOUR_MS
-    rate = scale.rate or (shares.TRAFFIC.local + shares.TRAFFIC.remote) / shares.SHARDS
+    rate = rig.scale.rate or (shares.TRAFFIC.local + shares.TRAFFIC.remote) / shares.SHARDS
     per_s = calls_per_s(shares.TRAFFIC.local, shares.SHARDS, shares.RECEIVERS) / shares.SHARDS
-    async with AsyncExitStack() as stack:
-        ring = await _filled(stack, folder, players, end_ms)
-        agent = ring[AGENT]
-        await ring.start(agent.name, START_S)  # fills Redis before the round
-        await workload.drain(agent)
-        await ring.stop(agent.name)
-        ring.change(agent.name, "backup", "to", str(folder / "store"))
-        ring.change(agent.name, "backup", "continuous", value=True)
-        ring.change(agent.name, "keeping", "rewrite_every_s", 10**9)  # only `maintain` starts one
-        calls = (ShardCalls(token_of(ring, agent), min(per_s, rate), rate),)
-        stop_file = folder / "stop-load"
-        targets, round_ = (await target_of(agent),), _Round(agent, players, end_ms)
-        mix = Mix(targets, players // 2, rate, START_S, stop_file, has_reads=False, calls=calls)
-        clients, ended = stack.enter_context(Clients()), asyncio.Event()
-        await clients.run(pooled, ())  # start its process
-        await finals.start_closing(ring)
-        async with asyncio.timeout(START_S), asyncio.TaskGroup() as tasks:
-            stack.callback(stop_file.touch)
-            playing = tasks.create_task(clients.run(play, mix))
-            erasing = tasks.create_task(round_.erase(seconds / ERASURES, ended))
-            await asyncio.gather(round_.maintain(), asyncio.sleep(seconds))
-            ended.set()
-            await erasing
-            stop_file.touch()
+    ring = await _filled(rig, players, end_ms)
+    agent = ring[AGENT]
+    await ring.start(agent.name, START_S)  # fills Redis before the round
+    await workload.drain(agent)
+    await ring.stop(agent.name)
+    ring.change(agent.name, "backup", "to", str(rig.folder / "store"))
+    ring.change(agent.name, "backup", "continuous", value=True)
+    ring.change(agent.name, "keeping", "rewrite_every_s", 10**9)  # only `maintain` starts one
+    calls = (ShardCalls(token_of(ring, agent), min(per_s, rate), rate),)
+    stop_file = rig.folder / "stop-load"
+    targets, round_ = (await target_of(agent),), _Round(agent, players, end_ms)
+    mix = Mix(targets, players // 2, rate, START_S, stop_file, has_reads=False, calls=calls)
+    clients, ended = rig.clients(), asyncio.Event()
+    await clients.run(pooled, ())  # start its process
+    await finals.start_closing(ring)
+    async with asyncio.timeout(START_S), asyncio.TaskGroup() as tasks:
+        rig.callback(stop_file.touch)
+        playing = tasks.create_task(clients.run(play, mix))
+        erasing = tasks.create_task(round_.erase(seconds / ERASURES, ended))
+        await asyncio.gather(round_.maintain(), asyncio.sleep(seconds))
+        ended.set()
+        await erasing
+        stop_file.touch()
     for figure in _figures(round_, playing.result(), f"{players:,} players, {rate:.0f} results/s"):
         yield figure
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 from bench.design_load.maintenance import maintenance
 from bench.design_load.reads import countries, reads, shard_counts
 from bench.design_load.receiver import receiver
 from bench.design_load.shard import shard
 from bench.figures import Figure
-from bench.scale import Scale
+from bench.rig import Rig, figures_of
 
 PARTS = {
     "reads": reads,
@@ -22,8 +21,8 @@ PARTS = {
 }
 
 
-async def design_load(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def design_load(rig: Rig) -> AsyncIterator[Figure]:
     """Run the chosen parts, or all of them."""
-    for name in scale.parts or PARTS:
-        async for figure in PARTS[name](folder / name, scale):
+    for name in rig.scale.parts or PARTS:
+        async for figure in figures_of(PARTS[name], rig.part(name)):
             yield figure

@@ -11,10 +11,9 @@ import asyncio
 import sys
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from statistics import fmean, median
 from typing import NamedTuple
 
@@ -28,9 +27,10 @@ from bench.design_load.lone_shard import REGION, first_member, start_lone_shard
 from bench.figures import Aim, Figure
 from bench.load import Clients, LoadError
 from bench.mix import NEIGHBORS, P99_AIMS, PER_RESULT, RANK, TOP, Mix, Target, pooled
+from bench.rig import Rig
 from bench.scale import Scale
 from bench.systems import READER, VALKEY, Round, System, note_of, with_readers
-from cluster.local_ring.rank_servers import PRIMARIES, Server, cluster, start_server
+from cluster.local_ring.rank_servers import PRIMARIES, Server, cluster
 
 ESTIMATED, EXACT, COUNTRY = "estimated ranks", "exact ranks", "ranks in a country"
 QUERIES = {
@@ -69,15 +69,14 @@ class Turn(NamedTuple):
 Rounds = Mapping[Turn, Sequence[Round]]
 
 
-async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def reads(rig: Rig) -> AsyncIterator[Figure]:
     """Compare estimated and exact ranks in short rounds, then sustain estimates."""
     layout = Layout(MIDDLE)
     estimated = Turn(ESTIMATED, layout, shares.RANKS_PER_S)
     exact = estimated._replace(kind=EXACT)
-    async with AsyncExitStack() as stack:
-        player = await _Player.start(stack, folder, scale, [layout])
-        rounds = await player.alternate([estimated, exact])
-        sustained = await player.play(estimated, shares.long_s(scale))
+    player = await _Player.start(rig, [layout])
+    rounds = await player.alternate([estimated, exact])
+    sustained = await player.play(estimated, shares.long_s(rig.scale))
     for figure in (
         *_figures(f"{exact}", rounds[exact]),
         *_figures(f"{estimated}", rounds[estimated]),
@@ -87,26 +86,24 @@ async def reads(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
         yield figure
 
 
-async def countries(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def countries(rig: Rig) -> AsyncIterator[Figure]:
     """Compare a member's rank in its country with its exact rank on the board, in short rounds."""
     layout = Layout(MIDDLE, suffixes=WITH_COUNTRIES)
     exact, country = (Turn(kind, layout, COUNTRY_RANKS_PER_S) for kind in (EXACT, COUNTRY))
-    async with AsyncExitStack() as stack:
-        player = await _Player.start(stack, folder, scale, [layout])
-        rounds = await player.alternate([exact, country])
+    player = await _Player.start(rig, [layout])
+    rounds = await player.alternate([exact, country])
     ratios = (_ratio(role, rounds, country, exact) for role in (READER, VALKEY))
     for figure in (*_figures(f"{country}", rounds[country]), *ratios):
         yield figure
 
 
-async def shard_counts(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def shard_counts(rig: Rig) -> AsyncIterator[Figure]:
     """Compare few shards with many, on one server and on a Cluster, in short rounds."""
     layouts = [Layout(count, is_cluster) for is_cluster in (False, True) for count in (FEW, MANY)]
     estimated = [Turn(ESTIMATED, layout, shares.RANKS_PER_S) for layout in layouts]
     exact = [Turn(EXACT, layouts[index], shares.EXACT_RANKS_PER_S) for index in (0, 1, 3)]
-    async with AsyncExitStack() as stack:
-        player = await _Player.start(stack, folder, scale, layouts)
-        rounds = await player.alternate([*estimated, *exact])
+    player = await _Player.start(rig, layouts)
+    rounds = await player.alternate([*estimated, *exact])
     for turn, own in rounds.items():
         for figure in _figures(f"{turn}", own):
             yield figure
@@ -152,15 +149,11 @@ class _Player(NamedTuple):
     suspensions: ExitStack
 
     @classmethod
-    async def start(
-        cls, stack: AsyncExitStack, folder: Path, scale: Scale, layouts: Sequence[Layout]
-    ) -> _Player:
+    async def start(cls, rig: Rig, layouts: Sequence[Layout]) -> _Player:
         """Load the board for each layout, and start its reader."""
-        source = await large_board.kept_board(scale.data_dir, scale.design_players)
-        stores = await asyncio.gather(
-            *(_start_valkey(stack, folder / f"{each}" / "valkey", each) for each in layouts)
-        )
-        print(f"  loading {scale.design_players:,} members ...", file=sys.stderr)
+        source = await large_board.kept_board(rig.scale.data_dir, rig.scale.design_players)
+        stores = await asyncio.gather(*(_start_valkey(rig.at(f"{each}"), each) for each in layouts))
+        print(f"  loading {rig.scale.design_players:,} members ...", file=sys.stderr)
         await asyncio.gather(
             *(
                 large_board.load_board(source, [each.port for each in primaries], layout.suffixes)
@@ -170,14 +163,12 @@ class _Player(NamedTuple):
         print("  starting readers ...", file=sys.stderr)
         systems = await asyncio.gather(
             *(
-                _start_reader(stack, folder / f"{layout}" / "ring", layout, *store)
+                _start_reader(rig.at(f"{layout}/ring"), layout, *store)
                 for layout, store in zip(layouts, stores, strict=True)
             )
         )
         by_layout = dict(zip(layouts, systems, strict=True))
-        return cls(
-            by_layout, scale, stack.enter_context(Clients()), stack.enter_context(ExitStack())
-        )
+        return cls(by_layout, rig.scale, rig.clients(), rig.enter_context(ExitStack()))
 
     async def alternate(self, turns: Sequence[Turn]) -> Rounds:
         """Play short rounds of all turns."""
@@ -200,28 +191,24 @@ class _Player(NamedTuple):
         return await system.play(self.clients, mix)
 
 
-async def _start_valkey(
-    stack: AsyncExitStack, folder: Path, layout: Layout
-) -> tuple[str, list[Server]]:
+async def _start_valkey(rig: Rig, layout: Layout) -> tuple[str, list[Server]]:
     """Return the URL of empty servers, and the primary of each shard."""
     if not layout.is_cluster:
-        server = await start_server(stack, folder, "--save", "")
+        server = await rig.valkey("valkey")
         return server.url, [server] * layout.shards
-    servers = await stack.enter_async_context(cluster(folder, has_replicas=False))
+    servers = await rig.enter_async_context(cluster(rig.folder, has_replicas=False))
     by_port = {server.port: server for server in servers.servers}
     finders = (Finder(Servers.of(servers.url), tag, {}) for tag in TAGS[: layout.shards])
     return servers.url, [by_port[(await finder.find(0.0))[1]] for finder in finders]
 
 
-async def _start_reader(
-    stack: AsyncExitStack, folder: Path, layout: Layout, url: str, primaries: Sequence[Server]
-) -> System:
+async def _start_reader(rig: Rig, layout: Layout, url: str, primaries: Sequence[Server]) -> System:
     settings: dict[str, dict[str, object]] = {
         "ring": {"shards": layout.shards},
         "redis": {"details": True},
         "api": {"ranks": "estimated"},
     }
-    ring = await start_lone_shard(stack, folder, url, settings, large_board.DEFINITION)
+    ring = await start_lone_shard(rig, url, settings, large_board.DEFINITION)
     agent, meta_key = ring[REGION], set_key(0) + META_SUFFIX
     await workload.write(agent, {"member": first_member(layout.shards), "add": 1})
     async with asyncio.timeout(workload.START_S):
@@ -232,7 +219,7 @@ async def _start_reader(
         f"{VALKEY} {n}": each.process.pid for n, each in enumerate(dict.fromkeys(primaries))
     }
     system = System("", (target,), (), processes, partial(workload.flushed, agent), [agent])
-    system = await with_readers(stack, system, READER)
+    system = await with_readers(rig, system, READER)
     ring.pause(REGION)
     await _publish(layout, primaries)
     reader_port = system.targets[0].read_port  # the client also connects to the port for writes

@@ -13,7 +13,6 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from random import uniform
 from statistics import fmean
 
@@ -30,10 +29,9 @@ from bench.design_load.lone_shard import REGION, first_member, start_lone_shard
 from bench.figures import Figure
 from bench.load import Clients
 from bench.mix import WRITE, Mix
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.shard_calls import COUNT_PATH
 from bench.systems import RECEIVER, Round, note_of, system_of, with_readers
-from cluster.local_ring.rank_servers import start_server
 
 FEW = 4  # shards in a second round, whose calls carry more results each
 FEW_TURN = 5  # in multiples of `Scale.seconds`
@@ -41,14 +39,14 @@ COMMIT_S = 0.002, 0.02  # the range of a simulated shard's delay
 _calls = msgspec.msgpack.Decoder(list[ShardEntries])
 
 
-async def receiver(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def receiver(rig: Rig) -> AsyncIterator[Figure]:
     """Sustain the receiver's rate, and divide its CPU time between results and calls."""
-    rate = scale.rate or shares.TRAFFIC.local / shares.RECEIVERS
-    with Clients() as clients:
-        few, few_calls = await _play(clients, folder, scale, FEW, rate, FEW_TURN * scale.seconds)
-        many, many_calls = await _play(
-            clients, folder, scale, shares.SHARDS, rate, shares.long_s(scale)
-        )
+    rate = rig.scale.rate or shares.TRAFFIC.local / shares.RECEIVERS
+    clients = rig.clients()
+    async with rig.part("few") as part:
+        few, few_calls = await _play(part, clients, FEW, rate, FEW_TURN * rig.scale.seconds)
+    async with rig.part("many") as part:
+        many, many_calls = await _play(part, clients, shares.SHARDS, rate, shares.long_s(rig.scale))
     (few_us,), (many_us,) = (each.cost.each_us(RECEIVER) for each in (few, many))
     call_us, note = (many_us - few_us) / (many_calls - few_calls), note_of([few, many])
     load = f"{rate:.0f} results/s, {rate * many_calls:.0f} calls/s"
@@ -59,31 +57,25 @@ async def receiver(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
 
 
 async def _play(
-    clients: Clients, folder: Path, scale: Scale, shards: int, rate: float, seconds: float
+    rig: Rig, clients: Clients, shards: int, rate: float, seconds: float
 ) -> tuple[Round, float]:
     """Play a round, and return it with the number of calls to shards per result."""
-    folder /= str(shards)
-    async with AsyncExitStack() as stack:
-        valkey = await start_server(stack, folder / "valkey", "--save", "")
-        settings = {"ring": {"shards": shards}}
-        ring = await start_lone_shard(
-            stack, folder / "ring", valkey.url, settings, workload.DEFINITION
-        )
-        agent, entry = ring[REGION], {"member": first_member(shards), "add": 1}
-        real = await workload.write(agent, entry)
-        fresh = Freshness(real["as_of"], real["max_lag_ms"])
-        counted = Counted(
-            [EntryAnswer("", real["entries"][0]["score"])], (), real["position"], fresh
-        )
-        calls = await simulate_shards(stack, counted, range(agent.port + 1, agent.port + shards))
-        system = await system_of([agent], [workload.pid_of(agent)])
-        system = replace(await with_readers(stack, system, RECEIVER), name=f"{shards} shards")
-        mix = Mix(system.targets, scale.design_players, rate, seconds, has_reads=False)
-        mix = replace(mix, has_markers=False)
-        await system.warm_up(clients, mix, shares.WARM_UP * scale.seconds)
-        calls.clear()
-        round_ = await system.play(clients, mix)
-        return round_, fmean(calls.values()) * shards / round_.cost.units
+    valkey = await rig.valkey("valkey")
+    settings = {"ring": {"shards": shards}}
+    ring = await start_lone_shard(rig.at("ring"), valkey.url, settings, workload.DEFINITION)
+    agent, entry = ring[REGION], {"member": first_member(shards), "add": 1}
+    real = await workload.write(agent, entry)
+    fresh = Freshness(real["as_of"], real["max_lag_ms"])
+    counted = Counted([EntryAnswer("", real["entries"][0]["score"])], (), real["position"], fresh)
+    calls = await simulate_shards(rig, counted, range(agent.port + 1, agent.port + shards))
+    system = await system_of([agent], [workload.pid_of(agent)])
+    system = replace(await with_readers(rig, system, RECEIVER), name=f"{shards} shards")
+    mix = Mix(system.targets, rig.scale.design_players, rate, seconds, has_reads=False)
+    mix = replace(mix, has_markers=False)
+    await system.warm_up(clients, mix, shares.WARM_UP * rig.scale.seconds)
+    calls.clear()
+    round_ = await system.play(clients, mix)
+    return round_, fmean(calls.values()) * shards / round_.cost.units
 
 
 async def simulate_shards(

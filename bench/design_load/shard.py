@@ -9,18 +9,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from dataclasses import replace
-from pathlib import Path
 from statistics import fmean
 
 from bench import workload
 from bench.design_load import shares
 from bench.design_load.large_shard import MEMBERS_PER_PLAYER, kept_shard, start_shard
 from bench.figures import Aim, Figure
-from bench.load import Clients
 from bench.mix import AGE, WRITE, Mix
-from bench.scale import Scale
+from bench.rig import Rig
 from bench.shard_calls import ShardCalls, token_of
 from bench.systems import SHARD, VALKEY, note_of, system_of
 from bench.usage import usage_of
@@ -29,37 +26,36 @@ from cluster.process_plan import calls_per_s
 IDLE_TURN = 2  # in multiples of `Scale.seconds`
 
 
-async def shard(folder: Path, scale: Scale) -> AsyncIterator[Figure]:
+async def shard(rig: Rig) -> AsyncIterator[Figure]:
     """Sustain the shard's rate, and divide its CPU time among results, calls and idling."""
-    players = scale.design_players // shares.SHARDS
-    local_per_s = scale.rate or shares.TRAFFIC.local / shares.SHARDS
+    players = rig.scale.design_players // shares.SHARDS
+    local_per_s = rig.scale.rate or shares.TRAFFIC.local / shares.SHARDS
     own_calls, peer_calls = (
         calls_per_s(local_per_s * shares.SHARDS, shares.SHARDS, receivers) / shares.SHARDS
         for receivers in (shares.RECEIVERS, 1)
     )
-    source = await kept_shard(scale.data_dir, players)
-    async with AsyncExitStack() as stack:
-        clients = stack.enter_context(Clients())
-        ring = await start_shard(stack, source, folder)
-        own, *peers = agents = [*ring.agents.values()]
-        system = replace(await system_of(agents, [*map(workload.pid_of, agents)]), name="shard")
-        calls = tuple(
-            ShardCalls(token_of(ring, agent), per_s, local_per_s)
-            for agent, per_s in zip(agents, (own_calls, peer_calls, peer_calls), strict=True)
-        )
-        rate = len(agents) * local_per_s
-        mix = Mix(system.targets, players, rate, shares.long_s(scale), has_reads=False, calls=calls)
-        before, idle_s = system.cpu_s(), IDLE_TURN * scale.seconds
-        await asyncio.sleep(idle_s)
-        idle_us = fmean(system.cost_since(before, idle_s).each_us(SHARD))
-        await system.warm_up(clients, mix, shares.WARM_UP * scale.seconds)
-        used, segments = usage_of(system.pids[0]), {*workload.segments_of(own)}
-        round_ = await system.play(clients, mix)
-        flushes = len({*workload.segments_of(own)} - segments)
-        for peer in peers:
-            ring.kill(peer.name)
-        await system.flush()
-        _, flush_s, written = usage_of(system.pids[0]).per(round(round_.cost.units), used)
+    source = await kept_shard(rig.scale.data_dir, players)
+    clients = rig.clients()
+    ring = await start_shard(rig, source)
+    own, *peers = agents = [*ring.agents.values()]
+    system = replace(await system_of(agents, [*map(workload.pid_of, agents)]), name="shard")
+    calls = tuple(
+        ShardCalls(token_of(ring, agent), per_s, local_per_s)
+        for agent, per_s in zip(agents, (own_calls, peer_calls, peer_calls), strict=True)
+    )
+    rate = len(agents) * local_per_s
+    mix = Mix(system.targets, players, rate, shares.long_s(rig.scale), has_reads=False, calls=calls)
+    before, idle_s = system.cpu_s(), IDLE_TURN * rig.scale.seconds
+    await asyncio.sleep(idle_s)
+    idle_us = fmean(system.cost_since(before, idle_s).each_us(SHARD))
+    await system.warm_up(clients, mix, shares.WARM_UP * rig.scale.seconds)
+    used, segments = usage_of(system.pids[0]), {*workload.segments_of(own)}
+    round_ = await system.play(clients, mix)
+    flushes = len({*workload.segments_of(own)} - segments)
+    for peer in peers:
+        ring.kill(peer.name)
+    await system.flush()
+    _, flush_s, written = usage_of(system.pids[0]).per(round(round_.cost.units), used)
     cost, note = round_.cost, note_of([round_])
     (own_us, *peers_us), (valkey_us, *_) = cost.each_us(SHARD), cost.each_us(VALKEY)
     call_us = max(0.0, own_us - fmean(peers_us)) * rate / (own_calls - peer_calls)

@@ -234,8 +234,8 @@ RELEASED_GROUPS = (
 def groups_run_by(monkeypatch, capsys):
     """Runs the command with groups that only report their names."""
 
-    async def report_name(folder, _):
-        yield Figure(folder.name, "s", (1,))
+    async def report_name(rig):
+        yield Figure(rig.folder.name, "s", (1,))
 
     def run(*names):
         monkeypatch.setattr("sys.argv", ["bench", "--json", *names])

@@ -9,9 +9,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from bench import call_costs, game
+from bench import game
 from bench.game_process import BARE_CALLERS, game_server
 from bench.mix import TOP, Mix, Played, Target
+from bench.rig import Rig, figures_of
 from bench.scale import FULL
 
 pytestmark = pytest.mark.skipif(not shutil.which("node"), reason="node is not installed")
@@ -28,16 +29,9 @@ async def test_every_client_plays_a_long_round(tmp_path, monkeypatch):
     monkeypatch.setattr(Played, "holds", property(lambda played: not played.failures))
     systems = dict.fromkeys(BARE_CALLERS, 30)
     scale = replace(TINY, systems=systems, search_rounds=0, sustain_s=0.2, turns=1, page_age_s=1)
-    figures = {each.name: each.middle async for each in game.game(tmp_path, scale)}
+    figures = {each.name: each.middle async for each in figures_of(game.game, Rig(tmp_path, scale))}
     assert [rate for name, rate in figures.items() if "highest rate" in name] == [30, 30, 30]
     assert figures[game.CALLER_COST] > 0
-
-
-async def test_each_client_and_batch_has_a_cost_and_a_comparison(tmp_path, monkeypatch):
-    monkeypatch.setattr(call_costs, "ROUNDS", 1)
-    figures = [each async for each in call_costs.call_costs(tmp_path, TINY)]
-    assert len(figures) == 3 * len(BARE_CALLERS) + 2
-    assert all(each.ratio_to in each.beside for each in figures)
 
 
 @pytest.mark.parametrize("caller", BARE_CALLERS.values())

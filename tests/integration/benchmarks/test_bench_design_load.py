@@ -6,6 +6,7 @@ from math import isfinite
 
 from bench.design_load.large_board import kept_board
 from bench.design_load.parts import PARTS, design_load
+from bench.rig import Rig, figures_of
 from bench.scale import FULL
 from bench.unit_costs import DESIGN_LOAD_FIGURES
 
@@ -17,7 +18,8 @@ async def test_parts_report_their_unit_costs_and_keep_their_data(tmp_path, monke
     scale = replace(scale, design_players=3_200, data_dir=tmp_path / "kept")
 
     async def run(part):
-        return [each async for each in design_load(tmp_path, replace(scale, parts=[part]))]
+        rig = Rig(tmp_path, replace(scale, parts=[part]))
+        return [each async for each in figures_of(design_load, rig)]
 
     await kept_board(scale.data_dir, scale.design_players)  # which three parts share
     parts = await asyncio.gather(*map(run, PARTS))

@@ -6,6 +6,7 @@ from xml.etree import ElementTree as ET
 
 from bench.failover import DEATH, DOUBLED, FAILED, LOST, SENT, failover, failover_busy
 from bench.failover_plot import draw
+from bench.rig import Rig
 from bench.scale import FULL
 
 
@@ -13,7 +14,8 @@ async def test_one_death_loses_no_result_and_is_plotted(tmp_path, monkeypatch):
     scale = replace(FULL, seconds=0.4, mix_population=200, rate=20, data_dir=tmp_path / "kept")
     # As on a busy machine, the game servers have sent nothing when the death is due.
     monkeypatch.setattr("bench.failover.LEAD_S", -DEATH * scale.seconds)
-    figures = {each.name: each.values async for each in failover(tmp_path / "run", scale, ["eu"])}
+    async with Rig(tmp_path / "run", scale) as rig:
+        figures = {each.name: each.values async for each in failover(rig, ["eu"])}
     assert figures[LOST] == figures[DOUBLED] == (0,)
 
     document = json.loads((scale.data_dir / "failover.json").read_text())
@@ -31,7 +33,8 @@ async def test_one_death_loses_no_result_and_is_plotted(tmp_path, monkeypatch):
 
 async def test_busy_run_measures_the_capacity_and_loses_no_result(tmp_path):
     scale = replace(FULL, seconds=0.1, mix_population=200, rate=20, data_dir=tmp_path / "kept")
-    figures = {each.name: each.middle async for each in failover_busy(tmp_path, scale, ["eu"])}
+    async with Rig(tmp_path, scale) as rig:
+        figures = {each.name: each.middle async for each in failover_busy(rig, ["eu"])}
     assert figures["failover-busy: capacity of a game server"] > 0
     assert figures["failover-busy: results lost after the return"] == 0
     assert figures["failover-busy: results counted twice after the return"] == 0

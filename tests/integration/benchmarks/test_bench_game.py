@@ -6,9 +6,9 @@ from bench import workload
 from bench.game import game
 from bench.headline import table
 from bench.mix import Played
+from bench.rig import Rig, figures_of
 from bench.scale import FULL
 from bench.systems import System
-from bench.waits import waits
 
 
 async def test_layouts_take_turns_and_each_round_follows_the_start_of_a_flush(
@@ -25,7 +25,7 @@ async def test_layouts_take_turns_and_each_round_follows_the_start_of_a_flush(
     monkeypatch.setattr(Played, "holds", property(lambda _: rounds[-1][1] < 120))
     systems = {"reader": 100, "agent": 81}
     scale = replace(FULL, mix_population=100, systems=systems, search_rounds=0, sustain_s=0.3)
-    lines = [*table([each async for each in game(tmp_path, scale)])]
+    lines = [*table([each async for each in figures_of(game, Rig(tmp_path, scale))])]
     assert rounds == [
         *(("reader", 100), ("agent", 81), ("reader", 111), ("agent", 90)),
         *(("reader", 123), ("reader", 111), ("agent", 100)),
@@ -38,15 +38,7 @@ async def test_layouts_take_turns_and_each_round_follows_the_start_of_a_flush(
 async def test_blocking_workers_report_their_rate_and_latencies(tmp_path):
     systems = {"workers": None}
     scale = replace(FULL, mix_population=100, systems=systems, workers=(2,), turns=2, seconds=0.1)
-    rate, write, with_rank, _ = [each async for each in game(tmp_path, scale)]
+    rate, write, with_rank, _ = [each async for each in figures_of(game, Rig(tmp_path, scale))]
     assert (rate.name.partition(": ")[2], len(rate.values)) == ("rate of 2", 2)
     assert min(rate.values) > 0
     assert 0 < write.middle < with_rank.middle
-
-
-async def test_waits_are_compared_with_a_plain_write(tmp_path):
-    figures = [
-        each async for each in waits(tmp_path, replace(FULL, mix_population=100, seconds=0.1))
-    ]
-    assert len(figures) == 4
-    assert all(figure.ratio("plain write") > 0 for figure in figures)

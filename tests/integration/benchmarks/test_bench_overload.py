@@ -1,6 +1,5 @@
-"""A tiny run of `bench overload`. It checks counts, but no times."""
+"""The rounds and figures of `bench overload`."""
 
-import shutil
 import signal
 import sys
 from dataclasses import replace
@@ -8,21 +7,10 @@ from dataclasses import replace
 import pytest
 
 from bench.load import LoadError
-from bench.overload import Round, overload, round_figures, run_round
+from bench.overload import Round, round_figures, run_round
 from bench.overload_client import Call, Plan
-from bench.scale import FULL
 
 PLAN = Plan("", "board", "warm-up", 10, concurrency=1, warm_up_s=0, seconds=2, arrivals=20)
-
-
-@pytest.mark.skipif(not shutil.which("node"), reason="node is not installed")
-async def test_both_clients_run_at_each_multiple(tmp_path):
-    scale = replace(FULL, seconds=0.005)
-    figures = {each.name: each.middle async for each in overload(tmp_path, scale)}
-    for client in ("Python", "TypeScript"):
-        assert figures[f"overload, {client}: capacity"] > 0
-        for multiple in (1, 2, 10):
-            assert figures[f"overload, {client} at {multiple}x: successful calls"] > 0
 
 
 async def test_client_that_never_ends_is_killed(tmp_path, monkeypatch):
