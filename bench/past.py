@@ -29,6 +29,7 @@ from cluster.local_ring.ring import LocalRing
 
 DAYS, SLIDING_DAYS = 672, 30
 PLAYERS_PER_ITEM = 1_000  # the default population gives 1,000 items
+ITEMS_MIN = 50  # a smaller import can end before the kill
 LIVE_INTERVAL_S = 0.02
 BOARD = "/v1/boards/views"
 SLIDING = f"last:{SLIDING_DAYS}d"
@@ -47,7 +48,7 @@ SETTINGS: dict[str, dict[str, Any]] = {
 
 async def past(rig: Rig) -> AsyncIterator[Figure]:
     """Import the history of one item per 1,000 players."""
-    items = max(1, rig.scale.population // PLAYERS_PER_ITEM)
+    items = max(ITEMS_MIN, rig.scale.population // PLAYERS_PER_ITEM)
     for kills in (False, True):
         for figure in await migrate(rig.folder / f"kills-{kills}", items, DAYS, kills=kills):
             yield figure
