@@ -14,7 +14,7 @@ from agent.region import shard_server
 from agent.region.shard_client import ShardCall
 from agent.service.services import Services
 
-SHARD_PEER = ShardCall[bytes, tuple[int, str, bytes]]("peer", bytes, tuple[int, str, bytes])
+SHARD_PEER = ShardCall("peer", bytes, tuple[int, str, bytes])
 
 
 @SHARD_PEER

@@ -15,7 +15,7 @@ from agent.region.shard_client import ShardCall
 from agent.service.admin.readiness import ask_local_shards, why_not_ready
 from agent.service.services import Services
 
-SHARD_METRICS = ShardCall[None, str]("metrics", None, str, is_read=True)
+SHARD_METRICS = ShardCall("metrics", None, str, is_read=True)
 
 
 class HealthAnswer(msgspec.Struct):

@@ -71,7 +71,7 @@ class CertifierLoop:
         maker: ListMaker,
         expired_bans: ExpiredBans,
     ) -> None:
-        self._peers, self._shards, self._async_store = peers, shards, async_store
+        self._peers, self._async_store = peers, async_store
         self._own, self._late, self._supply, self._converter = own, late, supply, converter
         self._lists = async_store.store.lists
         # The members of `Host` that a component provides as they are.

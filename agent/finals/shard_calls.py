@@ -120,22 +120,15 @@ class Moderated(NamedTuple):
     last: bytes | None
 
 
-SHARD_MODERATED: ShardCall[tuple[bytes, bytes], Moderated]
 SHARD_MODERATED = ShardCall("final_moderated", tuple[bytes, bytes], Moderated)
-SHARD_PROGRESS: ShardCall[list[bytes], Progress]
 SHARD_PROGRESS = ShardCall("final_progress", list[bytes], Progress)
-SHARD_SURVEY: ShardCall[Revision | None, Report]
 SHARD_SURVEY = ShardCall("final_boards", Revision | None, Report)
-SHARD_PARTS: ShardCall[list[PartQuery], list[WindowShare]]
 SHARD_PARTS = ShardCall("final_parts", list[PartQuery], list[WindowShare])
-SHARD_SORT: ShardCall[Sorting, Sorted | None] = ShardCall("final_sort", Sorting, Sorted | None)
-SHARD_PAGE: ShardCall[tuple[Sorting, int], list[Ranked]]
+SHARD_SORT = ShardCall("final_sort", Sorting, Sorted | None)
 SHARD_PAGE = ShardCall("final_page", tuple[Sorting, int], list[Ranked])
-SHARD_RELEASE: ShardCall[Release, None] = ShardCall("final_release", Release, None)
-SHARD_SEATED: ShardCall[bytes, bool] = ShardCall("final_seated", bytes, bool)
-SHARD_CHUNK: ShardCall[tuple[StoredList, int], bytes]
+SHARD_RELEASE = ShardCall("final_release", Release, None)
+SHARD_SEATED = ShardCall("final_seated", bytes, bool)
 SHARD_CHUNK = ShardCall("final_chunk", tuple[StoredList, int], bytes)
-SHARD_LATE: ShardCall[StoredList, tuple[int, list[Late]]]
 SHARD_LATE = ShardCall("final_late", StoredList, tuple[int, list[Late]])
 
 

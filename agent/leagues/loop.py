@@ -43,9 +43,8 @@ SEATING_WAIT_S = 3.0  # below the timeout of calls between shards
 PREVIEWED_S = 60.0  # for which a previewed window counts as late
 CACHED_LISTS_MAX, CACHED_S = 4, 30.0  # lists whose division lines are kept, and for how long unused
 
-SHARD_DECISIONS: ShardCall[tuple[bytes, bytes], list[Decision]]
 SHARD_DECISIONS = ShardCall("league_decisions", tuple[bytes, bytes], list[Decision])
-SHARD_MOVES: ShardCall[MovesQuery, Moves] = ShardCall("league_moves", MovesQuery, Moves)
+SHARD_MOVES = ShardCall("league_moves", MovesQuery, Moves)
 
 
 class Leagues:

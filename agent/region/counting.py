@@ -99,7 +99,6 @@ class ShardEntries(msgspec.Struct, array_like=True):
     token_sha256: str | None = None  # likewise
 
 
-SHARD_COUNT: ShardCall[ShardEntries, Counted]
 SHARD_COUNT = ShardCall("count", ShardEntries, Counted, writes=True)
 
 DATA_DECODERS: dict[str, Callable[[msgspec.Raw], Any]] = {

@@ -84,7 +84,6 @@ class ImportReceipt(NamedTuple):
     fresh: Freshness
 
 
-SHARD_IMPORT: ShardCall[ImportRows, ImportReceipt]
 SHARD_IMPORT = ShardCall("import_rows", ImportRows, ImportReceipt, writes=True)
 
 

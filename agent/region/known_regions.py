@@ -15,7 +15,7 @@ from agent.region.region import Region
 from agent.region.shard_client import ShardCall
 from agent.shards import url_of
 
-SHARD_MACHINES = ShardCall[int, ShardReport]("machines", int, ShardReport, is_read=True)
+SHARD_MACHINES = ShardCall("machines", int, ShardReport, is_read=True)
 
 
 @SHARD_MACHINES

@@ -35,7 +35,6 @@ class ShardSize(msgspec.Struct, array_like=True):
     as_of: Mapping[str, int | None]
 
 
-SHARD_SIZE: ShardCall[ShardMembers, ShardSize]
 SHARD_SIZE = ShardCall("size", ShardMembers, ShardSize, is_read=True)
 
 

@@ -50,7 +50,6 @@ class PolicyRows(NamedTuple):
     rows: list[Row]
 
 
-SHARD_POLICY: ShardCall[PolicyAsked, PolicyRows]
 SHARD_POLICY = ShardCall("policy", PolicyAsked, PolicyRows)
 
 

@@ -28,11 +28,8 @@ from agent.store.profiles import read_profiles
 
 TOGETHER_MAX = 32  # requests per script call
 
-SHARD_SET_PROFILES: ShardCall[list[ProfileChange], ImportReceipt]
 SHARD_SET_PROFILES = ShardCall("set_profiles", list[ProfileChange], ImportReceipt, writes=True)
-SHARD_SET_NAMES: ShardCall[list[ProfileChange], ImportReceipt]
 SHARD_SET_NAMES = ShardCall("set_names", list[ProfileChange], ImportReceipt, writes=True)
-SHARD_PROFILES: ShardCall[list[bytes], list[bytes | None]]
 SHARD_PROFILES = ShardCall("profiles", list[bytes], list[bytes | None], is_read=True)
 
 _Profiles = list[Profile | None]

@@ -78,7 +78,7 @@ class PolicyUpdate(NamedTuple):
     manual_ms: int | None
 
 
-READER_POLICY = ShardCall[PolicyRequest, PolicyUpdate]("reader_policy", PolicyRequest, PolicyUpdate)
+READER_POLICY = ShardCall("reader_policy", PolicyRequest, PolicyUpdate)
 
 
 class PolicyVersions:

@@ -6,7 +6,7 @@ import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import aiohttp
 import msgspec
@@ -32,6 +32,9 @@ from agent.region.shard_wire import PATH, SHARD, TIMEOUT_S
 from agent.region.silent_shards import SilentShards
 from agent.shards import NO_SHARD, name_of_shard, shard_of, url_of
 from agent.tls import TLS_REQUIRED, tls_of
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 WAITED_S = 5.0  # a call that is queued for longer is rejected without being sent
 CALLS_MAX = 32  # per request
@@ -423,8 +426,8 @@ class ShardCall(Generic[Request, Answer]):
     def __init__(
         self,
         name: str,
-        request: Any,
-        answer: Any,
+        request: TypeForm[Request],
+        answer: TypeForm[Answer],
         *,
         writes: bool = False,
         is_read: bool = False,

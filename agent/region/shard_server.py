@@ -19,7 +19,7 @@ from agent.region.shard_wire import LAG, VERSION
 from agent.region.standings import SHARD_STANDINGS
 from agent.scheduling import pace
 
-SHARD_LAG = ShardCall[None, dict[str, int | None]](LAG, None, dict[str, int | None])
+SHARD_LAG = ShardCall(LAG, None, dict[str, int | None])
 _requests = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 

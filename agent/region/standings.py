@@ -19,7 +19,6 @@ from agent.shards import shard_of
 from agent.store.async_store import AsyncStore
 
 TOGETHER_MAX = 256  # requests per snapshot or call
-SHARD_STANDINGS: ShardCall[ShardMembers, list[Standing | None]]
 SHARD_STANDINGS = ShardCall("standings", ShardMembers, list[Standing | None], is_read=True)
 
 _Request = tuple[BoardWindow, Sequence[bytes]]

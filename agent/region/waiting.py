@@ -49,9 +49,9 @@ class Ranked(msgspec.Struct):
     policy: int | None
 
 
-SHARD_RANKED: ShardCall[Awaited, Ranked] = ShardCall("ranked", Awaited, Ranked)
+SHARD_RANKED = ShardCall("ranked", Awaited, Ranked)
 # Processes before 0.8.0 know only this call.
-SHARD_AFTER: ShardCall[Awaited, bool] = ShardCall("after", Awaited, bool)
+SHARD_AFTER = ShardCall("after", Awaited, bool)
 
 
 def deadline(region: RankRegion) -> float:

@@ -139,7 +139,7 @@ class Planner:
     def __init__(
         self, state: State, pair: Pair, located: Collection[bytes], is_chosen: Callable[[str], bool]
     ) -> None:
-        self._state, self._pair, self._is_chosen = state, pair, is_chosen
+        self._pair, self._is_chosen = pair, is_chosen
         self._is_legacy = bool(state.ring.agents_lacking(SIGN_IN))
         self._has_accounts = False
         self._recorded: dict[str, bool] = {}  # by scope, whether the guest's record names the user

@@ -145,7 +145,7 @@ class Action(Generic[RequestT, ResultT]):
         names_shard = "shard" in self.request_type.__struct_fields__
         if self.placement != "receiver" and (self.placement != "any" or names_shard):
             name = f"action.{self.function.__name__}"
-            forwarded = GenericAlias(tuple, (Token, str, self.request_type))
+            forwarded: Any = GenericAlias(tuple, (Token, str, self.request_type))
             self.shard_call = ShardCall(name, forwarded, self.result_type, writes=self.writes)
             self.shard_call(self._run_forwarded)
 

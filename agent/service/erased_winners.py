@@ -17,7 +17,6 @@ from agent.region.shard_client import ShardCall
 from agent.service.services import Services
 from agent.store.reads import Snapshot
 
-SHARD_RESCORED: ShardCall[tuple[bytes, list[bytes]], dict[bytes, int | None]]
 SHARD_RESCORED = ShardCall("final_rescored", tuple[bytes, list[bytes]], dict[bytes, int | None])
 
 

@@ -81,8 +81,8 @@ class ErasureAnswer(msgspec.Struct):
     merged: MergeStatus | UnsetType | None = UNSET
 
 
-SHARD_CELLS: ShardCall[bytes, dict[str, int]] = ShardCall("cells", bytes, dict[str, int])
-SHARD_RECEIPTS: ShardCall[bytes, ErasureAnswer] = ShardCall("receipt", bytes, ErasureAnswer)
+SHARD_CELLS = ShardCall("cells", bytes, dict[str, int])
+SHARD_RECEIPTS = ShardCall("receipt", bytes, ErasureAnswer)
 
 
 class EraseMember(Request):

@@ -60,7 +60,7 @@ async def note_waiting(
             error.hint = "the member has a score, and is seated once earlier windows are certified"
 
 
-SHARD_GROUP: ShardCall[Key, bytes] = ShardCall("group_of", Key, bytes, is_read=True)
+SHARD_GROUP = ShardCall("group_of", Key, bytes, is_read=True)
 
 
 @SHARD_GROUP

@@ -202,7 +202,6 @@ class _Part(NamedTuple):
     changes: list[tuple[int, bytes, str]]
 
 
-SHARD_TIERS: ShardCall[_Part, ImportReceipt]
 SHARD_TIERS = ShardCall("set_tiers", _Part, ImportReceipt, writes=True)
 
 

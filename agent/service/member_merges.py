@@ -267,8 +267,8 @@ class _Merge:
 
 _Spaces: TypeAlias = dict[bytes, Stored]
 _Write: TypeAlias = tuple[Pair, list[Change], int]
-READ: ShardCall[MemberQuery, _Spaces] = ShardCall("merge.stored", MemberQuery, _Spaces)
-WRITE: ShardCall[_Write, str] = ShardCall("merge.changes", _Write, str, writes=True)
+READ = ShardCall("merge.stored", MemberQuery, _Spaces)
+WRITE = ShardCall("merge.changes", _Write, str, writes=True)
 
 
 @READ

@@ -33,7 +33,7 @@ _TRANSFER_PREFIXES = [bytes([kind]) + bytes(8) for kind in OPPOSITE]  # of incar
 _STATUS_BY_FLAGS: dict[int, MergeStatus] = {TARGET: "out", CREDIT: "in", TARGET | CREDIT: "both"}
 
 _Statuses: TypeAlias = dict[str, MergeStatus | None]
-SEARCH: ShardCall[list[str], _Statuses] = ShardCall("merge.status", list[str], _Statuses)
+SEARCH = ShardCall("merge.status", list[str], _Statuses)
 
 
 async def merge_status(services: Services, member: str) -> MergeStatus | None:

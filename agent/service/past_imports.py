@@ -112,12 +112,11 @@ class PastRows(NamedTuple):
         return ImportPast(board_entries, self.dry_run, self.markers, self.replace)
 
 
-SHARD_IMPORT_PAST: ShardCall[PastRows, ImportReceipt]
 SHARD_IMPORT_PAST = ShardCall("import_past", PastRows, ImportReceipt, writes=True)
 SHARD_IMPORT_PAST(import_for_shard)
 
 
-SHARD_SURVEY: ShardCall[str, Survey] = ShardCall("past_survey", str, Survey)
+SHARD_SURVEY = ShardCall("past_survey", str, Survey)
 
 
 @SHARD_SURVEY

@@ -76,7 +76,6 @@ class UndoRows(PastRows):
         return replace(super().operation(rows), is_undo=True)
 
 
-SHARD_UNDO_PAST: ShardCall[UndoRows, ImportReceipt]
 SHARD_UNDO_PAST = ShardCall("undo_past", UndoRows, ImportReceipt, writes=True)
 SHARD_UNDO_PAST(import_for_shard)
 

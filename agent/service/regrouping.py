@@ -28,7 +28,7 @@ class Regrouped(NamedTuple):
     position: str
 
 
-SHARD_REGROUP: ShardCall[str, Regrouped] = ShardCall("regroup", str, Regrouped, writes=True)
+SHARD_REGROUP = ShardCall("regroup", str, Regrouped, writes=True)
 
 
 async def regroup(services: Services, board: str) -> Regrouped:

@@ -94,7 +94,7 @@ class _ShardPart(NamedTuple):
     fresh: Freshness
 
 
-SHARD_LOOKUP: ShardCall[_ShardRequest, _ShardPart] = ShardCall("lookup", _ShardRequest, _ShardPart)
+SHARD_LOOKUP = ShardCall("lookup", _ShardRequest, _ShardPart)
 
 
 @action("read", load=Reads.RANKS)

@@ -113,7 +113,7 @@ def _read(snapshot: SqliteSnapshot, scan: TierScan) -> tuple[dict[bytes, Value],
 
 
 _Counts = tuple[dict[str, int], bytes | None]
-SHARD_COUNT: ShardCall[TierScan, _Counts] = ShardCall("count_tiers", TierScan, _Counts)
+SHARD_COUNT = ShardCall("count_tiers", TierScan, _Counts)
 
 
 @SHARD_COUNT

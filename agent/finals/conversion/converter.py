@@ -71,13 +71,9 @@ class Use(IntEnum):
     NOTHING = 2
 
 
-SHARD_OLD_MARKS: ShardCall[Revision | None, OldMarks]
 SHARD_OLD_MARKS = ShardCall("old_final_marks", Revision | None, OldMarks)
-SHARD_OLD_WINDOWS: ShardCall[list[bytes], list[OldWindow]]
 SHARD_OLD_WINDOWS = ShardCall("old_final_windows", list[bytes], list[OldWindow])
-SHARD_OLD_ROWS: ShardCall[tuple[bytes, bytes, int], OldRows]
 SHARD_OLD_ROWS = ShardCall("old_final_rows", tuple[bytes, bytes, int], OldRows)
-SHARD_OLD_USES: ShardCall[list[bytes], list[Use]]
 SHARD_OLD_USES = ShardCall("old_final_uses", list[bytes], list[Use])
 
 

@@ -15,8 +15,8 @@ from agent.store.commit_queue import CommitQueue
 
 STORE_LOOK_S = 2.0
 LEAVING_POLL_S = 0.2
-SHARD_READY = ShardCall[str, list[str]]("ready", str, list[str], is_read=True)
-SHARD_LEAVING = ShardCall[None, bool]("is_leaving", None, bool)
+SHARD_READY = ShardCall("ready", str, list[str], is_read=True)
+SHARD_LEAVING = ShardCall("is_leaving", None, bool)
 
 
 async def why_not_ready(services: Services, served: str, shards: Sequence[int]) -> list[str]:

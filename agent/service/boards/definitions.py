@@ -41,7 +41,6 @@ class RetiredAnswer(msgspec.Struct):
     preview: bool | msgspec.UnsetType = msgspec.UNSET
 
 
-SHARD_KEYS_SHUT: ShardCall[str, bool]
 SHARD_KEYS_SHUT = ShardCall("keys_shut", str, bool)
 
 

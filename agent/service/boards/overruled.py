@@ -29,7 +29,6 @@ PAGES_MAX = 20  # read for one answer: where most members have no score, a page 
 OVERRULED_WINDOWS_MAX = 100  # of each series, the newest: what is counted for a list stays cheap
 OVERRULED_MEMBERS_MAX = 10_001  # a count beyond this says "many", and stays cheap
 
-SHARD_OVERRULED: ShardCall[str, list[OverruledDefinition]]
 SHARD_OVERRULED = ShardCall("overruled", str, list[OverruledDefinition])
 
 

@@ -40,8 +40,8 @@ class ScanPage(msgspec.Struct):
     last: bytes | None = None
 
 
-SHARD_SPACES: ShardCall[bytes, list[bytes]] = ShardCall("series_spaces", bytes, list[bytes])
-SHARD_SCAN: ShardCall[Scan, ScanPage] = ShardCall("score_limit", Scan, ScanPage)
+SHARD_SPACES = ShardCall("series_spaces", bytes, list[bytes])
+SHARD_SCAN = ShardCall("score_limit", Scan, ScanPage)
 
 
 async def check_scores_fit(services: Services, old: Board, new: Board) -> None:

@@ -59,9 +59,7 @@ class _State:
         self.results: LRUCache[object, PastResult | None] = LRUCache(RESULTS_CACHED)
 
 
-SHARD_PAST = ShardCall[_Lookup, PastResults | None](
-    "past_results", _Lookup, PastResults | None, is_read=True
-)
+SHARD_PAST = ShardCall("past_results", _Lookup, PastResults | None, is_read=True)
 
 
 def check_history(board_window: BoardWindow, field: str) -> None:

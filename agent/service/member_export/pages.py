@@ -89,7 +89,7 @@ class _Findings(NamedTuple):
     fresh: Freshness
 
 
-SEARCH: ShardCall[_Call, _Findings] = ShardCall("member_export.search", _Call, _Findings)
+SEARCH = ShardCall("member_export.search", _Call, _Findings)
 
 
 @action("admin", load=Reads.FRIENDS)

@@ -24,8 +24,7 @@ SHARD_WAIT_S = 2.0  # per call; a hung shard must not make the change itself tim
 MEMBERS_MAX = 10_000  # counted per window and shard
 TIER_PAGE_CELLS = 20_000  # per call, so that a large league neither holds a reader nor times out
 
-SHARD_SPACES: ShardCall[str, list[bytes]] = ShardCall("board_spaces", str, list[bytes])
-SHARD_MEMBERS: ShardCall[list[bytes], list[int]]
+SHARD_SPACES = ShardCall("board_spaces", str, list[bytes])
 SHARD_MEMBERS = ShardCall("count_members", list[bytes], list[int])
 
 
