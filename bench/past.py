@@ -13,6 +13,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
 from datetime import UTC, date, datetime, timedelta
+from math import ceil
 from pathlib import Path
 from statistics import quantiles
 from typing import Any
@@ -29,7 +30,8 @@ from cluster.local_ring.ring import LocalRing
 
 DAYS, SLIDING_DAYS = 672, 30
 PLAYERS_PER_ITEM = 1_000  # the default population gives 1,000 items
-ITEMS_MIN = 50  # a smaller import can end before the kill
+PLAYERS_PER_DAY, DAYS_MIN = 50, 40  # only small runs have fewer than DAYS
+ROWS_MIN = 32_000  # a smaller import can end before the kill
 LIVE_INTERVAL_S = 0.02
 BOARD = "/v1/boards/views"
 SLIDING = f"last:{SLIDING_DAYS}d"
@@ -48,9 +50,10 @@ SETTINGS: dict[str, dict[str, Any]] = {
 
 async def past(rig: Rig) -> AsyncIterator[Figure]:
     """Import the history of one item per 1,000 players."""
-    items = max(ITEMS_MIN, rig.scale.population // PLAYERS_PER_ITEM)
+    days = min(DAYS, max(DAYS_MIN, rig.scale.population // PLAYERS_PER_DAY))
+    items = max(ceil(ROWS_MIN / days), rig.scale.population // PLAYERS_PER_ITEM)
     for kills in (False, True):
-        for figure in await migrate(rig.folder / f"kills-{kills}", items, DAYS, kills=kills):
+        for figure in await migrate(rig.folder / f"kills-{kills}", items, days, kills=kills):
             yield figure
 
 
