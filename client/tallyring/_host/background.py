@@ -130,10 +130,14 @@ class Background:
         return self._closed
 
     def join(self) -> None:
-        """Stop, and block until the thread has exited."""
-        if closed := self.stop():
-            with _waiting_for_thread():
-                closed.result()
+        """Stop, and block until the thread has exited.
+
+        Under gevent it polls. A thread that exits can take the wake-up of a patched lock with it,
+        so waiting for the future of `stop` might never end.
+        """
+        if self.stop() and _is_patched():
+            while self._until_closed.locked():
+                time.sleep(0.001)
         if self._thread is not None:
             self._thread.join()
 
@@ -146,6 +150,9 @@ class Background:
     def _start(self) -> asyncio.AbstractEventLoop:
         self._closed, created = Future[None](), process.unpatched("queue", "SimpleQueue")()
         self._closed.set_running_or_notify_cancel()
+        until_closed = self._until_closed = process.new_lock()
+        until_closed.acquire()
+        self._closed.add_done_callback(lambda _: until_closed.release())
         executors = self._resolver, self.disk, self.callbacks
         self._thread = _start_thread(partial(_serve, created.put, executors, self._closed))
         loop: asyncio.AbstractEventLoop | OSError = created.get()

@@ -78,8 +78,7 @@ def patched():
         game.rank("b", "ann")
     if OPTIONS["when"] != "before":
         patch_process()
-    with game:
-        game.add("b", "ann", 1)
+    game.add("b", "ann", 1)  # without `close`, which can hang under gevent up to 0.9.0
     return ["ok"]
 
 

@@ -304,3 +304,22 @@ async def test_no_request_reaches_a_server_with_a_bad_certificate(name, installe
         assert not impostor.paths
         assert impostor.connections > 0
     assert genuine.stored.total() >= WINS
+
+
+# The client's thread loses the processor after it has woken a waiter, and before it exits.
+SLOW_EXIT = """
+from gevent import monkey
+monkey.patch_all()
+import threading, tallyring
+sleep, notify_all = monkey.get_original("time", "sleep"), threading.Condition.notify_all
+threading.Condition.notify_all = lambda condition: (notify_all(condition), sleep(0.05))
+for _ in range(5):
+    with tallyring.Client("http://127.0.0.1:9"):
+        pass
+"""
+
+
+def test_close_returns_under_gevent():
+    path = os.pathsep.join([str(installed_hosts()), *sys.path])
+    command = sys.executable, "-c", SLOW_EXIT
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": path}, timeout=120, check=True)
