@@ -123,6 +123,18 @@ def window_kinds(text: str) -> Problems:
     yield from _same("window", shown, {"all", "last", *spec._KEEP_MS})
 
 
+def fixed_options(text: str) -> Problems:
+    """The first table names exactly the options that a running board cannot change."""
+    start = "2027-03-06T00:00:00Z"
+    windows = WindowSpec("week"), WindowSpec("season:cup", start=start, every="7d")
+    definition = Definition(rule="sum")
+    fixed = {*definition.shaping, *definition.named_shaping, "members", "size"}
+    for window in windows:
+        fixed |= series_of(check_window(window, "window")).fixed_options().keys()
+    table = sections(text, 2)["Fixed for a board"]
+    yield from _same("option", {name for name, _ in _first_column(table)}, fixed)
+
+
 def redis_names(text: str) -> Problems:
     parts = sections(text, 2)
     claim = keys.Claim("r", "g", "a", 1)
@@ -247,6 +259,7 @@ CHECKS = [
     ("docs/guides/boards.md", window_kinds, "`season:NAME`", "`year`"),
     ("docs/reference/boards.md", tie_budget, "4,095", "4,094"),
     ("docs/guides/boards.md", board_names, "`latest`", "`newest`"),
+    ("docs/decide-before-launch.md", fixed_options, "`reset_hour`", "`grace`"),
     ("bench/README.md", groups, "`background`", "`backdrop`"),
     ("CONTRIBUTING.md", places, "`SetBan`", "`MakeBan`"),
 ]

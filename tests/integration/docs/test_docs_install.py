@@ -133,6 +133,16 @@ async def test_wheel_serves_the_sample_game_console_and_openapi(tallyring, tmp_p
         assert served["paths"] == json.loads(page("docs/reference/openapi.json"))["paths"]
 
 
+async def test_local_agent_page_installs_the_server_and_the_client(tmp_path):
+    (installation,) = scripts("docs/local-agent.md", "Install")
+    checkout = copy_sources(tmp_path)
+    ignored = shutil.ignore_patterns("__pycache__", "typescript", "*.egg-info")
+    shutil.copytree(ROOT / "client", checkout / "client", ignore=ignored)
+    await shell(installation, checkout, **PIP)
+    assert VERSION in await shell(".venv/bin/tallyring --version", checkout)
+    await shell(".venv/bin/python -c 'from tallyring import Client'", checkout)
+
+
 async def test_wheel_runs_size_and_explains_that_bench_needs_a_checkout(tallyring, tmp_path):
     await shell(f"'{tallyring}' size --players 1M", tmp_path)
     assert "source checkout" in await shell(f"! '{tallyring}' bench", tmp_path)
