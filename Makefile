@@ -4,6 +4,7 @@
 #   make try [ARGS="--keep FOLDER"]   run two regions with a simulated game
 #   make puzzle [ARGS="--port 8001"]  play the example game on two regions
 #   make demo [ARGS="--all --keep"]   partition and heal three regions, then verify every score
+#   make manual [ARGS="--port 8101"]  serve the manual as a site with search, on this machine
 #   make test                         install dependencies, and run the quick tier of tests
 #   make check                        lint, then run the quick unit tests and call every action once
 #   make test-changed [BASE=HEAD~3]   run all tests of the folders that the changes since main, or BASE, touch
@@ -26,6 +27,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 RUN := $(VENV)/.installed-to-run
+MANUAL := $(VENV)/.installed-manual
 STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
 COMPILED_QUICK := $(VENV)/.compiled-quick
@@ -54,7 +56,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try puzzle demo check test test-changed test-slow test-all test-date test-shards durations bench soak lint format docs kubernetes typescript pictures clean distclean
+.PHONY: help try puzzle demo manual check test test-changed test-slow test-all test-date test-shards durations bench soak lint format docs kubernetes typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -68,6 +70,9 @@ puzzle: $(RUN)
 
 demo: $(RUN)
 	$(BIN)/tallyring demo $(ARGS)
+
+manual: $(MANUAL)
+	@$(BIN)/python -m manual $(ARGS)
 
 # These tests rarely wait, so one process per core is enough.
 check: PYTEST_WORKERS = auto --maxprocesses 4
@@ -150,7 +155,7 @@ pictures: $(STAMP)
 
 # An environment that works is kept, whoever made it; pip then only adds what is missing.
 # The stamps are written last, so an installation that was interrupted is done again.
-# The first is for what users run; the second adds the tools for development.
+# The first is for what users run; the others add the manual's generator, and the tools for development.
 $(RUN): pyproject.toml client/pyproject.toml constraints.txt
 	@echo "Installing Tallyring into $(VENV), which takes a minute the first time ..."
 	@test -x $(BIN)/python && $(BIN)/python -c '' || { \
@@ -165,6 +170,11 @@ $(RUN): pyproject.toml client/pyproject.toml constraints.txt
 	@$(BIN)/python -m pip install --quiet -e . -e ./client -c constraints.txt
 	@touch $@
 
+$(MANUAL): $(RUN)
+	@echo "Installing the manual's generator into $(VENV) ..."
+	@$(BIN)/python -m pip install --quiet -e '.[manual]' -c constraints.txt
+	@touch $@
+
 $(STAMP): $(RUN)
 	$(BIN)/python -m pip install --quiet -e '.[dev]' -c constraints.txt
 	@touch $@
@@ -177,7 +187,7 @@ $(COMPILED) $(COMPILED_QUICK): $(STAMP)
 
 clean:
 	rm -rf $(COMPILED) $(COMPILED_QUICK) build dist *.egg-info client/build client/*.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
-	find agent client cluster bench examples tests -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
+	find agent client cluster bench examples manual tests -name __pycache__ -type d -prune -exec rm -rf {} + 2>/dev/null || true
 
 distclean: clean
 	rm -rf $(VENV)

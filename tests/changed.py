@@ -62,6 +62,7 @@ COVERED_BY = {
     "docs/reference/openapi.json": "generated",
     "examples": "generated",
     "examples/puzzle": "docs",
+    "manual": "docs",
     "constraints.txt": "api clients docs",
     "pyproject.toml": "clients docs",
     "pytest_tallyring.py": "clients",
