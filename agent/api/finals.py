@@ -26,7 +26,8 @@ MATCHES = (
 FINAL_GROUP = Query(
     "group",
     "string",
-    "Rank within a certified group, as NAME:VALUE. For a member, NAME alone selects its own.",
+    "Rank within this group, such as `country:DE`. When you look up one member, the grouping alone,"
+    " such as `country`, selects that member's group.",
     least=1,
 )
 MERGES = Query("merges", "boolean", "Add `merged` to each row, for a review of the winners.", False)

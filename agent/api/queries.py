@@ -35,7 +35,7 @@ AFTER = Query(
 AFTER_OR_CURSOR = Query(
     "after",
     "string",
-    "A write's `position` to wait for. Any other value is treated as `cursor`.",
+    "A write's `position` to wait for. A value that is not a position is treated as `cursor`.",
     least=1,
     resolve=lambda text: "after" if is_position(text) else "cursor",
 )
@@ -60,7 +60,9 @@ PARTIAL = Query(
 PROFILES = Query("profiles", "boolean", "Add the member's `profile`, or null, to each row.", False)
 DRY_RUN = Query("dry_run", "boolean", "Preview the result without changing anything.", False)
 COMPARISON = Query(
-    "comparison", "string", "The `changes.id` of an earlier dry run, to wait for its comparison."
+    "comparison",
+    "string",
+    "The `changes.id` of an earlier dry run, to wait for its result instead of starting another.",
 )
 PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
@@ -95,13 +97,15 @@ REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and co
 REPLACE_UNDONE = Query(
     "replace",
     "boolean",
-    "Undo whatever imports counted from each member's first row to its last.",
+    "Remove everything that was imported between the times of each member's first and last row,"
+    " even if the stored scores differ from those rows.",
     False,
 )
 REGROUP = Query(
     "regroup",
     "boolean",
-    "Close the gaps in divisions afterwards. A large undo needs this only in its last request.",
+    "Afterwards, reseat the members of divisions that have lost a member, so that they are full"
+    " again. An undo that takes several requests needs this only in the last.",
     True,
 )
 REPLACE_PAST = Query(
@@ -118,7 +122,12 @@ CURSOR = Query(
     least=1,
 )
 EXPORT_CURSOR = Query("cursor", "string", "The `next` value of the previous page.", least=1)
-SCAN = Query("scan", "boolean", "`false` skips the scan for the member's likes and trends.", True)
+SCAN = Query(
+    "scan",
+    "boolean",
+    "`false` is faster, but omits the likes that the member has given and its `trend` scores.",
+    True,
+)
 GROUP = Query(
     "group", "string", "Read only this group, such as `country:DE`, with ranks within it.", least=1
 )
@@ -139,9 +148,9 @@ PREVIOUS = Query("previous", "boolean", "Include the member's rank in the previo
 COMPARE = Query(
     "compare",
     "string",
-    "Add each row's earlier rank as `compared_rank`. `yesterday`: in the same window when today"
-    " began; requires `keep_yesterday`. Otherwise in a certified window: an ID, `previous:NAME`, or"
-    " `previous` for the window before the one that is read.",
+    "Add each row's earlier rank as `compared_rank`. `yesterday` gives its rank in the same window"
+    " when today began, and requires `keep_yesterday`. Any other value names a certified window to"
+    " compare with: an ID, `previous:NAME`, or `previous` for the window before the requested one.",
     least=1,
 )
 JUMP_RULE = (
@@ -149,7 +158,7 @@ JUMP_RULE = (
     Query(
         "percent",
         "integer",
-        "Least improvement to flag; default 200, or 25 if lower is better.",
+        "Least improvement to flag, in percent; default 200, or 25 if lower is better.",
         least=1,
     ),
 )
@@ -157,7 +166,7 @@ EXACT = Query(
     "exact",
     "boolean",
     "`false` allows an estimated rank far down a sharded board; `true` forbids it. By default,"
-    " ranks are estimated with the setting `api.ranks`, and during overload.",
+    " such ranks are estimated only if `api.ranks` is `estimated`, or during overload.",
 )
 DETAILS = Query(
     "details",
