@@ -30,7 +30,8 @@ class AsyncClient(
     default to the board's first window. Pass a write's result as `after` to read your own write.
     With `profiles=True`, each row has its member's `profile`, or None. `group` restricts a page to
     a group such as "country:DE", and ranks a member within its own group of, say, "league".
-    `compare` adds `compared_rank`: from "yesterday", or a certified window such as "previous".
+    `compare` adds each row's earlier rank as `compared_rank`. Pass "yesterday" for its rank at the
+    start of today, or a certified window such as "previous".
 
     Args:
         urls: agent URLs, nearest first. The client fails over in this order and returns to the

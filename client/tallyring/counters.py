@@ -66,7 +66,8 @@ class ListedScore:
 class PeriodScore:
     """A member's score in one period, as in MemberScore.
 
-    stored: False if the period has expired or precedes its window. `score` is then None.
+    stored: False if the period has expired, or is from before the board had this window. `score` is
+        then None.
     """
 
     window: str

@@ -67,9 +67,11 @@ class Entry:
         actor: who likes or visits the member, on `distinct` and `unique` boards.
         present: False removes the actor's like.
         data: up to 1 KiB of JSON returned with the score, on `best` and `latest` boards.
-        groups: the member's group or tier by grouping, such as {"country": "DE"}. None leaves one.
-        at: the event time, as a datetime or Unix milliseconds. Defaults to now, and for a score
-            to after the member's previous one, so that the later of two entries wins.
+        groups: the member's group or tier by grouping, such as {"country": "DE"}. The value None
+            takes the member out of its group.
+        at: the event time, as a datetime or Unix milliseconds. Defaults to now. For a score, the
+            default is later than that of the previous entry that this process made for the member,
+            so that the later of the two wins.
         key: the idempotency key, random by default. If your service can receive an event twice,
             pass its ID here and its time as `at`: deduplication needs both.
         skip_closed: if no window of the board is open, such as between two events, skip the entry

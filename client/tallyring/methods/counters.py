@@ -27,7 +27,7 @@ class CounterMethods(CorrectionMethods):
         window: str | None = None,
         after: Written | str | None = None,
     ) -> Lookup:
-        """Read a feed: the scores of up to 100 members, and whether `actor` likes each."""
+        """The scores of up to 100 members, such as posts, and whether `actor` likes each."""
         body = with_ids({"members": _listed("members", members), "actor": actor})
         path = path_of("boards", board, "lookup")
         return answer(Lookup, await self._read(after, "POST", path, {"window": window}, body))
@@ -100,7 +100,7 @@ class CounterMethods(CorrectionMethods):
     async def delete_counter(
         self, name: Id, *, at: datetime | int | None = None, key: Id | None = None
     ) -> CounterChange:
-        """Like `set_counter` with 0, and the counter is not listed until it counts again."""
+        """Set a counter to 0, and omit it from `list_counters` until it is incremented again."""
         path = path_of("counters", to_id("name", name))
         query = self._correction_id(COUNTERS, name, at, key)
         response = await self._request_with_region("DELETE", path, None, query)

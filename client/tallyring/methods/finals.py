@@ -40,7 +40,7 @@ class FinalMethods(BaseClient):
         generation: int | None = None,
         profiles: bool = False,
     ) -> FinalRank:
-        """A member's certified rank, score and band; or NotCertified, or NotRanked."""
+        """A member's certified rank, score and band. Raises NotCertified or NotRanked."""
         query = {"group": group, "version": version, "generation": generation}
         query["profiles"] = flag(profiles)
         path = "boards", board, "windows", window, "final", to_id("member", member)
@@ -101,10 +101,12 @@ class FinalMethods(BaseClient):
     ) -> AsyncGenerator[FinalResult]:
         """Yield each member's certified result once, and again after each revision.
 
-        It ends at the end of the feed; call it again later. Replaced and conflicting versions and
-        rows without a name are skipped. A result is finished when you request the next one. A run
-        starts by repeating an unfinished result with the same `key`, even if its version has been
-        replaced. Run one consumer per `name` at a time.
+        The iteration stops at the end of the feed; call this again later for new results. It skips
+        versions that were replaced or are in conflict, and the rows of erased members.
+
+        A result counts as finished when you request the next one. If your job stops before that,
+        its next run starts by repeating that result with the same `key`, even if its version has
+        been replaced since. Run one consumer per `name` at a time.
 
         Args:
             store: keeps the cursor and the results so far: an object with `get` and `set`, such as
@@ -142,13 +144,16 @@ class FinalMethods(BaseClient):
         current_rules: bool = False,
         expect: str | None = None,
     ) -> Revision:
-        """Start a version with late entries and disqualifications. It needs the admin scope.
+        """Start a new version of a window's final standings. It needs the admin scope.
+
+        The new version includes the entries and the moderation that arrived after certification.
 
         Args:
             without: unreachable regions or agents that need not agree.
             dry_run: change nothing, and return whose result would change.
             current_rules: apply the board's present ties, bands and groupings.
-            expect: a dry run's `changes.outcome`. Raises FinalChanged if a dry run differs now.
+            expect: a dry run's `changes.outcome`. Raises FinalChanged if the revision would now
+                have a different outcome.
         """
         path = path_of("boards", board, "windows", window, "certify")
         body = {"revise": True, "reason": reason, "without": [*without]}
@@ -175,9 +180,11 @@ class FinalMethods(BaseClient):
         generation: int | None = None,
         as_is: bool = False,
     ) -> Review:
-        """Release a held window, or raise FinalChanged. It needs the admin scope.
+        """Release a held window to the feed. It needs the admin scope.
 
-        With `as_is`, it is released even if it needs a revision or cannot be checked.
+        `reviewed_hash` is the `hash` of the final standings that you reviewed. If the window has
+        different standings by now, this raises FinalChanged. With `as_is`, the window is released
+        even if it needs a revision or cannot be checked.
         """
         path = path_of("boards", board, "windows", window, "approve")
         body = {"hash": reviewed_hash, **({"as_is": True} if as_is else {})}

@@ -103,7 +103,10 @@ class ModerationMethods(BaseClient):
     async def disqualify(
         self, board: str, window: str, member: Id, *, reason: str | None = None
     ) -> Disqualified:
-        """Remove a member from one window, open or closed. A certified one needs `revise`."""
+        """Remove a member from one window, open or closed.
+
+        If the window is already certified, call `revise` afterwards to change its final standings.
+        """
         path = path_of(
             "boards", board, "windows", window, "disqualifications", to_id("member", member)
         )

@@ -52,7 +52,7 @@ class ReadMethods(BaseClient):
         Args:
             previous: add its rank in the previous window.
             exact: False allows an estimate far down a sharded board, and True forbids one. By
-                default, ranks are estimated with the setting `api.ranks`, and during overload.
+                default, the agent estimates only if `api.ranks` is "estimated", or during overload.
             details: False is faster: it omits `data` and rounds `reached_at` to the tie resolution.
 
         Raises:
@@ -139,8 +139,9 @@ class ReadMethods(BaseClient):
 
         Args:
             group_of: select this member's group. `group` is then the name of a grouping.
-            max_age_s: reuse a page that this client requested so recently. New scores and bans
-                then appear that much later. A call with `after` always sends a request.
+            max_age_s: reuse the same page if this client requested it at most this many seconds
+                ago. New scores and bans then appear that much later. A call with `after` always
+                sends a request.
         """
         if not (type(max_age_s) in (int, float) and max_age_s >= 0):
             raise invalid("max_age_s", "a number of seconds, 0 or more", max_age_s)

@@ -156,7 +156,8 @@ class WriteMethods(BaseClient):
 
         One member's entries are accepted or rejected together, unless they are queued. Retry a
         failed write with `write(*error.entries)`, which omits the entries that were accepted.
-        A like or unlike is queued behind any for the same member and actor, to keep their order.
+        If the outbox holds a like or unlike for the same member and actor, a new like or unlike is
+        queued behind it, to keep their order.
 
         Args:
             ack: "replicated" returns only when two regions have the entries, and never queues them.

@@ -55,8 +55,8 @@ class AsyncReader:
 
     Args:
         url: the agents' `redis.url`, for a single server, Sentinel or Cluster.
-        timeout_s: the deadline for each round trip, including reconnecting. At most 16 are in
-            flight, and the wait of the others does not count.
+        timeout_s: the deadline for each round trip, including reconnecting. At most 16 round
+            trips run at once. The time that another waits for its turn does not count.
         clock: selects the current window for names such as `day`, and measures `max_lag_ms`.
     """
 
