@@ -431,6 +431,7 @@ class Tier(TypedDict, total=False):
     promote: int
     relegate: int
     bands: Sequence[Band] | None
+    size: int | Literal["all"] | None
 
 
 class Grouping(TypedDict, total=False):

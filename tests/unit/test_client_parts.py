@@ -34,7 +34,11 @@ from tallyring.tally import NAMES_MAX, Tally
 
 from agent.api.http.openapi import codes_of
 from agent.api.routes import ROUTES
+from agent.boards.bands import Band
 from agent.boards.definition import Definition
+from agent.boards.groupings import Grouping
+from agent.boards.score_format import Column
+from agent.boards.tiers import Tier
 from agent.boards.windows.spec import WindowSpec
 from agent.region.counting import EntryAnswer
 from agent.service.answers import PageAnswer, RankedEntry
@@ -284,8 +288,15 @@ def test_answers_and_definitions_have_the_names_that_the_agents_give_them() -> N
     ):
         names = {field.name for field in fields(ours)}
         assert names - set(theirs.__struct_fields__) == own, ours
-    for kind, struct in ((answers.Definition, Definition), (answers.Window, WindowSpec)):
-        assert set(typing.get_type_hints(kind)) == set(struct.__struct_fields__)
+    for kind, struct in (
+        (answers.Definition, Definition),
+        (answers.Window, WindowSpec),
+        (answers.Column, Column),
+        (answers.Band, Band),
+        (answers.Grouping, Grouping),
+        (answers.Tier, Tier),
+    ):
+        assert set(typing.get_type_hints(kind)) == set(struct.__struct_fields__), kind
 
 
 def test_both_clients_have_the_same_methods() -> None:
