@@ -48,7 +48,10 @@ def _search_options(command: Command) -> Command:
         ),
         click.option("--to", "end", metavar="TIME", help="End of the period. Default: now."),
         click.option(
-            "--from", "start", metavar="TIME", help="Start of the period. Default: a day earlier."
+            "--from",
+            "start",
+            metavar="TIME",
+            help="Start of the period. Default: a day before its end.",
         ),
     ):
         command = option(command)

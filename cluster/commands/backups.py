@@ -55,8 +55,9 @@ def backups() -> None:
 def list_backups(url: str, region: str | None, ring: str | None, as_json: bool) -> None:
     """List the complete full backups at URL, oldest first, and the periods of continuous ones.
 
-    A backup is abandoned if it has writes that a restore to an earlier time discarded. Its version
-    is that of the agents that took it; an older one may be unable to restore it.
+    A backup is marked as abandoned if it has writes that a restore to an earlier time discarded.
+    The version shown is the Tallyring release that took the backup. An older release may be unable
+    to restore it.
     """
     from agent.backups.bucket import Bucket
     from agent.backups.catalog import complete_backups, ring_objects, select

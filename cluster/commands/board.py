@@ -65,7 +65,11 @@ def definition_options(*, required: bool) -> Callable[[Command], Command]:
 
     def decorate(command: Command) -> Command:
         for option in (
-            click.option("--public", is_flag=True, help="Serve the top page without a token."),
+            click.option(
+                "--public",
+                is_flag=True,
+                help="Let anyone read the top of the ranking, without a token.",
+            ),
             click.option(
                 "--review",
                 metavar="DURATION|manual",
@@ -494,7 +498,12 @@ def overruled(
     after: str | None,
     limit: int,
 ) -> None:
-    """Show the scores written to board NAME under AGENT's overruled definition."""
+    """Show the scores written to board NAME under AGENT's overruled definition.
+
+    If regions define a board differently during a network partition, one definition wins when they
+    reconnect, and the others are overruled. Entries that were written under an overruled one count
+    only in the windows that both define identically. This command shows the rest.
+    """
     path = f"/v1/boards/{segment(name)}/overruled/{segment(agent)}/entries"
     answer = api.get_page(path, after, window=window, generation=generation, limit=limit)
     api.show(answer, lambda: _lost(answer))

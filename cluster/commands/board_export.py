@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 @click.option(
     "--past",
     is_flag=True,
-    help="Export all retained days as dated rows, for 'board import --past'. --window selects"
-    " another repeating window by its name. Default: the shortest.",
+    help="Export every retained period of a repeating window as dated rows, for 'board import"
+    " --past'. --window names that window, such as week. Default: the board's shortest one.",
 )
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
 @click.option(

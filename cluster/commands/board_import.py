@@ -54,7 +54,12 @@ from cluster.commands.terminal import dry_run_option, yes_option
     " With --past, overwrite only earlier imports of the same dates.",
 )
 @click.option("--sum-rows", is_flag=True, help="On a sum board, add up the rows of each member.")
-@click.option("--pages", is_flag=True, help="Files are pages of a list: a member's last row wins.")
+@click.option(
+    "--pages",
+    is_flag=True,
+    help="The files are saved pages of one ranking: if a member is on several, only its last"
+    " row counts.",
+)
 @click.option(
     "--later-wins",
     is_flag=True,

@@ -51,8 +51,8 @@ def _check_suffix(_context: click.Context, _option: object, file: Path | None) -
 def rewind(api: Api, **options: Any) -> None:
     """Remove what changed on BOARD between two backups, in every region, while it keeps running.
 
-    BACKUP is a file, or an RFC 3339 time that selects the nearest scheduled backup outside the
-    interval.
+    BACKUP is a file or an RFC 3339 time. A time selects the nearest scheduled backup before it for
+    --from, and after it for --to.
 
     Results before and after the interval stay; good results within it are removed too. Repeating
     the command, in any region, changes nothing twice; run an interrupted rewind again to finish it.

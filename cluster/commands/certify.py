@@ -16,7 +16,10 @@ from cluster.commands.terminal import Table, safe, say, show_table
 @click.argument("board", required=False)
 @click.argument("window", required=False)
 @click.option(
-    "--all", "every", is_flag=True, help="Override every pending window, of BOARD or of all boards."
+    "--all",
+    "every",
+    is_flag=True,
+    help="With --without: certify every pending window, of BOARD or of all boards.",
 )
 @click.option("--without", multiple=True, help="Region or agent to exclude; can be repeated.")
 @click.option("--reason", default="", help="Reason to record (up to 500 characters).")
@@ -29,7 +32,10 @@ from cluster.commands.terminal import Table, safe, say, show_table
     help="Revise with the board's present ties, bands and groupings.",
 )
 @click.option(
-    "--expect", metavar="OUTCOME", help="Revise only if a dry run still has this outcome."
+    "--expect",
+    metavar="OUTCOME",
+    help="With --revise: the value that a dry run printed. The revision is rejected if its"
+    " outcome would differ from that preview.",
 )
 @click.option("--dry-run", is_flag=True, help="Preview the change without applying it.")
 @api_options

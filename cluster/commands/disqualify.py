@@ -18,7 +18,10 @@ from cluster.commands.terminal import Table, safe
 @click.argument("member")
 @click.option("--reason", default="", help="Reason to record (up to 500 characters).")
 @click.option(
-    "--undo", is_flag=True, help="Reinstate the member, also if an expired ban keeps it out."
+    "--undo",
+    is_flag=True,
+    help="Reinstate the member. This also admits one that revisions still exclude because of"
+    " a ban that has since expired.",
 )
 @api_options
 def disqualify(api: Api, board: str, window: str, member: str, reason: str, undo: bool) -> None:

@@ -67,7 +67,7 @@ class _Command(click.Command):
 def import_cells(api: Api, file: Path, dry_run: bool, show: int) -> None:
     """Import data from a removed agent's database that the running agent does not have.
 
-    Each cell keeps the greater value, so repeating an import is safe.
+    The data is merged as if that agent had replicated it, so repeating an import is safe.
 
     To load scores from a file or from Redis, use 'tallyring board import'.
     """

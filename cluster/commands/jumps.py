@@ -15,9 +15,14 @@ from cluster.commands.terminal import Table, plural, safe, say
 @click.command(epilog="Example: tallyring jumps xp --window previous:week")
 @click.argument("board")
 @window_option
-@click.option("--history", type=int, help="Number of earlier windows, at most 16. Default: 8.")
 @click.option(
-    "--percent", type=int, help="Least improvement to flag. Default: 200, or 25 if lower is better."
+    "--history", type=int, help="Number of earlier windows to compare with, at most 16. Default: 8."
+)
+@click.option(
+    "--percent",
+    type=int,
+    help="Smallest improvement over a member's earlier best to list, in percent. Default: 200,"
+    " or 25 on a board where lower scores are better.",
 )
 @click.option("--offset", type=int, help="Number of rows to skip.")
 @click.option("--limit", default=100, show_default=True, help="Page size, at most 1000.")

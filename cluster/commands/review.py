@@ -21,7 +21,9 @@ CHECK_WAIT_S = 900.0
     "--hash", "hash_", help="Hash that you reviewed. Default: that of the current version."
 )
 @click.option(
-    "--generation", type=click.IntRange(0), help="Generation, for a window before a reset."
+    "--generation",
+    type=click.IntRange(0),
+    help="Board generation, for a window from before a reset. Each reset starts a new one.",
 )
 @click.option(
     "--as-is", is_flag=True, help="Release it even if it needs a revision or cannot be checked."
@@ -32,9 +34,10 @@ def approve(
 ) -> None:
     """Release a held WINDOW of BOARD to payout jobs in all regions. This cannot be undone.
 
-    Pass the --hash that 'tallyring final' showed, to be rejected if that version was replaced.
-    Without it, the command asks first in a terminal if a winner is banned, new, a jump or merged
-    into another member.
+    Pass the --hash that 'tallyring final' showed, so that the approval fails if a revision has
+    replaced the standings that you reviewed. Without --hash, the command asks for confirmation in
+    a terminal if a winner is banned, was merged into another member, or is listed by
+    'tallyring jumps' as new or as far above its earlier best.
     """
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}"
     try:

@@ -68,17 +68,22 @@ def add(
 ) -> None:
     """Check that a new agent can join the ring, and write its configuration file.
 
-    With NAME=HOST, it adds a machine's folder to those of 'ring init', and its URL to their seeds.
-    Settings come from the first of them, or from --like. --redis and --readers override them.
+    For a ring that 'ring init' prepared, pass NAME=HOST. The command adds a folder for the new
+    machine, and adds its URL to the seeds in the other machines' folders. It copies the settings
+    of the first of those folders, or of --like. --redis and --readers override them.
 
-    For any other ring, pass only NAME, on the new machine. --like carries over that file's shared
-    settings, without environment variables: the ring, TLS, tokens, shards, details, backups and the
-    archive. It also supplies a wildcard listen address, a data folder outside its own folder, and
-    the folder of NAME.pem and NAME.key. Its agent, seeds and machines become the seeds. Other
-    options override it, and --redis is required unless it uses the embedded server.
+    For any other ring, pass only NAME, on the new machine, and name another agent's configuration
+    file with --like. The new agent inherits that file's settings for the ring, TLS, tokens, shards,
+    Redis details, backups and the archive, but none that come from environment variables. Its
+    seeds are the other agent, and that agent's ring.seeds and ring.machines.
 
-    Without --like, --seed, --secret-file and --ring are required, and backups and the archive are
-    not configured.
+    The new agent also inherits the listen address if that is a wildcard such as 0.0.0.0, and the
+    data folder if that is outside the file's own folder. It expects NAME.pem and NAME.key in the
+    folders of the other agent's certificate and key. Options override what is inherited. --redis
+    is required unless the other agent uses the embedded server.
+
+    If you omit --like, you must pass --seed, --secret-file and --ring, and the new agent has no
+    backups or archive.
 
     The ring changes only when the agent is started.
     """

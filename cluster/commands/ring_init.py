@@ -43,9 +43,10 @@ def init(regions: tuple[str, ...], folder: Path, config_file: Path | None, **opt
     Each region gets TLS, tokens, continuous backups and a systemd unit. HOST may have a port, and
     further names for its certificate: us=us.example.com:7401,10.0.0.8. Nothing is overwritten.
 
-    An empty agent normally waits for a seed, which may hold the ring's data. After --config it
-    serves clients if no seed responds. Run that once, on the first agent's machine, before or after
-    starting that agent. It has no effect on an agent that has already joined a ring.
+    --config is for a ring whose configuration files you wrote yourself. An empty agent normally
+    waits for a seed, which may hold the ring's data. 'ring init --config FILE' lets that file's
+    agent serve clients even if no seed responds. Run it once, on the first agent's machine, before
+    or after starting that agent. It has no effect on an agent that has already joined a ring.
     """
     if config_file:
         reject_options_except(("config_file",), "--config")

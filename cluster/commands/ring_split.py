@@ -42,7 +42,12 @@ if TYPE_CHECKING:
     type=click.IntRange(min=1),
     help="Number of shards to create at once. Default: one per core, if the disk has room.",
 )
-@click.option("--force", is_flag=True, help="Split although lists of final standings are missing.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Split even if this region lacks some final standings, for example because no region"
+    " has them any more.",
+)
 @click.option(
     "--clean",
     is_flag=True,

@@ -73,7 +73,7 @@ def _letters(ctx: click.Context, param: click.Parameter, value: str) -> frozense
     default="",
     callback=_letters,
     metavar="RULE[,RULE]",
-    help="Protocol rules to disable.",
+    help="Protocol rules to disable, by their names in docs/internals/protocol.md.",
 )
 @click.option(
     "--store",

@@ -53,7 +53,11 @@ def show(api: Api, board: str, league: str, member: str) -> None:
 @click.argument("name", metavar="TIER")
 @api_options
 def set_tier(api: Api, board: str, league: str, member: str, name: str) -> None:
-    """Set MEMBER's tier. If it has a seat in the current window, it moves with its score."""
+    """Set MEMBER's tier in the grouping LEAGUE of BOARD.
+
+    A member that is already in a division in the current window moves to a division of the new
+    tier, and keeps its score.
+    """
     answer = api.send("PUT", f"{_path(board, league)}/{segment(member)}", {"tier": name})
     api.show(answer, lambda: f"{safe(member)}: {safe(name)}")
 
