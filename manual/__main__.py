@@ -38,7 +38,7 @@ def build(repository: Path, site: Path) -> None:
     with TemporaryDirectory() as cache:
         folders = ["--conf-dir", SETTINGS, "--doctree-dir", cache, repository, site]
         if build_main(["--quiet", "--fail-on-warning", *map(str, folders)]) != 0:
-            raise click.ClickException("cannot build the manual; fix the problems above")
+            raise click.ClickException("the manual was not built; see the messages above")
     shutil.copyfile(site / "README.html", site / "index.html")
 
 

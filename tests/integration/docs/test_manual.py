@@ -35,6 +35,11 @@ RIGHT_RESULTS = {
     "gossip.poke_s": ("docs/reference/configuration.html",),
     "window_closed": ("docs/reference/errors.html",),
 }
+# The theme clips what is too wide for the window, so the document's own width would not show it.
+RIGHT_EDGE = """article => Math.max(
+    document.documentElement.scrollWidth,
+    article.getBoundingClientRect().left + article.scrollWidth,
+)"""
 
 needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
 
@@ -98,12 +103,12 @@ async def test_search_offers_the_right_page_among_the_first_three(site, tab, vie
 
 
 @needs_chromium
-async def test_no_page_scrolls_sideways_on_a_phone(site, tab):
+async def test_no_page_is_wider_than_a_phone(site, tab):
     await tab.set_viewport_size(PHONE)
     too_wide = []
     for name in PAGES:
         await tab.goto(site + name)
-        if await tab.evaluate("document.documentElement.scrollWidth") > PHONE["width"]:
+        if await tab.locator("article").evaluate(RIGHT_EDGE) > PHONE["width"]:
             too_wide.append(name)
     assert too_wide == []
 
