@@ -92,6 +92,7 @@ def test_pod_returns_after_losing_its_node_and_volume(cluster, is_removed):
 
 
 def test_replicas_are_lowered_and_raised(cluster):
+    cluster.add_nodes(c="c")  # with fewer zones, the two pods that remain might share one
     region = Region(cluster)
     region.install(agents={"replicas": 3})
     region.open()
@@ -111,6 +112,35 @@ def test_replicas_are_lowered_and_raised(cluster):
         region.wait_until_healthy()
     assert active_agents(region) == ["eu-tallyring-0", "eu-tallyring-1", "eu-tallyring-2_2"]
     assert region.identities("pvc") == volumes
+
+
+def test_pod_moves_if_the_remaining_replicas_share_a_zone(cluster):
+    region = Region(cluster)
+    region.run("kubectl cordon b")
+    region.install(agents={"acrossZones": False})
+    region.open()
+    region.run("kubectl uncordon b")
+    region.set_values(agents={"replicas": 3, "acrossZones": True})
+    region.follow("Upgrade")
+    region.wait_until_healthy()
+    assert pods_on(region, "a", "tallyring") == ["tallyring-0", "tallyring-1"]
+
+    with region.playing():
+        forward, leave = blocks("Lower the number of replicas")
+        region.run(region.connected(leave, forward))
+        region.set_values(agents={"replicas": 2})
+        region.follow("Upgrade")
+        reason = "didn't match pod topology spread constraints"
+        wait_for(lambda: reason in region.shell.attempt("kubectl describe pod tallyring-1").stdout)
+        assert region.ready_agents() == ["tallyring-0"]
+
+        start, forward, move = blocks("Move a pod to another zone")
+        region.run(start)
+        assert region.ready_agents() == ["tallyring-0", "tallyring-1"]
+        region.run(region.connected(move, forward))
+        region.wait_until_healthy()
+    assert pods_on(region, "b", "tallyring") == ["tallyring-1"]
+    assert active_agents(region) == ["eu-tallyring-0", "eu-tallyring-1_2"]
 
 
 def cgroups_beside_clusters():
