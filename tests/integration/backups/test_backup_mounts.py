@@ -18,6 +18,7 @@ from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
     SUM,
     add,
+    all_uploaded,
     define,
     running_through,
     scores,
@@ -64,19 +65,24 @@ async def test_an_agent_serves_without_its_mount_and_resumes_backups(tmp_path):
         async def is_ready():
             return not await agent.why_not_ready(session)
 
+        async def write_and_mount(process, expected_score):
+            await add(session, agent, "ann", 1)
+            async with (
+                following_advice("backup", "is not mounted; mount it", alarms),
+                following_advice("archive", "restore access to backup.to", alarms),
+            ):
+                assert await scores(session, agent) == {"ann": expected_score}
+                assert [*point.iterdir()] == []
+                run_beside(process, "mount", point)
+            # The alarm ends once no upload fails, even if the first full copy is still being made.
+            await all_uploaded(session, agent)
+            assert complete_backups(Bucket(str(disk)).objects())
+
         with booted(agent, fstab, point) as process:
             await eventually(is_ready)
-            for score in (2, 3):  # the mount is missing at the start, and then disappears
-                await add(session, agent, "ann", 1)
-                async with (
-                    following_advice("backup", "is not mounted; mount it", alarms),
-                    following_advice("archive", "restore access to backup.to", alarms),
-                ):
-                    assert await scores(session, agent) == {"ann": score}
-                    assert [*point.iterdir()] == []
-                    run_beside(process, "mount", point)
-                assert complete_backups(Bucket(str(disk)).objects())
-                run_beside(process, "umount", "--lazy", point)
+            await write_and_mount(process, expected_score=2)
+            run_beside(process, "umount", "--lazy", point)
+            await write_and_mount(process, expected_score=3)
 
         shutil.rmtree(agent.data_dir)
         with booted(agent, fstab, point) as process:
