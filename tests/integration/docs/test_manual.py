@@ -103,6 +103,7 @@ async def test_search_offers_the_right_page_among_the_first_three(site, tab, vie
 
 
 @needs_chromium
+@pytest.mark.timeout(600)  # it loads every page of the manual, each within WAIT_MS
 async def test_no_page_is_wider_than_a_phone(site, tab):
     await tab.set_viewport_size(PHONE)
     too_wide = []
