@@ -51,6 +51,9 @@ _BEFORE_AUTHOR = b"\xff"  # never part of UTF-8
 _BEFORE_BASELINE = b"\xfe"  # never part of UTF-8
 _NUMBERS = Struct(">QqqqB")
 
+# The first call builds a table, and meanwhile other threads reject valid input (CPython gh-141141).
+b85decode(b"")
+
 Baseline: TypeAlias = tuple[tuple[int, int, int], ...]
 """(incarnation, `+` slot, `-` slot) of each counter that a correction has seen."""
 _decode_baseline = msgspec.msgpack.Decoder(Baseline).decode
