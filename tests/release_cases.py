@@ -21,6 +21,7 @@ RELEASES = [
     "c8f97a8e",
     "0fbbfb56",
     "782378df",
+    "6bab1b8c",
 ]
 # These test the simulator's oracles. Its seeds on the unchanged product always run.
 PLANTED_BUGS = re.compile(r"/test_simulator\w*\.py::(\w+_is_detected|test_omitting_a_rule)")
