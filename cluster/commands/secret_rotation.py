@@ -160,7 +160,7 @@ def _known_by_all(api: Api, name: str) -> list[str]:
             f"the agent at {api.url} has not loaded this file's first secret",
             "it uses a different ring.secret_file or has not reloaded the file yet",
         )
-    unknowing, away = [], [f"shard {shard}" for shard in answer.get("unreachable_shards", ())]
+    unknowing, away = [], [f"shard {shard}" for shard in answer["unreachable_shards"]]
     for member in answer["members"]:
         contact: dict[str, Any] = member["contact"] or {}
         if member["name"] == answer["agent"] or member["status"] == "removed":
