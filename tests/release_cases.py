@@ -4,25 +4,10 @@ import re
 from collections import defaultdict
 
 from tests import tiers
+from tests.releases import VERSIONS
 
 # The parameters and fixtures whose value, if it is an integer, is a number of shards.
 SHARD_PARAMETERS = {"shards", "agent", "finals", "game", "region", "regions", "ring", "started"}
-# Oldest first.
-RELEASES = [
-    "89f2fb8",
-    "14b558d",
-    "4d0c380",
-    "3387e5b",
-    "a3704085",
-    "91e760db",
-    "658ff327",
-    "b6e4c489",
-    "1380ced5",
-    "c8f97a8e",
-    "0fbbfb56",
-    "782378df",
-    "6bab1b8c",
-]
 # These test the simulator's oracles. Its seeds on the unchanged product always run.
 PLANTED_BUGS = re.compile(r"/test_simulator\w*\.py::(\w+_is_detected|test_omitting_a_rule)")
 
@@ -68,8 +53,8 @@ def _twins(cases):
 
 def _middle(cases):
     ages = {
-        case: RELEASES.index(match[0])
+        case: [*VERSIONS].index(match[0])
         for case in cases
-        if (match := re.search("|".join(RELEASES), case.callspec.id))
+        if (match := re.search("|".join(VERSIONS), case.callspec.id))
     }
     return [case for case, age in ages.items() if min(ages.values()) < age < max(ages.values())]

@@ -42,12 +42,6 @@ def export_release(commit, folder, paths=(".", ":!tests")):
     return tree
 
 
-def released_with(releases, path):
-    """The trees of the releases that have a file."""
-    assert (ROOT / path).exists(), "later releases would not be tested"
-    return [tree for tree in releases.values() if (tree / path).exists()]
-
-
 def run_in(tree, script, *arguments):
     """Run a script with a source tree's packages, and decode the JSON lines that it prints."""
     check = f"""

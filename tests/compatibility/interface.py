@@ -1,10 +1,9 @@
-"""Lists the public interface as one fact per line. A release may add lines but never remove one.
+"""Lists the public interface as one fact per line. Removing a line needs an upgrade step.
 
 Run as a script, it describes the source tree on PYTHONPATH.
 """
 
 import inspect
-import pkgutil
 import re
 import sys
 from dataclasses import MISSING, fields
@@ -101,21 +100,25 @@ def signatures(prefix, value):
                 yield f"{prefix}({parameter.name}) optional"
 
 
-def libraries():
+def libraries(tree):
     client = import_module("tallyring")
     for name in client.__all__:
         yield from signatures(f"python tallyring.{name}", getattr(client, name))
-    for entry in pkgutil.iter_modules(import_module("agent.crdt").__path__, "agent.crdt."):
-        for name, value in vars(import_module(entry.name)).items():
-            if not name.startswith("_") and getattr(value, "__module__", "") == entry.name:
-                yield from signatures(f"python {entry.name}.{name}", value)
+    for name in ("AsyncReader", "Reader"):
+        reader = getattr(import_module("tallyring.redis"), name)
+        yield from signatures(f"python tallyring.redis.{name}", reader)
+    # Of `agent.crdt`, only the functions in its README's example are public.
+    readme = (tree / "agent/crdt/README.md").read_text()
+    for module in re.search(r"from agent\.crdt import (.*)", readme)[1].split(", "):
+        for name in re.findall(rf"\b{module}\.(\w+)\(", readme):
+            function = getattr(import_module(f"agent.crdt.{module}"), name)
+            yield from signatures(f"python agent.crdt.{module}.{name}", function)
 
 
 def source_tree(tree):
     yield from commands(import_module("cluster.cli").main)
     yield from settings(import_module("agent.config").Config)
-    if (tree / "client").is_dir():  # the first release had no client
-        yield from libraries()
+    yield from libraries(tree)
 
 
 if __name__ == "__main__":

@@ -40,8 +40,6 @@ await game.close();
 
 def record(tree, target):
     client = tree / "client"
-    if not client.is_dir():  # the first release had no client
-        return
     for name, folder, command in (
         ("python-outbox", client, [sys.executable, "-c", PYTHON]),
         ("node-outbox", client / "typescript", ["node", "--input-type=module", "-e", JAVASCRIPT]),

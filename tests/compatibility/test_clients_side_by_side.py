@@ -1,4 +1,4 @@
-"""The released clients and today's run the same cases, and today's must never do worse.
+"""The previous release's clients and today's run the same cases, and today's must never do worse.
 
 The table is in clients/cases.py.
 """
@@ -12,24 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.agent_process import export_release
 from tests.compatibility.clients.cases import CASES, PYTHON
 from tests.integration.fixtures.hosts import installed_hosts
 from tests.integration.fixtures.node_rig import NODE, needs_node
-from tests.release_cases import RELEASES
-from tests.unit.documents import ROOT
 
 pytestmark = needs_node
 
 PROBES = Path(__file__).with_name("clients")
-COMMITS = RELEASES[RELEASES.index("0fbbfb56") :]  # 0.8.0 is the last with the older transports
-
-
-@pytest.fixture(scope="module")
-def trees(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("clients")
-    released = {commit: export_release(commit, folder, ["client"]) for commit in COMMITS}
-    return released | {"current": ROOT}
 
 
 class Subject:
@@ -97,5 +86,3 @@ async def test_current_client_does_no_worse(name, language, trees, tmp_path):
     passing = [release for release, failure in failure_by_release.items() if failure is None]
     if passing or language not in case.lacking:
         assert "current" in passing, f"passed in {passing}: {failure_by_release['current']}"
-    for release in passing:
-        assert (language, release) not in case.broken, "the case no longer detects this fault"

@@ -1,20 +1,19 @@
-"""A file that a release read correctly gives the same rows today, in every command.
+"""A file that the previous release read correctly gives the same rows today, in every command.
 
-Each release runs its own commands in one process. A stub takes the agent's place and collects the
+Each version runs its own commands in one process. A stub takes the agent's place and collects the
 rows that they send; `test_old_imports.py` has the imports with real agents.
 """
 
 import gzip
 import json
-import tomllib
 from itertools import chain, product
 from typing import NamedTuple
 
 import pytest
 
 from tests.compatibility.agent_process import RELEASES, ROOT, run_in
+from tests.releases import PREVIOUS_COMMIT
 
-OLDEST = (0, 7)  # the first release with all of these commands
 SCRIPT = """
 import json, sys
 from pathlib import Path
@@ -177,7 +176,7 @@ def tables(reader):
 
 def exports():
     """Yield each case of `final verify`, with the file's text and its hash as the only row."""
-    text = (RELEASES / "c8f97a8e" / "final.jsonl").read_text()
+    text = (RELEASES / PREVIOUS_COMMIT / "final.jsonl").read_text()
     rows = [[json.loads(text.splitlines()[0])["hash"]]]
     forms = {"export": text, "spaced export": text.replace("\n", "\n\n"), "trimmed": text.strip()}
     for form, encoding in product(forms, ENCODINGS):
@@ -203,19 +202,11 @@ def misread(tree, files, folder):
     return {case: result for case, result in results if result != files[case][1]}
 
 
-def version_of(tree):
-    version = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["version"]
-    return tuple(map(int, version.split(".")[:2]))
-
-
-def test_readable_files_stay_readable(releases, files, tmp_path):
+def test_readable_files_stay_readable(previous, files, tmp_path):
     today = misread(ROOT, files, tmp_path)
     # Only files that fail today can be regressions. Each command's first file is a control.
     controls = {case.command: case for case in reversed(files)}.values()
     suspects = {case: files[case] for case in (*controls, *today)}
-    trees = [tree for tree in releases.values() if version_of(tree) >= OLDEST]
-    assert trees
-    for tree in trees:
-        readable = suspects.keys() - misread(tree, suspects, tmp_path)
-        assert readable >= {*controls}, tree.name
-        assert {case: today[case] for case in readable & today.keys()} == {}, tree.name
+    readable = suspects.keys() - misread(previous, suspects, tmp_path)
+    assert readable >= {*controls}
+    assert {case: today[case] for case in readable & today.keys()} == {}

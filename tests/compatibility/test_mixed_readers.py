@@ -15,7 +15,6 @@ from tests.integration.api.test_api_auth import TOKENS
 
 # Each view is worth 1 when rounded. The members are in both shards.
 NEWEST_FIRST = ["p3", "p19", "p7", "p15"]
-SINCE_0_6 = ["1380ced5", "c8f97a8e", "0fbbfb56", "782378df"]
 
 
 @pytest_asyncio.fixture
@@ -26,15 +25,11 @@ async def redis_url(tmp_path):
 
 @pytest.mark.parametrize(
     ("agent_release", "reader_release"),
-    [
-        *((release, "current") for release in ("b6e4c489", *SINCE_0_6)),
-        *(("current", release) for release in SINCE_0_6),
-    ],
+    [("previous", "current"), ("current", "previous")],
 )
 def test_reader_ranks_a_decaying_trend_and_writes(
-    agent_release, reader_release, releases, redis_url, tmp_path
+    agent_release, reader_release, trees, redis_url, tmp_path
 ):
-    trees = releases | {"current": ROOT}
     (tmp_path / "tokens.toml").write_text(TOKENS)
     with (
         Agent(tmp_path, "eu", noon(MONDAY), trees[agent_release], shards=2) as agent,
@@ -63,19 +58,16 @@ def test_reader_ranks_a_decaying_trend_and_writes(
             write = agent.api.send("POST", "/v1/boards/wins/entries", {"member": member, "add": 2})
             own = reader.api.get(f"/v1/boards/wins/entries/{member}", after=write["position"])
             assert own["score"] == 2
-        if reader_release == "current":
-            with pytest.raises(CommandError, match="unauthorized"):
-                anonymous.send("POST", "/v1/counters/visits", {"by": 1})
+        with pytest.raises(CommandError, match="unauthorized"):
+            anonymous.send("POST", "/v1/counters/visits", {"by": 1})
 
 
-@pytest.mark.parametrize("release", ["c8f97a8e", "current"])
-def test_reader_serves_only_the_complete_windows_of_a_rebuild(
-    release, releases, redis_url, tmp_path
-):
+@pytest.mark.parametrize("release", ["previous", "current"])
+def test_reader_serves_only_the_complete_windows_of_a_rebuild(release, trees, redis_url, tmp_path):
     sizes = {"small": 1, "large": 12_000}
     with (
         Agent(tmp_path, "eu", noon(MONDAY), ROOT, shards=2) as agent,
-        Agent(tmp_path, "reader", noon(MONDAY), (releases | {"current": ROOT})[release]) as reader,
+        Agent(tmp_path, "reader", noon(MONDAY), trees[release]) as reader,
         Redis.from_url(redis_url) as redis,
     ):
 

@@ -1,4 +1,4 @@
-"""Final standings of earlier releases stay as they were, and their verifiers accept new ones."""
+"""Old final standings stay as they were, and the previous release verifies new ones."""
 
 import json
 import lzma
@@ -17,7 +17,7 @@ from tests.compatibility.agent_process import (
     FINALS,
     ROOT,
     Agent,
-    released_with,
+    export_release,
     run_in,
     unpack,
     wait_for,
@@ -28,13 +28,6 @@ from tests.compatibility.record_finals import FIRST_RELEASE
 from tests.unit.documents import fences
 
 RELEASES = sorted(path.name for path in FINALS.iterdir())
-# The boards whose exports have fields that a release predates; see "Known exceptions" in
-# docs/guarantees.md. Do not add to these: a new field needs a new format name.
-TOO_NEW = {
-    "14b558d": {"laps", "rewards", "shrunk"},
-    "4d0c380": {"rewards", "shrunk"},
-    **{name: {"shrunk"} for name in ("3387e5b", "a3704085", "91e760db", "658ff327")},
-}
 SOURCES = sorted(
     path for name in ("*.tar.xz", "*.backup", "*.backup.0") for path in FINALS.glob(f"*/{name}")
 )
@@ -180,11 +173,11 @@ def test_feed_keeps_its_items_and_old_cursors_continue(upgraded):
 
 
 @pytest.mark.parametrize("release", [name for name in RELEASES if name != FIRST_RELEASE])
-def test_long_list_is_unchanged(releases, release, tmp_path):
+def test_long_list_is_unchanged(release, tmp_path):
     """Its rows are stored in several chunks, unlike those of any recorded list."""
     page = history.final("points", MONDAY)
     urls = [f"{page}?format=jsonl", f"{page}?offset=1990&limit=20", f"{page}/m7"]
-    with Agent(tmp_path, "eu", noon(MONDAY), releases[release], shards=2) as old:
+    with Agent(tmp_path, "eu", noon(MONDAY), export_release(release, tmp_path), shards=2) as old:
         old.start()
         old.set_clock(noon(MONDAY))
         old.api.send("PUT", "/v1/boards/points", BOARDS["points"])
@@ -227,7 +220,7 @@ def assert_cli_accepts(tree, files):
 
 
 @pytest.mark.parametrize("shards", [1, 2])
-def test_released_verifiers_accept_new_exports(releases, shards, tmp_path):
+def test_previous_verifiers_accept_new_exports(previous, shards, tmp_path):
     boards = {name: BOARDS[name] for name in ("points", "laps", "shared", "one-sided", "revised")}
     boards["rewards"] = history.BOARDS_SINCE_3387E5B["rewards"]
     boards["shrunk"] = boards["rewards"]
@@ -256,18 +249,17 @@ def test_released_verifiers_accept_new_exports(releases, shards, tmp_path):
             file.write_bytes(export)
 
     assert "band_total" in files["shrunk"].read_text()
-    for tree in (*released_with(releases, "cluster/commands/final_export.py"), ROOT):
-        accepted = [file for name, file in files.items() if name not in TOO_NEW.get(tree.name, ())]
-        assert_cli_accepts(tree, accepted)
-        for file in accepted if tree.name != "14b558d" else ():  # its manual has no script
+    for tree in (previous, ROOT):
+        assert_cli_accepts(tree, [*files.values()])
+        for file in files.values():
             assert_manual_accepts(tree, file)
 
 
-def test_export_format_1_has_the_fields_of_0_5(releases):
-    """This also covers fields that no export of the test above has."""
+def test_export_format_1_has_the_fields_of_the_previous_release(previous):
+    """A new field needs a new format name, because a verifier reports it as a change."""
     script = (
         "import json, msgspec, agent.finals.export_lines as e\n"
         "_, types = msgspec.json.schema_components([e.HeaderLine, e.RowLine, e.EndLine])\n"
         "print(json.dumps(sorted([*each['properties']] for each in types.values())))"
     )
-    assert run_in(ROOT, script) == run_in(releases["b6e4c489"], script)
+    assert run_in(ROOT, script) == run_in(previous, script)

@@ -1,12 +1,14 @@
-"""A file that any release imported gives the same result today, with the same options."""
+"""A file that the previous release imported gives the same result, and old imports count once."""
 
 import json
 from datetime import date, timedelta
 
 import pytest
 
-from tests.compatibility.agent_process import ROOT, Agent, released_with, run_in, wait_for
+from tests.compatibility.agent_process import ROOT, Agent, export_release, run_in, wait_for
 from tests.compatibility.finals_history import MONDAY, noon
+from tests.compatibility.rings import upgrade
+from tests.releases import commit_of
 
 EXPECTED = {"red": 9, "blue": 4}
 ROWS = [{"member": member, "VALUE": str(value)} for member, value in EXPECTED.items()]
@@ -73,13 +75,10 @@ def import_all(tree, agent, column, folder):
     return accepted
 
 
-@pytest.mark.parametrize(("column", "module"), [("score", "board_import"), ("name", "profiles")])
-def test_importable_files_stay_importable(agent, releases, column, module, tmp_path):
-    trees = released_with(releases, f"cluster/commands/{module}.py")
-    accepted = [import_all(tree, agent, column, tmp_path) for tree in trees]
-    assert all(0 in each for each in accepted)
-    assert set().union(*accepted) == {*range(len(FILES))}
-    assert import_all(ROOT, agent, column, tmp_path) == {*range(len(FILES))}
+@pytest.mark.parametrize("column", ["score", "name"])
+def test_importable_files_stay_importable(agent, previous, column, tmp_path):
+    for tree in (previous, ROOT):
+        assert import_all(tree, agent, column, tmp_path) == {*range(len(FILES))}
 
 
 def dated(*rows):
@@ -123,15 +122,25 @@ def past_importer(agent, folder, name):
     return command, stored
 
 
-def test_repeating_an_import_of_the_past_counts_once(agent, releases, tmp_path):
-    agent.set_clock(noon(MONDAY))
+@pytest.fixture
+def old_agent(shards, tmp_path):
+    tree = export_release(commit_of("0.9.0"), tmp_path)
+    with Agent(tmp_path, "eu", noon(MONDAY), tree, shards=shards) as agent:
+        agent.start()
+        agent.set_clock(noon(MONDAY))
+        yield agent
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_repeating_an_import_of_the_past_counts_once(old_agent, tmp_path):
     commands, readers = zip(
-        *(past_importer(agent, tmp_path, name) for name in HISTORIES), strict=True
+        *(past_importer(old_agent, tmp_path, name) for name in HISTORIES), strict=True
     )
-    assert set(run_in(releases["782378df"], SCRIPT, json.dumps(commands))) == {0}
+    assert set(run_in(old_agent.tree, SCRIPT, json.dumps(commands))) == {0}
     before = [read() for read in readers]
     assert all(map(any, before))
 
+    upgrade(old_agent, MONDAY)
     needed = [option for _, _, option in HISTORIES.values()]
     assert run_in(ROOT, SCRIPT, json.dumps(commands)) == [1 if option else 0 for option in needed]
     completed = [command + option for command, option in zip(commands, needed, strict=True)]

@@ -1,4 +1,4 @@
-"""Each release's direct readers rank like today's API, and Redis holds what the manual promised."""
+"""The previous release's direct readers rank like today's API, and Redis holds what they expect."""
 
 import json
 from datetime import datetime
@@ -8,7 +8,7 @@ from redis import Redis
 
 from agent.ranks.keys import Keys
 from cluster.local_ring.agent import free_port
-from tests.compatibility.agent_process import ROOT, Agent, released_with, run_in, wait_for
+from tests.compatibility.agent_process import ROOT, Agent, run_in, wait_for
 from tests.compatibility.finals_history import MONDAY, noon
 
 # On two shards, p3 and p7 are in one, and p15 and p19 in the other.
@@ -88,16 +88,16 @@ def assert_reads_like_the_api(tree, script, agent, pages):
         assert page == ranks == rows, (tree.name, board)
 
 
-def test_python_clients(agent, releases):
-    for tree in (*released_with(releases, "client/tallyring/redis/reader.py"), ROOT):
+def test_python_clients(agent, previous):
+    for tree in (previous, ROOT):
         assert_reads_like_the_api(tree, CLIENT, agent, pages_of(agent))
 
 
 @pytest.mark.parametrize("agent", [1], indirect=True)
-def test_examples_of_the_manual(agent, releases):
+def test_examples_of_the_manual(agent, previous):
     pages = pages_of(agent)
     del pages["decimals"]  # the examples support neither these nor shards
-    for tree in (*releases.values(), ROOT):
+    for tree in (previous, ROOT):
         assert_reads_like_the_api(tree, EXAMPLE, agent, pages)
 
 

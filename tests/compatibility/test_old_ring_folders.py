@@ -13,7 +13,7 @@ import pytest
 
 from cluster.commands.api import Api
 from cluster.local_ring.agent import free_port
-from tests.compatibility.agent_process import Agent, run_in, wait_for
+from tests.compatibility.agent_process import Agent, export_release, run_in, wait_for
 from tests.compatibility.test_old_lifecycle import RECORDED  # ring folders are as old
 from tests.compatibility.test_stored_data import run
 
@@ -54,8 +54,8 @@ def installed(ring, region):
 
 
 @pytest.mark.parametrize("name", RECORDED)
-def test_added_region_joins_with_the_existing_credentials(releases, name, tmp_path):
-    ring, tree = tmp_path / "ring", releases[name]
+def test_added_region_joins_with_the_existing_credentials(name, tmp_path):
+    ring, tree = tmp_path / "ring", export_release(name, tmp_path)
     (tmp_path / "store").mkdir()
     hosts = {region: f"127.0.0.1:{free_port(count=SHARDS)}" for region in ("eu", "us", "ap")}
     options = "--dir", ring, "--backup", BACKUPS, "--shards", str(SHARDS)

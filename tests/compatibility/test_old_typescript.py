@@ -1,8 +1,4 @@
-"""TypeScript programs that compiled with a release's types compile with today's.
-
-Each program is also compiled with the release that it is written for, which proves that it was
-valid. See "Known exceptions" in docs/guarantees.md for what is not covered.
-"""
+"""TypeScript programs that compile with the previous release's types compile with today's."""
 
 import os
 import re
@@ -10,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.compatibility.agent_process import ROOT, released_with
+from tests.compatibility.agent_process import ROOT
 
 TSC = os.environ.get("OLDEST_TSC")
 pytestmark = pytest.mark.skipif(TSC is None, reason="OLDEST_TSC is not set")
@@ -22,7 +18,7 @@ declare const game: Client, request: ReadRequest, entry: Entry, fix: Correction,
 const ann = { board: "xp", member: "ann" }, top = { board: "xp" };
 """
 PROGRAMS = {
-    "b6e4c489": """
+    "casts": """
 const member: string | null | undefined = request.member;
 const groupOf: string | null | undefined = request.group_of;
 const members: string[] | null | undefined = request.members;
@@ -37,7 +33,7 @@ const queued: string = entry.member;
 (await game.read<number>([ann, top])) as [Among];
 (await game.read([ann, top])) as ReadResult[] as [Among];
 """,
-    "1380ced5": """
+    "numeric-ids": """
 const numbered: ReadRequest[] = [{ ...top, member: 7, group_of: 7n }, { ...top, members: [7] }];
 request.member = 7;
 fix.key = 7;
@@ -53,7 +49,7 @@ await game.read([{ ...top, member: true }]);
 // @ts-expect-error: not an ID
 await game.read([{ ...top, members: [{}] }]);
 """,
-    "c8f97a8e": """
+    "shared-outbox": """
 declare const store: Outbox;
 const shared: Outbox = {
   ...store,
@@ -63,7 +59,7 @@ const shared: Outbox = {
 };
 new Client("http://127.0.0.1:7401", { outbox: shared });
 """,
-    "0fbbfb56": """
+    "members": """
 declare const store: Outbox;
 const missed: string[] = [];
 new Client("http://127.0.0.1:7401", {
@@ -74,7 +70,7 @@ await game.mergeMember(7, { into: "ann", boards: names, dryRun: true });
 await game.memberRanks(7, { prefix: "level-", limit: 10, cursor: null, exact: true });
 for await (const board of game.boards({ prefix: "level-" })) void board;
 """,
-    "782378df": """
+    "transport": """
 import { Overloaded, Unreachable } from "CLIENT";
 import type { Fetch } from "CLIENT";
 declare const send: Fetch, error: unknown;
@@ -92,11 +88,6 @@ type Readable<Now, Then> = 0 extends 1 & (Now | Then) ? true
 """
 # Private members make two builds of `Tally` incomparable, and the others need type arguments.
 NOT_COMPARED = {"Tally", "ReadResults", "WithIds"}
-# Types with a field that has gained values since a release; see "Known exceptions".
-WIDENED = {
-    "14b558d": {"Entry", "Outbox", "Settings"},  # `add` and `score` can be columns
-    "658ff327": {"Among", "Page", "Rank", "ReadResult"},  # `compared.state`
-}
 
 
 def module_of(tree):
@@ -107,7 +98,7 @@ def reads_of_exported_types(tree):
     exports = "".join(re.findall(r"(?m)^export .*\n", (tree / INDEX).read_text()))
     names = set(re.findall(r"\w+", " ".join(re.findall(r"\btype (\{.*?\}|\w+)", exports))))
     assert {"Entry", "Rank"} <= names
-    names -= NOT_COMPARED | WIDENED.get(tree.name, set())
+    names -= NOT_COMPARED
     return "\n".join(
         [
             f'import type * as Then from "{module_of(tree)}";',
@@ -121,15 +112,12 @@ def reads_of_exported_types(tree):
     )
 
 
-def test_programs_of_each_release_compile(releases, tmp_path):
-    programs = {
-        f"{tree.name}-types.mts": reads_of_exported_types(tree)
-        for tree in released_with(releases, INDEX)
-    }
-    for release, program in PROGRAMS.items():
-        for name, tree in (("then", releases[release]), ("now", ROOT)):
+def test_programs_compile(trees, tmp_path):
+    programs = {"types.mts": reads_of_exported_types(trees["previous"])}
+    for topic, program in PROGRAMS.items():
+        for name, tree in trees.items():
             source = (PREAMBLE + program).replace("CLIENT", module_of(tree))
-            programs[f"{release}-{name}.mts"] = source
+            programs[f"{topic}-{name}.mts"] = source
     for name, text in programs.items():
         (tmp_path / name).write_text(text)
     options = "--strict --noEmit --skipLibCheck --pretty --target es2022 --module nodenext"

@@ -11,7 +11,7 @@ from tests.property.product.ring import ROUTES
 from tests.property.product.run import check_seed
 from tests.property.product.step import STEPS
 
-SEEDS = range(20)
+SEEDS = [*range(20), 21, 35]  # the last two add pairs of features that the others miss
 # The routes that change nothing, or only on behalf of another agent, although they are not GET.
 OTHER_ROUTES = {
     *("read_ranks", "rank_among", "look_up_scores", "make_live_url", "find_erased"),

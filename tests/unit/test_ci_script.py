@@ -9,7 +9,6 @@ import sys
 import pytest
 
 from tests import durations
-from tests.release_cases import RELEASES
 from tests.unit.documents import ROOT
 
 pytestmark = pytest.mark.slow
@@ -110,8 +109,9 @@ def run_ci(tmp_path):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     shutil.copy(ROOT / "Makefile", tmp_path)
     (tmp_path / "tests/unit").mkdir(parents=True)
-    for name in ("ci_plugin.py", "durations.py", "release_cases.py", "tiers.py"):
+    for name in ("ci_plugin.py", "durations.py", "release_cases.py", "releases.py", "tiers.py"):
         shutil.copy(ROOT / "tests" / name, tmp_path / "tests")
+    shutil.copy(ROOT / "CHANGELOG.md", tmp_path)
     (tmp_path / "tests/tiers.toml").write_text(TIERS)
     (tmp_path / "tests/unit/test_x.py").write_text(TESTS)
     for name, script in STAND_INS.items():
@@ -219,10 +219,6 @@ def test_a_repeat_keeps_the_stages_of_its_release_run(run_ci, tmp_path):
     (tmp_path / "fixed").touch()
     code, _, calls, tests = run_ci(*re.search(r"\.ci/run (--failed) (\S+)", summary).groups())
     assert (code, len(calls), len(tests)) == (0, 2, 1)
-
-
-def test_every_recorded_release_has_its_place():
-    assert {path.name for path in (ROOT / "tests/compatibility/releases").iterdir()} == {*RELEASES}
 
 
 def test_unknown_stage_and_folder_that_no_run_left_are_rejected(run_ci, tmp_path):

@@ -6,6 +6,7 @@ import tomllib
 
 import pytest
 
+from tests.releases import PREVIOUS_VERSION, VERSIONS
 from tests.unit.documents import ROOT, page, pages
 from tests.unit.shown_output import assert_shown
 
@@ -24,14 +25,13 @@ def test_changelog_has_this_version():
     assert f"## {heading}" in page("CHANGELOG.md").splitlines()
 
 
-def test_each_recording_reports_the_version_that_the_changelog_gives_its_commit():
-    rows = re.findall(r"(?m)^\| (\d+\.\d+\.\d+) \|(.*)", page("CHANGELOG.md"))
-    versions = {commit: version for version, row in rows for commit in re.findall(r"`(\w+)`", row)}
-    recordings = {path.name: path for path in (ROOT / "tests/compatibility/releases").iterdir()}
-    assert recordings.keys() == versions.keys()
-    for commit, path in recordings.items():
-        reported = re.findall(r'"version": "(\d[^"]*)"', (path / "cli.jsonl").read_text())
-        assert set(reported) <= {versions[commit]}, commit  # the first build reports none
+def test_every_release_is_recorded():
+    assert {path.name for path in (ROOT / "tests/compatibility/releases").iterdir()} == {*VERSIONS}
+
+
+def test_newest_earlier_section_of_the_changelog_is_the_previous_release():
+    versions = re.findall(r"(?m)^## (\d+\.\d+\.\d+)$", page("CHANGELOG.md"))
+    assert next(version for version in versions if version != VERSION) == PREVIOUS_VERSION
 
 
 def test_manual_names_images_and_packages_of_this_version():

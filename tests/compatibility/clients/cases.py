@@ -12,8 +12,6 @@ from tests.compatibility.clients.servers import response, server
 from tests.integration.fixtures.certificates import certificates
 
 PYTHON, TYPESCRIPT = "python", "typescript"
-V0_9 = "782378df"
-IN_PYTHON, IN_TYPESCRIPT = ((PYTHON, V0_9),), ((TYPESCRIPT, V0_9),)
 PLAYED = ["ok", "ok", "ok"]
 
 
@@ -23,13 +21,11 @@ class Case(NamedTuple):
     check: takes a `Subject`.
     languages: those in which the case can be written.
     lacking: the languages in which no release has ever handled it.
-    broken: the pairs of a language and a release that always fail it.
     """
 
     check: Callable
     languages: tuple = (PYTHON, TYPESCRIPT)
     lacking: tuple = ()
-    broken: tuple = ()
 
 
 # Responses
@@ -205,7 +201,7 @@ async def verifies(trust, program, client, **options):
 
 def under(patch, when, trust):
     check = partial(verifies, trust, "patched", patch=patch, when=when)
-    return Case(check, (PYTHON,), broken=IN_PYTHON)
+    return Case(check, (PYTHON,))
 
 
 # Programs
@@ -248,10 +244,8 @@ async def pickles(client):
 
 
 CASES = {
-    "9 kB header": Case(with_headers("X-Trace: " + "t" * 9_000), broken=IN_PYTHON),
-    "60 kB header": Case(
-        with_headers("X-Trace: " + "t" * 60_000), lacking=(TYPESCRIPT,), broken=IN_PYTHON
-    ),
+    "9 kB header": Case(with_headers("X-Trace: " + "t" * 9_000)),
+    "60 kB header": Case(with_headers("X-Trace: " + "t" * 60_000), lacking=(TYPESCRIPT,)),
     "200 headers": Case(with_headers(*(f"X-{number}: 1" for number in range(200)))),
     "repeated headers": Case(with_headers("Server: a", "Server: b", "Content-Type: text/json")),
     "header in Latin-1": Case(with_headers("X-Site: Zürich")),
@@ -262,29 +256,25 @@ CASES = {
     "gzip": Case(compressed("gzip", gzip.compress)),
     "deflate": Case(compressed("deflate", zlib.compress)),
     "byte order mark": Case(partial(accepts, lambda body: response(b"\xef\xbb\xbf" + body))),
-    "cookie": Case(returns_cookies, lacking=(TYPESCRIPT,), broken=IN_PYTHON),
+    "cookie": Case(returns_cookies, lacking=(TYPESCRIPT,)),
     "cookie of another host": Case(keeps_cookies_from_other_hosts),
     "redirect": Case(follows_no_redirect),
     "closed idle connection": Case(partial(reconnects, has_tls=False)),
     "closed idle TLS connection": Case(partial(reconnects, has_tls=True)),
     "proxy": Case(uses_a_proxy, lacking=(TYPESCRIPT,)),
     "tunnel": Case(partial(uses_a_tunnel, proxy_has_tls=False), (PYTHON,)),
-    "tunnel in TLS": Case(partial(uses_a_tunnel, proxy_has_tls=True), (PYTHON,), broken=IN_PYTHON),
+    "tunnel in TLS": Case(partial(uses_a_tunnel, proxy_has_tls=True), (PYTHON,)),
     "NO_PROXY with a name": Case(partial(bypasses_the_proxy, "a.test, localhost", "localhost")),
-    "NO_PROXY with an IPv4 network": Case(
-        partial(bypasses_the_proxy, "127.0.0.0/8", "127.0.0.1"), broken=IN_PYTHON
-    ),
-    "NO_PROXY with an IPv6 network": Case(
-        partial(bypasses_the_proxy, "::/64", "[::1]"), broken=IN_PYTHON
-    ),
+    "NO_PROXY with an IPv4 network": Case(partial(bypasses_the_proxy, "127.0.0.0/8", "127.0.0.1")),
+    "NO_PROXY with an IPv6 network": Case(partial(bypasses_the_proxy, "::/64", "[::1]")),
     "refused tunnel": Case(
-        partial(hides_the_proxys_password, "http://ann:hunter2@127.0.0.1:{port}"), broken=IN_PYTHON
+        partial(hides_the_proxys_password, "http://ann:hunter2@127.0.0.1:{port}")
     ),
     "unreachable proxy": Case(partial(hides_the_proxys_password, "http://ann:hunter2@127.0.0.1:1")),
     "invalid proxy": Case(partial(hides_the_proxys_password, "http://ann:hunter2/@127.0.0.1:1")),
     "password in a region's URL": Case(hides_the_regions_password),
     "invalid response": Case(hides_the_token),
-    "quoted credentials": Case(hides_what_a_gateway_quotes, broken=IN_PYTHON + IN_TYPESCRIPT),
+    "quoted credentials": Case(hides_what_a_gateway_quotes),
     "authority from the environment": Case(partial(verifies, "environment", "play")),
     "authority from a file": Case(partial(verifies, "ca_file", "play")),
     "gevent, environment": under("gevent", "after", "environment"),
@@ -293,8 +283,8 @@ CASES = {
     "gevent before the client, ca_file": under("gevent", "before", "ca_file"),
     "truststore, tls": under("truststore", "after", "tls"),
     "truststore after a call, ca_file": under("truststore", "after a call", "ca_file"),
-    "slow ranks": Case(counters_pass_held_ranks, broken=IN_PYTHON + IN_TYPESCRIPT),
-    "close without await": Case(closes_after_unawaited_calls, (TYPESCRIPT,), broken=IN_TYPESCRIPT),
-    "token per caller": Case(sends_each_callers_token, (TYPESCRIPT,), broken=IN_TYPESCRIPT),
-    "process pool": Case(pickles, (PYTHON,), broken=IN_PYTHON),
+    "slow ranks": Case(counters_pass_held_ranks),
+    "close without await": Case(closes_after_unawaited_calls, (TYPESCRIPT,)),
+    "token per caller": Case(sends_each_callers_token, (TYPESCRIPT,)),
+    "process pool": Case(pickles, (PYTHON,)),
 }

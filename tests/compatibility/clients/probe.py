@@ -78,7 +78,7 @@ def patched():
         game.rank("b", "ann")
     if OPTIONS["when"] != "before":
         patch_process()
-    game.add("b", "ann", 1)  # without `close`, which can hang under gevent up to 0.9.0
+    game.add("b", "ann", 1)
     return ["ok"]
 
 

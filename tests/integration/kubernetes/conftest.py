@@ -10,7 +10,8 @@ import pytest
 from tests.compatibility.agent_process import export_release
 from tests.integration.fixtures.downloads import CACHE, cached, wheels
 from tests.integration.kubernetes.cluster import running_cluster, skip_unless_supported
-from tests.integration.kubernetes.manual import IMAGE, RELEASED_COMMIT, RELEASED_IMAGE
+from tests.integration.kubernetes.manual import IMAGE, RELEASED_IMAGE
+from tests.releases import PREVIOUS_COMMIT
 from tests.unit.documents import ROOT, page
 
 __all__ = ["wheels"]
@@ -36,7 +37,7 @@ def digest_of_image_files():
 
 @pytest.fixture(scope="session")
 def released_tree(tmp_path_factory):
-    return export_release(RELEASED_COMMIT, tmp_path_factory.mktemp("released"))
+    return export_release(PREVIOUS_COMMIT, tmp_path_factory.mktemp("released"))
 
 
 @pytest.fixture(scope="session")
@@ -48,7 +49,7 @@ def images(request, released_tree):
     base = cached("pod-base", recipe, lambda out: build("base", out))
     released = cached(
         "pod-released",
-        recipe + RELEASED_COMMIT,
+        recipe + PREVIOUS_COMMIT,
         lambda out: build("tallyring", out, base, wheels, released_tree, RELEASED_IMAGE),
     )
 

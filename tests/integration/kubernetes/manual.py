@@ -2,11 +2,12 @@
 
 import yaml
 
+from tests.releases import PREVIOUS_VERSION
 from tests.unit.documents import fences, page, sections
 
 TEXT = page("docs/operations/kubernetes.md")
 SECTIONS = sections(TEXT, 2) | sections(TEXT, 3)
-RELEASED_COMMIT, RELEASED_IMAGE = "782378df", "registry.example.com/tallyring:0.9.0"
+RELEASED_IMAGE = f"registry.example.com/tallyring:{PREVIOUS_VERSION}"
 
 
 def blocks(heading, language="sh"):

@@ -1,4 +1,4 @@
-"""Upgrades on real pods: of values, of 0.9.0's chart, and of the Kustomize files."""
+"""Upgrades on real pods: of values, of the previous chart, and of the Kustomize files."""
 
 import shutil
 import time
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(1_500)
 INVALID = "--set settings.TALLYRING_AGENT_LOG_LEVEL=loud"
 CHANGE = "--set settings.TALLYRING_AGENT_LOG_LEVEL=info"
 BOTH = ["tallyring-0", "tallyring-1"]
-RELEASED_LIVENESS_S = 70  # 0.9.0's probe restarted a pod that was silent for this long
+FROZEN_S = 85  # longer than a usual liveness probe would allow
 
 
 def restart_in_place(region, pod):
@@ -59,7 +59,7 @@ def test_slow_pod_is_not_killed_and_blocks_upgrades(cluster):
         frozen_s = time.monotonic()
         wait_for(region.ready_agents, equals=["tallyring-1"])
         assert "tallyring-0 is not ready" in region.shell.attempt(f"{UPGRADE} {CHANGE}").stderr
-        time.sleep(max(0, frozen_s + RELEASED_LIVENESS_S + 15 - time.monotonic()))
+        time.sleep(max(0, frozen_s + FROZEN_S - time.monotonic()))
         region.signal_container("tallyring-0", "CONT")
         region.wait_until_healthy()
     assert (region.identities(), set(region.restarts().values())) == (pods, {0})

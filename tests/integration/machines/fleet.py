@@ -16,10 +16,10 @@ from tests.integration.docs.test_docs_install import copy_sources
 from tests.integration.fixtures.s3 import KEY_ID, SECRET, s3_server
 from tests.integration.machines.machine import ADDRESSES, GATEWAY, USER, Machine, create_bridge
 from tests.integration.machines.namespaces import private_network
+from tests.releases import PREVIOUS_COMMIT, PREVIOUS_VERSION
 from tests.unit.documents import ROOT, fences, page, sections
 
-CURRENT, RELEASED = "COMMIT", "0.8.0"  # the tags of the machines' Git repository
-RELEASED_COMMIT = "0fbbfb56"
+CURRENT, RELEASED = "COMMIT", PREVIOUS_VERSION  # the tags of the machines' Git repository
 HOSTS = {f"{name}.example.com": address for name, address in ADDRESSES.items()}
 HOSTS["us2.example.com"] = ADDRESSES["us"]
 FILES = {
@@ -60,7 +60,7 @@ def _create_repository(folder, scratch):
     current, released = copy_sources(scratch / "current"), scratch / "released"
     names = " ".join(path.name for path in current.iterdir())
     script = f"""mkdir {released}
-        git -C {ROOT} archive {RELEASED_COMMIT} {names} | tar -xC {released}
+        git -C {ROOT} archive {PREVIOUS_COMMIT} {names} | tar -xC {released}
         export GIT_DIR={folder}
         git init -q --bare -b main
         commit() {{

@@ -1,4 +1,4 @@
-"""A ring of 0.8.0 is upgraded and rolled back with the commands of upgrade.md."""
+"""A ring of the previous release is upgraded and rolled back with the commands of upgrade.md."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.integration.machines.fleet import CURRENT, RELEASED, blocks, installa
 from tests.integration.machines.guide import AWS_VARIABLES, CHECK, follow_guide, time_in
 
 (UPGRADE,) = blocks("upgrade", "Upgrade a machine")
-(REFRESH,) = blocks("upgrade", "From 0.8 to 0.9")
+REFRESH = "tallyring ring refresh --dir ~/ring"
 LIST, LAG, RESTORE = blocks("upgrade", "Roll back")
 (BACK_UP,) = blocks("runbook", "Back up")
 CREDENTIALS = AWS_VARIABLES + CHECK.splitlines(keepends=True)[0]
@@ -16,15 +16,12 @@ CREDENTIALS = AWS_VARIABLES + CHECK.splitlines(keepends=True)[0]
 async def test_upgrade_and_rollback_keep_exact_totals(fleet):
     ring = await follow_guide(fleet, RELEASED)
     workstation, eu, us, game = ring
-    for machine in (eu, us):  # that release's manual created no link
-        await machine.run("sudo rm /usr/local/bin/tallyring")
     async with game.playing():
-        await workstation.run(BACK_UP.replace("sudo ", "sudo /opt/tallyring/bin/"))
+        await workstation.run(BACK_UP)
     before_upgrade = time_in(0)
 
     (install,) = blocks("install", "From a Git URL")
     await workstation.run(install + REFRESH)
-    assert "upgrade /opt/tallyring first" in await workstation.fail(installation("eu"))
     for machine in (eu, us):
         async with game.playing():
             await machine.run(UPGRADE)
@@ -32,15 +29,13 @@ async def test_upgrade_and_rollback_keep_exact_totals(fleet):
         assert (await machine.service())["NRestarts"] == "0"
     for machine in (eu, us):
         async with game.playing():
-            assert "systemctl restart" in await workstation.run(installation(machine.name))
+            await workstation.run(installation(machine.name))
             await machine.run("sudo systemctl restart tallyring")
-        assert (await machine.service())["Type"] == "notify"
     await ring.until_healthy()
 
     assert RELEASED in await workstation.run(CREDENTIALS + LIST + LAG)
     without_start = UPGRADE.replace(CURRENT, RELEASED).replace("systemctl start tallyring", "")
     await eu.run(without_start)
-    await workstation.run(f"sed -i /^Type=notify/d ring/eu/tallyring.service\n{installation('eu')}")
     await eu.run(RESTORE.replace("2026-11-30T14:05:00Z", before_upgrade))
     await eu.run("sudo systemctl start tallyring")
     assert RELEASED in await eu.run("tallyring --version")

@@ -121,8 +121,6 @@ class View:
             page = await self._read("show_page", window=window.id)
             expect(subject, page, "unknown_window")
             return
-        if self.region in self.model.old_regions and not window.is_open(self.model.now):
-            return  # 0.9.0 cannot read a closed window in which a shard's cells rank nobody
         page = await self._read_ok(subject, "show_page", window=window.id, profiles=True)
         self._expect_page(subject, page, self.board.rows(window))
 

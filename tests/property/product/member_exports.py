@@ -9,8 +9,6 @@ from tests.property.product.comparison import ResponseError, expect
 
 async def check_member_exports(ring, model):
     """Export every member, from the regions in turn. Call this after the other comparisons."""
-    if model.old_regions:
-        return  # the last release has no such route
     members = sorted({member for _, member in model.met} | model.profiles.keys())
     regions = ring.regions
     await ring.wait_until(

@@ -25,8 +25,8 @@ from tests.property.product.model import NotApplicableError, RejectedError
 from tests.property.product.ring import Ring
 from tests.property.product.shrinking import shrink
 from tests.property.product.windows import DAY
+from tests.releases import PREVIOUS_COMMIT
 
-LAST_RELEASE = "782378df"
 STEPS_PER_COMPARISON = 6
 PATIENCE_S = 60.0
 SHRINKING_PATIENCE_S = 5.0
@@ -48,7 +48,7 @@ class Failure(NamedTuple):
 async def run(history, folder, patience_s=PATIENCE_S):
     """Return the first failure, or None. The agents' files and logs stay in `folder`."""
     model, done = history.new_model(), []
-    tree = export_release(LAST_RELEASE, folder) if history.is_old else None
+    tree = export_release(PREVIOUS_COMMIT, folder) if history.is_old else None
     async with Ring(folder, model, tree, patience_s) as ring:
         try:
             await _define_boards(ring, model)

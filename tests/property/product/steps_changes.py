@@ -8,7 +8,7 @@ from dataclasses import replace
 from math import inf
 
 from tests.property.product.board_model import ASSIGNED, Board, TierChange
-from tests.property.product.model import REGIONS, RejectedError, require
+from tests.property.product.model import REGIONS, require
 from tests.property.product.scores import Result, new_score
 from tests.property.product.step import Step, step
 from tests.property.product.steps_scoring import groups_field
@@ -171,8 +171,6 @@ class ImportRow(Step):
     def apply(self, model):
         board = model.board(self.board)
         definition = board.definition
-        # 0.9.0 has faults here that only an upgrade fixes.
-        require(not (model.old_regions and (definition.rule == "latest" or self.clan)))
         windows = [each for each in board.windows_at(self.at) if self._accepts(board, each)]
         require(windows)
         model.check_not_erased(self.member, board)
@@ -250,8 +248,6 @@ class UndoRow(Step):
 
     def apply(self, model):
         require(model.is_whole)
-        if model.old_regions:
-            raise RejectedError("feature_unsupported", "unknown_route")
         board, key = model.board(self.board), f"row{self.at}"
         model.check_not_erased(self.member, board)
         for window in board.windows_at(self.at):
@@ -301,7 +297,6 @@ class Rewind(Step):
         return cls(board.name, pick.one_of(times[-3:-1]), times[-1])
 
     def apply(self, model):
-        require(not model.old_regions)  # 0.9.0 has faults here that only an upgrade fixes
         require(model.is_whole and self.start > model.rewound_at.get(self.board, -inf))
         board = model.board(self.board)
         identity = board.name, board.generation
@@ -485,7 +480,7 @@ class Copy(Step):
 
     def apply(self, model):
         board = model.board(self.board)
-        require(model.is_whole and not model.old_regions and self._days(board))
+        require(model.is_whole and self._days(board))
         for _, member in self._days(board):
             model.note("exports", self.board, member)
 

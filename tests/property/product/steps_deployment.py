@@ -80,8 +80,6 @@ class TakeBackup(Step):
     def apply(self, model):
         require(model.is_whole)
         scores = {(b.name, b.generation): b.snapshot() for b in model.boards.values()}
-        if model.old_regions:
-            scores = {}  # it is only restored, because its date is not that of the manual clock
         model.backups[model.now] = Backup(model.home, model.shards[model.home], scores)
 
     async def send(self, ring, model):

@@ -67,7 +67,7 @@ class Ban(Step):
 
 def _expect_merge_report(ring, model, member, response):
     """A moderator must learn that the member has another ID."""
-    if "changed" in response and "merged" in response and not model.old_regions:
+    if "changed" in response and "merged" in response:
         is_guest, is_user = member in model.merged_into, member in model.merged_into.values()
         expected = "out" if is_guest else "in" if is_user else None
         ring.expect(f"the merge report of {member}", response["merged"], expected)

@@ -245,7 +245,6 @@ class Merge(Step):
         return cls(pick.one_of(pick.guests()), pick.user())
 
     def apply(self, model):
-        require(not model.old_regions)  # 0.9.0 has faults here that only an upgrade fixes
         guest, user = self.guest, self.user
         model.check_not_erased(guest)
         model.check_not_erased(user)
