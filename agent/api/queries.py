@@ -7,7 +7,6 @@ import re
 from agent.api.http.route import Query
 from agent.api.page_cache import PAGE_ENTRIES_MAX
 from agent.limits import NEIGHBORS_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX
-from agent.region.consistency import is_position
 from agent.service.bulk_reads import READS_MAX
 from agent.service.jumps import HISTORY_DEFAULT, HISTORY_MAX
 from agent.service.score_history import PERIODS_DEFAULT, PERIODS_MAX
@@ -31,13 +30,6 @@ AFTER = Query(
     "A write's `position`. Waits until the read includes that write, or fails with"
     " `too_stale` after `api.after_wait_s` (default 2 s).",
     least=1,
-)
-AFTER_OR_CURSOR = Query(
-    "after",
-    "string",
-    "A write's `position` to wait for. A value that is not a position is treated as `cursor`.",
-    least=1,
-    resolve=lambda text: "after" if is_position(text) else "cursor",
 )
 MAX_LAG = Query(
     "max_lag_ms",

@@ -18,7 +18,6 @@ from agent.api.queries import (
     AFTER,
     AFTER_CHANGE,
     AFTER_ENTRY,
-    AFTER_OR_CURSOR,
     AT,
     BAN_CODES,
     BOARD,
@@ -447,7 +446,7 @@ _BOARDS = (
         "GET",
         "/v1/boards/{board}/overruled/{agent}/entries",
         overruled.list_overruled,
-        query=(WINDOW, LOST_GENERATION, NAME_CURSOR, AFTER_OR_CURSOR, LIMIT, SHARD),
+        query=(WINDOW, LOST_GENERATION, NAME_CURSOR, AFTER, LIMIT, SHARD),
         codes=(
             "unknown_board",
             "unknown_generation",
@@ -559,7 +558,7 @@ _ACTORS = (
         "GET",
         "/v1/boards/{board}/actors/{member}",
         actors.list_actors,
-        query=(WINDOW, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
+        query=(WINDOW, NAME_CURSOR, LIMIT, AFTER),
         codes=(*CELL_CODES, "too_stale"),
     ),
     Route(
@@ -578,7 +577,7 @@ _RESULTS = (
         "GET",
         "/v1/boards/{board}/results/{member}",
         results.list_results,
-        query=(WINDOW, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
+        query=(WINDOW, NAME_CURSOR, LIMIT, AFTER),
         codes=(*CELL_CODES, "too_stale"),
     ),
     Route(
@@ -807,7 +806,7 @@ _MODERATION = (
         "GET",
         "/v1/bans",
         bans.list_bans,
-        query=(BOARD, MEMBER, NAME_CURSOR, LIMIT, AFTER_OR_CURSOR),
+        query=(BOARD, MEMBER, NAME_CURSOR, LIMIT, AFTER),
         codes=("too_stale",),
     ),
     Route(

@@ -125,11 +125,6 @@ class Position(NamedTuple):
         return state.vv.get(self.inc, 0) >= self.seq
 
 
-def is_position(text: str) -> bool:
-    """Whether a text has the syntax of a write position."""
-    return all(map(_POSITION.fullmatch, text.split(",")))
-
-
 def parse_position(text: str, shards: int = 1) -> dict[int, list[Position]]:
     """The commits of a comma-separated position, by the shards that may have their members.
 
@@ -143,7 +138,8 @@ def parse_position(text: str, shards: int = 1) -> dict[int, list[Position]]:
         if writer is None or max(numbers) > INT64_MAX:
             raise Malformed(
                 f"after: {text[:60]!r} is not a valid write position",
-                hint="pass the `position` from a write response unchanged",
+                hint="pass the `position` from a write response unchanged; to get the next page,"
+                " use `cursor`",
             )
         for shard in writer.relatives(shards):
             positions.setdefault(shard, []).append(Position(*numbers))

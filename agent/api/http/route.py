@@ -29,7 +29,6 @@ class Query:
     """A query parameter. Integers are within least..greatest; booleans are `true` or `false`.
 
     `required`, and `least` as a string's length, appear only in the OpenAPI document.
-    `resolve` maps a value to the name of the parameter that it sets, if that can be another one.
     `numeric` matches the values of a string parameter that are passed on as integers.
     """
 
@@ -39,7 +38,6 @@ class Query:
     default: QueryValue = None
     least: int = 0
     greatest: int = 2**53 - 1
-    resolve: Callable[[str], str] | None = None
     required: bool = False
     numeric: re.Pattern[str] | None = None
 
@@ -192,11 +190,10 @@ class Route:
                     else "this route has no query parameters"
                 )
                 raise Malformed(f"query: unknown parameter {name[:80]!r}", hint=hint)
-            target = query.resolve(value) if query.resolve else name
-            if target in seen:
-                raise Malformed(f"query: duplicate parameter {target!r}")
-            seen.add(target)
-            values[target] = query.parse(value)
+            if name in seen:
+                raise Malformed(f"query: duplicate parameter {name!r}")
+            seen.add(name)
+            values[name] = query.parse(value)
         return values
 
 

@@ -59,7 +59,7 @@ async def test_a_quoted_uuid_7_supplies_the_time(api):
         assert (await api.post("/v1/counters/uuid", {"by": 1}, **header)).body["value"] == 1
 
 
-async def test_after_is_a_position_or_a_cursor(api):
+async def test_after_is_a_position_and_never_a_cursor(api):
     await api.define("fans", rule="distinct")
     await api.define("laps", rule="best", results="keep", windows=[{"name": "month"}])
     for name in ("ann", "bob", "cy"):
@@ -69,9 +69,11 @@ async def test_after_is_a_position_or_a_cursor(api):
         position = (await api.call("PUT", f"/v1/bans/{name}")).body["position"]
     for path in ("/v1/bans", "/v1/boards/fans/actors/m", "/v1/boards/laps/results/m"):
         for query, last in [
-            ("after=ann", "bob"),
+            ("cursor=ann", "bob"),
             (f"after={position}", "ann"),
             (f"after={position}&cursor=ann", "bob"),
         ]:
             assert (await api.get(f"{path}?limit=1&{query}")).body["next"] == last
-        assert (await api.get(f"{path}?after=ann&cursor=bob")).code == "malformed"
+        rejection = await api.get(f"{path}?after=ann")
+        assert (rejection.code, "`cursor`" in rejection.body["hint"]) == ("malformed", True)
+    assert (await api.get("/v1/boards/laps/overruled/us/entries?after=ann")).code == "malformed"
