@@ -1,7 +1,7 @@
 """Measures the same scores on few boards and on many, as in a game with a board per level.
 
 Each day of a manual clock, every board gets a score, and midnight passes while one client writes
-and reads. Only the HTTP API and the log are used, so older agents can be measured too.
+and reads. Only the HTTP API and the log are used, so the previous release can be measured too.
 """
 
 from __future__ import annotations
