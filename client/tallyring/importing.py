@@ -46,7 +46,7 @@ async def import_rows(
         for closed, count in response["closed"].items():
             summary.closed[closed] = summary.closed.get(closed, 0) + count
         add_refused(summary, response["refused"], sent)
-        summary.groups_kept += (sent + index for index in response.get("groups_kept", ()))
+        summary.groups_kept += (sent + index for index in response["groups_kept"])
         sent += len(batch)
     return summary
 

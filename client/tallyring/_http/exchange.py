@@ -100,7 +100,7 @@ class Connections:
         """Send a request, and read its whole response."""
         chunks = []
         with _Progress(url, request, timer) as progress, timer:
-            async with await self._start(progress, _NO_TIMEOUT) as response:
+            async with await self._start(progress) as response:
                 while not response.content.at_eof():
                     timer.expect(request.silence_s)
                     chunks.append(await response.content.readany())
@@ -111,11 +111,10 @@ class Connections:
     async def open(
         self, url: str, request: Request, timer: Timer
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Open a stream. The timer ends with the response's headers."""
-        limits = aiohttp.ClientTimeout(sock_read=request.silence_s)
+        """Open a stream. The timer ends with the headers; the caller limits its own reads."""
         with _Progress(url, request, timer) as progress:
             with timer:
-                response = await self._start(progress, limits)
+                response = await self._start(progress)
             async with response:
                 yield response
 
@@ -123,9 +122,7 @@ class Connections:
         """Close the running loop's connections, and reject further requests from any loop."""
         await self._sessions.close()
 
-    async def _start(
-        self, progress: _Progress, limits: aiohttp.ClientTimeout
-    ) -> aiohttp.ClientResponse:
+    async def _start(self, progress: _Progress) -> aiohttp.ClientResponse:
         endpoint = self._endpoint_of(progress.url)
         session = self._sessions.current(endpoint.connector_proxy)
         request, content = progress.request, progress.request.content
@@ -141,7 +138,7 @@ class Connections:
                 # aiohttp adds to this mapping.
                 proxy_headers=endpoint.tunnel_headers and dict(endpoint.tunnel_headers),
                 allow_redirects=False,
-                timeout=limits,
+                timeout=_NO_TIMEOUT,
             )
         finally:
             with suppress(ValueError):  # the garbage collector is closing an abandoned task

@@ -51,7 +51,6 @@ REPLICATED_S = 7.0  # per attempt with `ack=replicated`, for which an agent wait
 STALLED_S = 2.0  # without a response, after which the calls in a queue try another region
 ALTERNATIVE_S = 1.5  # per attempt to get current ranks after a stale response
 SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
-OLDER_SILENCE_S = 40.0  # older agents send only an empty comment, every 15 s
 STALE_S = 15.0  # before a stream retries a region other than the first that had no ranks
 STREAM_STATES = ("current", "stale")  # the text of its keep-alive comments
 JSON_BODY = {"Content-Type": "application/json"}
@@ -317,7 +316,7 @@ class Transport:
             headers = STREAM_HEADERS | self._player_header
             if newest:
                 headers["Last-Event-ID"] = newest
-            request = Request("GET", path, OLDER_SILENCE_S, params, headers)
+            request = Request("GET", path, SILENCE_S, params, headers)
             page_request = Request("GET", page_path, ANSWER_S, params)
             waits_s = SILENCE_S if including is None else call.share_s(left_s, monotonic())
             error: TallyringError = Unreachable(f"{region.name} closed the stream")
@@ -361,23 +360,23 @@ class Transport:
             TimeoutError: it stopped reporting its state.
         """
         if not 200 <= response.status < 300:
-            raise error_of(response.status, response.headers, await response.read())
-        region, silence_s = call.region, inf
+            async with asyncio.timeout(ANSWER_S):
+                content = await response.read()
+            raise error_of(response.status, response.headers, content)
+        region = call.region
         stale: Refused | None = None
         async with aclosing(events_in(response.content.iter_any())) as source:
             while True:
-                wait_s = min(silence_s, call.elsewhere_s(monotonic()) if stale else inf)
+                wait_s = min(SILENCE_S, call.elsewhere_s(monotonic()) if stale else inf)
                 try:
-                    async with asyncio.timeout(None if wait_s == inf else wait_s):
+                    async with asyncio.timeout(wait_s):
                         event = await anext(source, None)
                 except TimeoutError as silence:
                     raise stale or silence from None
                 if event is None:
                     return
                 name = event.get("event")
-                if event.get("") in STREAM_STATES:
-                    silence_s = SILENCE_S
-                elif name == "top":
+                if name == "top":
                     stale = None
                     call.succeeded(region, monotonic())
                 elif name in ("stale", "end"):

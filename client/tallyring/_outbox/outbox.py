@@ -224,8 +224,7 @@ def _connect(path: Path | None) -> sqlite3.Connection:
                 raise Inaccessible(f"cannot open outbox {path}: {error}") from error
             # SQLite does not wait if several processes enable WAL at once.
             if time.monotonic() > deadline:
-                hint = "; a client older than 0.7.0 may be using it"
-                raise TallyringError(f"cannot open outbox {path}: {error}{hint}") from error
+                raise TallyringError(f"cannot open outbox {path}: {error}") from error
             process.unpatched("time", "sleep")(0.01)
 
 

@@ -223,7 +223,7 @@ class BaseClient:
 
 
 def flag(is_set: bool) -> str | None:
-    """A query parameter that is omitted if false, because older agents reject it."""
+    """A query parameter that is omitted if false, which is its default."""
     return "true" if is_set else None
 
 

@@ -157,7 +157,7 @@ class FinalMethods(BaseClient):
         """
         path = path_of("boards", board, "windows", window, "certify")
         body = {"revise": True, "reason": reason, "without": [*without]}
-        body |= {"current_rules": True} if current_rules else {}
+        body["current_rules"] = current_rules
         body |= {} if expect is None else {"expect": expect}
         query = {"dry_run": flag(dry_run)}
         while True:

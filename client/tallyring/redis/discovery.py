@@ -18,14 +18,14 @@ return {redis.call('HMGET', KEYS[1], 'ring', 'region', 'code'), redis.call('GET'
 
 
 class BoardIndex(NamedTuple):
-    """A board's window index; see docs/reference/redis.md. Older agents omit `previous`."""
+    """A board's window index; see docs/reference/redis.md."""
 
     topology: Topology
     default: str
     open: dict[str, dict[str, int]]
     estimated: bool
     rounded: bool
-    previous: dict[str, dict[str, tuple[int, int]]] | None
+    previous: dict[str, dict[str, tuple[int, int]]]
     bands: list[dict[str, Any]] | None
     group_bands: dict[str, list[dict[str, Any]]] | None
     leagues: dict[str, dict[str, Any]] | None
@@ -44,9 +44,6 @@ class BoardIndex(NamedTuple):
         raise error("too_stale", 503, f"Redis lacks the current {name!r} window", hint=hint)
 
     def _previous(self, name: str, now_ms: int) -> str:
-        if self.previous is None:
-            hint = "upgrade this region's agents, or use the window's ID"
-            raise error("unknown_window", 404, "Redis does not list previous windows", hint=hint)
         for window, (from_ms, until_ms) in self.previous.get(name, {}).items():
             if from_ms <= now_ms < until_ms:
                 return window
@@ -82,7 +79,7 @@ class Discovery:
             del self._loading[board]
         topology = Topology.of(watermark)
         if text is None:
-            hint = "if the board exists, upgrade this region's agents or rebuild its ranks"
+            hint = "if the board exists, rebuild this region's ranks"
             raise error("unknown_board", 404, f"Redis has no board {board!r}", hint=hint)
         fields = json.loads(text)
         index = BoardIndex(topology, *(fields.get(name) for name in BoardIndex._fields[1:]))

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5ed0ff8b20bddfcd
+// Made by `make typescript` from fc290d94becffa2d
 import { type Entry } from "./errors.js";
 import { MemoryOutbox } from "./outbox/delivery.js";
 /**

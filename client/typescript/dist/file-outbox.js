@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5ed0ff8b20bddfcd
+// Made by `make typescript` from fc290d94becffa2d
 var _a;
 /// <reference types="node" />
 /** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
@@ -32,7 +32,7 @@ function isOutbox(lines) {
 export class FileOutbox extends MemoryOutbox {
     path;
     #path;
-    #writing; // clients up to 0.6.0 hold this one for as long as they run
+    #writing;
     #sending;
     #file;
     #inode = -1n;
@@ -136,19 +136,18 @@ export class FileOutbox extends MemoryOutbox {
         return this.#reading(async () => {
             for (const endsAt = nowMs() + LOCKED_MS; !(await this.#writing.tryAcquire());) {
                 if (nowMs() > endsAt)
-                    throw new TallyringError(`${this.path} is locked; a client older than 0.7.0 may be using it`);
+                    throw new TallyringError(`${this.path} is locked by another client`);
                 await wait(Math.random() * RETRY_MS);
             }
             await this.#catchUp().then(action).finally(() => this.#writing.release());
             await this.#file.datasync(); // if another process compacts first, it syncs its copy
         });
     }
-    /** Apply the lines that are new since the last call, or all if the file was replaced. */
+    /** Apply the lines that are new since the last call, or all if the file was replaced or truncated. */
     async #catchUp() {
         if (this.#isClosed)
             throw new TallyringError("this outbox is closed");
         const named = await stat(this.#path, { bigint: true }).catch(() => undefined);
-        // Clients up to 0.6.0 truncate the file.
         const isReplaced = named?.ino !== this.#inode || named.size < this.#bytesRead;
         const size = isReplaced ? await this.#open() : Number(named.size);
         if (size === this.#bytesRead)

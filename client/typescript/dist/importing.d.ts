@@ -1,4 +1,4 @@
-// Made by `make typescript` from bb1838d6e7f10c9c
+// Made by `make typescript` from 343e2c11d904fcb3
 import type { Schemas } from "./types.js";
 type Problem = Schemas["EntryProblem"];
 type Summary = Schemas["ImportSummary"];

@@ -1,4 +1,4 @@
-// Made by `make typescript` from bb1838d6e7f10c9c
+// Made by `make typescript` from 343e2c11d904fcb3
 /** Streams rows to an import route in batches. */
 import { passes, refusal } from "./errors.js";
 import { withIds } from "./ids.js";
@@ -16,7 +16,7 @@ export async function importRows(post, rows, window) {
         for (const [closed, count] of Object.entries(response.closed))
             sum.closed[closed] = (sum.closed[closed] ?? 0) + count;
         sum.refused.push(...rejectedRows(response.refused, sent));
-        sum.groups_kept.push(...(response.groups_kept ?? []).map((index) => sent + index)); // older agents omit it
+        sum.groups_kept.push(...response.groups_kept.map((index) => sent + index));
         sent += batch.length;
     }
     return sum;

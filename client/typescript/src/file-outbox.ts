@@ -32,7 +32,7 @@ function isOutbox(lines: string[]): boolean {
  */
 export class FileOutbox extends MemoryOutbox {
   readonly #path: string;
-  readonly #writing: FileLock; // clients up to 0.6.0 hold this one for as long as they run
+  readonly #writing: FileLock;
   readonly #sending: FileLock;
   #file: FileHandle | undefined;
   #inode = -1n;
@@ -143,8 +143,7 @@ export class FileOutbox extends MemoryOutbox {
     // Reading first verifies the file, so that the lock of another program's file is never touched.
     return this.#reading(async () => {
       for (const endsAt = nowMs() + LOCKED_MS; !(await this.#writing.tryAcquire()); ) {
-        if (nowMs() > endsAt)
-          throw new TallyringError(`${this.path} is locked; a client older than 0.7.0 may be using it`);
+        if (nowMs() > endsAt) throw new TallyringError(`${this.path} is locked by another client`);
         await wait(Math.random() * RETRY_MS);
       }
       await this.#catchUp().then(action).finally(() => this.#writing.release());
@@ -152,11 +151,10 @@ export class FileOutbox extends MemoryOutbox {
     });
   }
 
-  /** Apply the lines that are new since the last call, or all if the file was replaced. */
+  /** Apply the lines that are new since the last call, or all if the file was replaced or truncated. */
   async #catchUp(): Promise<void> {
     if (this.#isClosed) throw new TallyringError("this outbox is closed");
     const named = await stat(this.#path, { bigint: true }).catch(() => undefined);
-    // Clients up to 0.6.0 truncate the file.
     const isReplaced = named?.ino !== this.#inode || named.size < this.#bytesRead;
     const size = isReplaced ? await this.#open() : Number(named.size);
     if (size === this.#bytesRead) return;

@@ -31,7 +31,7 @@ export async function importRows(
     for (const [closed, count] of Object.entries(response.closed))
       sum.closed[closed] = (sum.closed[closed] ?? 0) + count;
     sum.refused.push(...rejectedRows(response.refused, sent));
-    sum.groups_kept.push(...(response.groups_kept ?? []).map((index) => sent + index)); // older agents omit it
+    sum.groups_kept.push(...response.groups_kept.map((index) => sent + index));
     sent += batch.length;
   }
   return sum;

@@ -179,7 +179,7 @@ test("each call of a failed batch gets its own error", async (t) => {
 });
 
 test("positions show the number of shards", () => {
-  const positions = ["a-1-f", "1:a-1-0f", "1:a-1-00", "3:a-1-00f0,0:a-1-001", "1:a-1-f"];
+  const positions = ["a-1-f", "1:a-1-0f", "1:a-1-00", "3:a-1-00f0,0:a-1-001", "1:a-1-000000f"];
   assert.deepEqual(positions.map(shardCount), [1, 2, 2, 4, 64]);
 });
 

@@ -17,7 +17,7 @@ from tests.integration.fixtures.node_rig import needs_node, node
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PATIENT = {"timeout_s": 60, "after_s": 30}
-DEFINITE = {10: {"definite": True}, 11: {"definite": False}}
+UNSENT_AMOUNT = 10
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -49,7 +49,7 @@ async def pairs(ring):
 async def half_down(ring):
     """The URL of `eu` as it responds if it stores the first entry of a batch, and no others.
 
-    The error of an entry has `definite` only if its amount is in DEFINITE, as older agents omit it.
+    The error of an entry is definite only if it adds UNSENT_AMOUNT.
     """
 
     async def respond(request):
@@ -62,7 +62,7 @@ async def half_down(ring):
         if sent.status == 200:
             response["entries"] += [None] * len(others)
             response["refused"] = [
-                problem | {"index": index} | DEFINITE.get(each["add"], {})
+                problem | {"index": index, "definite": each["add"] == UNSENT_AMOUNT}
                 for index, each in enumerate(others, 1)
             ]
         return web.json_response(response, status=sent.status)

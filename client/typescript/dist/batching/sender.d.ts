@@ -1,4 +1,4 @@
-// Made by `make typescript` from ee6ee39127d05645
+// Made by `make typescript` from cc2b13c731d07528
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused } from "../errors.js";
 import { type Guard, type Transport } from "../http/transport.js";

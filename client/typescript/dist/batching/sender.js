@@ -1,4 +1,4 @@
-// Made by `make typescript` from ee6ee39127d05645
+// Made by `make typescript` from cc2b13c731d07528
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
 import { nowMs } from "../host/timer.js";
@@ -161,8 +161,7 @@ export class Sender {
         const options = { body: { entries }, query: { partial: "true" } };
         const response = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
         for (const problem of response.refused ?? []) {
-            const isDefinite = problem.definite ?? impliesNotStored(refusal(problem));
-            if (!isDefinite)
+            if (!problem.definite)
                 call.note(new Unreachable(problem.detail));
         }
         const { position } = response;
@@ -202,10 +201,6 @@ function decisive(errors) {
     const error = errors
         .map((problem) => refusal({ ...problem, errors }))
         .reduce((first, each) => (priority(each) < priority(first) ? each : first));
-    error.problem.definite = errors.every((each) => each.definite ?? impliesNotStored(error));
+    error.problem.definite = errors.every((each) => each.definite);
     return error;
-}
-/** Older agents omit `definite` from an entry's error, so it is inferred from the code. */
-function impliesNotStored(error) {
-    return error.code === "rate_limited" || !passes(error);
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from e8da32bedbc3e092
+// Made by `make typescript` from b13f4be06d31c980
 /** Finds a member's shard as agents do: see agent/shards.py. */
 /** Every shard count divides this one, so members that share one of 64 shards always share a shard. */
 export const SHARDS_MAX = 64;
@@ -16,12 +16,10 @@ export function shardOf(member, count) {
     return crc % count;
 }
 /**
- * The region's number of shards, or `SHARDS_MAX` if the agent is too old to state it. With shards, a
- * position is SHARD:INC-SEQ-LSN, and the LSN has one leading zero per doubling of the count.
+ * The region's number of shards. With shards, a position is SHARD:INC-SEQ-LSN, and the LSN has one
+ * leading zero per doubling of the count.
  */
 export function shardCount(position) {
-    if (!/:/.test(position))
-        return 1;
-    const zeros = /-(0+)[0-9a-f]+$/.exec(position)?.[1];
-    return zeros ? Math.min(2 ** zeros.length, SHARDS_MAX) : SHARDS_MAX;
+    const zeros = /:.*-(0+)[0-9a-f]+$/.exec(position)?.[1] ?? "";
+    return Math.min(2 ** zeros.length, SHARDS_MAX);
 }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 8d209a172f1d73f6
+// Made by `make typescript` from 40603ce5bddccfc0
 import type { Id } from "../ids.js";
 import type { After, Reading, Written } from "../types.js";
 import { ActiveCalls } from "./active-calls.js";

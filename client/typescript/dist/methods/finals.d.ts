@@ -1,4 +1,4 @@
-// Made by `make typescript` from 34757c78bc52bf30
+// Made by `make typescript` from 1c81a721673f1c12
 /** Reads and revisions of certified final standings. */
 import { type FinalResult, type Store } from "../consumer.js";
 import { type Id } from "../ids.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 34757c78bc52bf30
+// Made by `make typescript` from 1c81a721673f1c12
 /** Reads and revisions of certified final standings. */
 import { consume } from "../consumer.js";
 import { refusal } from "../errors.js";
@@ -56,7 +56,7 @@ export class FinalMethods extends ReadMethods {
     async revise(board, window, given = {}) {
         const where = path("boards", board, "windows", window, "certify");
         const { reason, without, currentRules, expect } = given;
-        const body = { revise: true, reason, without, current_rules: currentRules || undefined, expect };
+        const body = { revise: true, reason, without, current_rules: currentRules, expect };
         const repeatable = given.dryRun === true;
         return this.transport.activeCalls.track(async () => {
             for (let comparison;;) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 296aae548a35d12c
+// Made by `make typescript` from ba9e3a8fc99f04d0
 import { type Refused } from "../errors.js";
 import { type Id, type WithAnyIds, type WithIds } from "../ids.js";
 import type { After, Read, Reading, Schemas, Score, Scored } from "../types.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 296aae548a35d12c
+// Made by `make typescript` from ba9e3a8fc99f04d0
 /** Reads of current ranks, counters, likes and stored results. */
 import { isMergeable } from "../batching/batched-ranks.js";
 import { invalid, late, refusal } from "../errors.js";
@@ -110,7 +110,7 @@ export class ReadMethods extends WriteMethods {
         yield* this.itemsByCursor(path("boards", board, "results", toId("member", member)), "results", given);
     }
 }
-/** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
+/** The query of a read that returns rows. */
 function rowOptions(given) {
     const { window, group, compare } = given;
     return { window, group, compare, profiles: given.profiles || undefined };

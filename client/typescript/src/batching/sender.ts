@@ -176,8 +176,7 @@ export class Sender {
     const options = { body: { entries }, query: { partial: "true" } };
     const response: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options);
     for (const problem of response.refused ?? []) {
-      const isDefinite = problem.definite ?? impliesNotStored(refusal(problem));
-      if (!isDefinite) call.note(new Unreachable(problem.detail));
+      if (!problem.definite) call.note(new Unreachable(problem.detail));
     }
     const { position } = response;
     return response.entries.map((outcome) =>
@@ -220,11 +219,6 @@ function decisive(errors: Schemas["EntryProblem"][]): Refused {
   const error = errors
     .map((problem) => refusal({ ...problem, errors }))
     .reduce((first, each) => (priority(each) < priority(first) ? each : first));
-  error.problem.definite = errors.every((each) => each.definite ?? impliesNotStored(error));
+  error.problem.definite = errors.every((each) => each.definite);
   return error;
-}
-
-/** Older agents omit `definite` from an entry's error, so it is inferred from the code. */
-function impliesNotStored(error: Refused): boolean {
-  return error.code === "rate_limited" || !passes(error);
 }

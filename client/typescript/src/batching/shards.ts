@@ -17,11 +17,10 @@ export function shardOf(member: string, count: number): number {
 }
 
 /**
- * The region's number of shards, or `SHARDS_MAX` if the agent is too old to state it. With shards, a
- * position is SHARD:INC-SEQ-LSN, and the LSN has one leading zero per doubling of the count.
+ * The region's number of shards. With shards, a position is SHARD:INC-SEQ-LSN, and the LSN has one
+ * leading zero per doubling of the count.
  */
 export function shardCount(position: string): number {
-  if (!/:/.test(position)) return 1;
-  const zeros = /-(0+)[0-9a-f]+$/.exec(position)?.[1];
-  return zeros ? Math.min(2 ** zeros.length, SHARDS_MAX) : SHARDS_MAX;
+  const zeros = /:.*-(0+)[0-9a-f]+$/.exec(position)?.[1] ?? "";
+  return Math.min(2 ** zeros.length, SHARDS_MAX);
 }

@@ -26,7 +26,6 @@ const REPLICATED_MS = 7_000; // the same with `ack=replicated`, for which an age
 const STALLED_MS = 2_000; // after this long without a response, queued calls try another region
 const ALTERNATIVE_MS = 1_500; // the timeout for current ranks when stale ones are already available
 const SILENCE_MS = 12_000; // the timeout of a live stream, which reports its state every 5 s
-const OLDER_SILENCE_MS = 40_000; // older agents send only an empty comment, every 15 s
 const STALE_MS = 15_000; // how long a stream avoids a fallback region that had no ranks
 /** Errors that may no longer apply once the `after` write arrives. */
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
@@ -284,11 +283,10 @@ export class Transport {
         send: ({ url }, abort) => this.#get(url + pagePath + search({ ...query, after }), pageHeaders, abort),
       };
       let better: Region | undefined;
-      let silenceMs = OLDER_SILENCE_MS;
       let timer: ReturnType<typeof setTimeout> | undefined;
       const waitAtMost = (ms: number): void => {
         clearTimeout(timer);
-        timer = setTimeout(() => silence.abort(), Math.min(ms, silenceMs));
+        timer = setTimeout(() => silence.abort(), Math.min(ms, SILENCE_MS));
       };
       const openingMs = after === undefined ? SILENCE_MS : call.shareMs(leftMs);
       const opening = new Timer(openingMs, Infinity, (ownMs) => divertIfStalled(call, lane, ownMs));
@@ -305,12 +303,11 @@ export class Transport {
           opening.stop();
           lane.leave();
         }
-        waitAtMost(isSuccess(reply) ? silenceMs : ANSWER_MS);
+        waitAtMost(isSuccess(reply) ? SILENCE_MS : ANSWER_MS);
         if (!isSuccess(reply)) throw await errorOf(reply);
         for await (const event of events(reply.chunks())) {
           clearTimeout(timer);
           if (["current", "stale"].includes(event.comment)) {
-            silenceMs = SILENCE_MS;
             const regions = moves.due(region, event.comment === "stale");
             better = (await this.#readCurrent(call, regions, pageRequest))?.region;
             if (better) break;
@@ -328,7 +325,7 @@ export class Transport {
             const pauseMs = region === this.#regions[0] ? ELSEWHERE_MS : STALE_MS;
             lacks = new Refused(problem, problem.status, pauseMs);
           }
-          waitAtMost(lacks ? call.elsewhereMs() : silenceMs);
+          waitAtMost(lacks ? call.elsewhereMs() : SILENCE_MS);
         }
       } catch (error) {
         const broken = silence.isAborted ? (lacks ?? late()) : unreachable(region.url, error);

@@ -104,7 +104,7 @@ export class FinalMethods extends ReadMethods {
   ): Promise<Revision<S>> {
     const where = path("boards", board, "windows", window, "certify");
     const { reason, without, currentRules, expect } = given;
-    const body = { revise: true, reason, without, current_rules: currentRules || undefined, expect };
+    const body = { revise: true, reason, without, current_rules: currentRules, expect };
     const repeatable = given.dryRun === true;
     return this.transport.activeCalls.track(async () => {
       for (let comparison: string | undefined; ; ) {

@@ -213,7 +213,7 @@ export class ReadMethods extends WriteMethods {
   }
 }
 
-/** The query of a read that returns rows. Older agents reject `profiles`, so false is omitted. */
+/** The query of a read that returns rows. */
 function rowOptions(given: ReadingGroup & Comparing): Query {
   const { window, group, compare } = given;
   return { window, group, compare, profiles: given.profiles || undefined };
