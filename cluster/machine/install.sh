@@ -9,8 +9,7 @@ sandbox=$unit.d/backup-folder.conf
 program=/opt/tallyring/bin/tallyring
 fail() { echo "error: $*" >&2; exit 1; }
 
-# Units before version 0.10 name the folder in ReadWritePaths.
-backup_folder_of() { [ ! -e "$1" ] || sed -En 's/^(X-BackupFolder=|ReadWritePaths=-?)//p' "$1" | head -n 1; }
+backup_folder_of() { [ ! -e "$1" ] || sed -n 's/^X-BackupFolder=//p' "$1" | head -n 1; }
 
 # Whether a path is a mount point, or is declared as one. It is not accessed, since that could block.
 is_mount_point() {
@@ -90,12 +89,8 @@ as_service() {
 }
 as_service $program --version >/dev/null ||
   fail "the user tallyring cannot run $program; try: chmod -R go+rX /opt/tallyring"
-if as_service $program check --help >/dev/null 2>&1; then
-  as_service $program check --config agent.toml >/dev/null ||
-    fail "nothing was installed; correct the file in the ring's folder, and copy the folder again"
-elif grep -q '^Type=notify' tallyring.service; then
-  fail "this unit needs Tallyring 0.9 or later; upgrade /opt/tallyring first"
-fi
+as_service $program check --config agent.toml >/dev/null ||
+  fail "nothing was installed; correct the file in the ring's folder, and copy the folder again"
 
 # A folder that is already in use is skipped, so that an outage of its mount blocks no change.
 backups=$(backup_folder_of tallyring.service)
@@ -126,7 +121,7 @@ install -m 644 tallyring.service $unit
 systemctl daemon-reload
 old_sandbox=$(cat $sandbox 2>/dev/null) || true
 new_sandbox=
-if grep -q '^X-BackupFolder=' $unit; then new_sandbox=$(sandbox_for "$backups"); fi
+if [ -n "$backups" ]; then new_sandbox=$(sandbox_for "$backups"); fi
 if [ "$new_sandbox" != "$old_sandbox" ]; then
   needs_restart="$needs_restart $sandbox"
   rm -f $sandbox
