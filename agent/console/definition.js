@@ -162,7 +162,7 @@ function Preview({ result, isNew, reset, save }) {
       The board <a href=${boardLink(board)}>${board}</a> already exists. Change it there, or choose another name.
     </article>`;
   }
-  const lost = losses?.items.map(({ message }) => message) ?? [];
+  const lost = losses.items.map(({ message }) => message);
   const isDangerous = reset || lost.length > 0;
   const alerts = warnings.filter((text) => !lost.includes(text))
     .map((text) => html`<p role="alert"><span class="tag warning">warning</span> ${text}</p>`);

@@ -18,10 +18,7 @@ export async function loadPlaces(member, boards, after) {
   const checked = windows.slice(0, WINDOWS_MAX);
   const failed = [];
   const read = async (reads) => {
-    const send = (options) => readAll(reads.map((fields) => ({ ...fields, member, ...options })), after);
-    // Readers of 0.6.0 reject `exact`, so send it only after an estimate.
-    let results = await send({});
-    if (results.some(({ exact }) => exact === false)) results = await send({ exact: true });
+    const results = await readAll(reads.map((fields) => ({ ...fields, member, exact: true })), after);
     failed.push(...results.filter(isUnknown));
     return results.filter((result) => result.rank);
   };

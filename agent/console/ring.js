@@ -15,7 +15,7 @@ export function Ring({ caller }) {
   const { data: ring, problem, loadedAt } = usePolled(() => get("v1/ring"), EVERY_MS);
   const reviews = usePolled(async () => (caller.boards === "*" ? listReviews() : null), REVIEWS_EVERY_MS);
   if (!ring) return html`<${ProblemBox} problem=${problem} />`;
-  const { problems, pending, warnings = [] } = ring;
+  const { problems, pending, warnings } = ring;
   const listsPending = mayListPending(caller);
   const notes = notesOf(ring, listsPending);
   return html`

@@ -24,7 +24,7 @@ async function loadWinners(url) {
     const searched = await get(`${url}&limit=${entries.indexOf(winners.at(-1)) + 1}&merges=true`);
     const merges = new Map(searched.entries.map((row) => [row.member, row.merged]));
     return winners.map((row) => ({ ...row, merged: merges.get(row.member) }));
-  } catch { // an older or overloaded agent, which must not block the review
+  } catch { // an overloaded agent, which must not block the review
     return winners.map((row) => ({ ...row, merged: "unknown" }));
   }
 }

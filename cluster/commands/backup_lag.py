@@ -17,7 +17,7 @@ from agent.store.backup_format import AsOf
 
 
 def wait_for_shards(configs: Sequence[Config], now_ms: int) -> list[AsOf | None]:
-    """What each shard has of the writes up to `now_ms`. None for one that is stopped, or older."""
+    """What each shard has of the writes up to `now_ms`. None for one that is stopped."""
     with ThreadPoolExecutor(len(configs)) as threads:
         return [*threads.map(lambda config: _as_of(config, now_ms), configs)]
 

@@ -55,8 +55,8 @@ def export_board(
     """Export a window of BOARD as CSV or JSON Lines, with its groups and bands.
 
     A window that receives writes is not a snapshot, but every member that existed before the
-    export appears once. Exits with 1 if members are missing, which requires an older agent or a
-    shard that is down.
+    export appears once. Exits with 1 if members are missing, which happens only while a shard
+    is down.
 
     A retired board can be exported until it is deleted. Its scores, like those of an earlier
     generation, are exported without their groups.

@@ -72,8 +72,12 @@ def certify(  # noqa: PLR0913 -- one per option
     if board is None or window is None:
         raise click.UsageError("specify BOARD and WINDOW, or --all")
     path = f"/v1/boards/{segment(board)}/windows/{segment(window)}/certify"
-    body = {"without": list(without), "reason": reason, "revise": revise}
-    body |= {"current_rules": True} if current_rules else {}  # older agents reject the field
+    body = {
+        "without": [*without],
+        "reason": reason,
+        "revise": revise,
+        "current_rules": current_rules,
+    }
     body |= {} if expect is None else {"expect": expect}
     query = {"dry_run": "true"} if dry_run else {}
     answer = api.send("POST", path, body, query)
@@ -107,7 +111,7 @@ def _show_changes(changes: dict[str, Any]) -> None:
             after = f"banned until {row['banned_until']}" if "banned_until" in row else ""
             after = after or _result(row["after"])
             table.add_row(safe(row["member"]), row["change"], _result(row["before"]), after)
-        if changes.get("erased"):
+        if changes["erased"]:
             table.add_row(f"({changes['erased']} erased)", "leaves", "", "")
         show_table(table)
     else:

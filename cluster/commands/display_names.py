@@ -12,7 +12,7 @@ profiles_option = click.option(
     callback=lambda _context, _option, is_set: "true" if is_set else None,
     help="Include display names.",
 )
-"""Passes the value of the query parameter, which older agents do not know."""
+"""Passes the value of the query parameter, or None to omit it."""
 
 
 def display_name(row: dict[str, Any]) -> str:

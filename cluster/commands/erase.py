@@ -106,12 +106,12 @@ def _receipt(answer: dict[str, Any]) -> Table:
     title = f"{safe(answer['member'])}: erased at {answer['erased_at']}, {state}"
     if answer.get("changed") and not answer.get("scored", True):
         title += "\nno score existed under this name here: check the spelling"
-    if answer["complete"] and "purged" in answer:
+    if answer["complete"]:
         is_purged = answer["purged"]
         title += "\npurged: " + ("the name is in no agent's database" if is_purged else "not yet")
-        if due_at := answer.get("purge_due_at"):
+        if due_at := answer["purge_due_at"]:
             title += f", due by {due_at} ('tallyring purge' in each region is faster)"
-    if (is_stored := answer.get("backed_up")) is not None:
+    if (is_stored := answer["backed_up"]) is not None:
         title += "\nbacked up: " + ("a restore repeats this erasure" if is_stored else "not yet")
     made = Table("agent", "region", "confirmed", title=title)
     for each in answer["confirmations"]:

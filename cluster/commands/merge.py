@@ -45,11 +45,11 @@ def _summary(answer: dict[str, Any]) -> str:
         window = row["window"] + "".join(f", part of {name}" for name in row["sliding"])
         lines.append(f"  {row['board']} {window}: {old} -> {new} ({member} had {amount})")
     lines += ["  profile: copied"] if answer["profile_copied"] else []
-    lines += [_tier_line(row, member) for row in answer.get("tiers", ())]
+    lines += [_tier_line(row, member) for row in answer["tiers"]]
     for row in answer["skipped"]:
-        moved = "".join(f"; moved in {name}" for name in row.get("sliding", ()))
+        moved = "".join(f"; moved in {name}" for name in row["sliding"])
         lines.append(f"  {row['board']} {row['window']}: not moved; {row['detail']}{moved}")
-    lines += [f"  {row['board']}: {row['detail']}" for row in answer.get("unsearched", ())]
+    lines += [f"  {row['board']}: {row['detail']}" for row in answer["unsearched"]]
     return "\n".join(lines)
 
 

@@ -29,7 +29,7 @@ def mention_merge(api: Api, answer: dict[str, Any], verb: str) -> None:
 
 
 def with_merges(api: Api, page: dict[str, Any], **query: Any) -> dict[str, Any]:
-    """Read a page of final standings again with `merged` in its rows, which older agents reject.
+    """Read a page of final standings again with `merged` in its rows.
 
     If that fails, warn and return the page as it is.
     """

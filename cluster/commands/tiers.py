@@ -39,9 +39,7 @@ def tier() -> None:
 def show(api: Api, board: str, league: str, member: str) -> None:
     """Show MEMBER's tier in the grouping LEAGUE of BOARD."""
     answer = api.get(f"{_path(board, league)}/{segment(member)}")
-    source = _SOURCES["inherited" if answer.get("inherited") else answer["source"]].format_map(
-        answer
-    )
+    source = _SOURCES["inherited" if answer["inherited"] else answer["source"]].format_map(answer)
     pending = "; an earlier window may still change it" if answer["pending"] else ""
     api.show(answer, lambda: f"{safe(member)}: {safe(answer['tier'])} ({source}){pending}")
 

@@ -28,7 +28,7 @@ _Row = tuple[int, dict[str, Any]]  # with its line
 class Origin(NamedTuple):
     """The list that a page belongs to. It is empty unless the page is a response of Tallyring.
 
-    `ring` is the response's `origin`, which older agents and some routes omit.
+    `ring` is the response's `origin`, which some routes omit, as do responses saved before 0.9.0.
     """
 
     regions: frozenset[str] = frozenset()

@@ -2,19 +2,16 @@
 
 from types import SimpleNamespace
 
-import pytest
-
 from cluster.commands.review import review_line, reviews_of
 from cluster.commands.terminal import CommandError
 
 
-@pytest.mark.parametrize(("code", "warns"), [("busy", True), ("unknown_route", False)])
-def test_a_failure_is_reported_unless_the_agent_predates_review(capsys, code, warns):
+def test_a_failure_is_reported(capsys):
     def get(*_path, **_query):
-        raise CommandError(code, document={"code": code})
+        raise CommandError("busy", document={"code": "busy"})
 
     assert reviews_of(SimpleNamespace(get=get)) == []
-    assert (code in capsys.readouterr().err) == warns
+    assert "busy" in capsys.readouterr().err
 
 
 def test_window_that_needs_a_revision_and_waits_is_not_offered_for_approval():

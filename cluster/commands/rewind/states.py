@@ -146,7 +146,7 @@ class LiveState:
 
     def has_finals(self, window: str) -> bool:
         """Whether a window that is not sliding gets final standings."""
-        return bool(self._page(window, 0).get("has_finals", True))
+        return bool(self._page(window, 0)["has_finals"])
 
     def members(self, window: str) -> Iterator[Member]:
         """A window's members."""

@@ -17,7 +17,7 @@ Row = dict[str, Any]
 
 
 def window_pages(api: Api, board: str, window: str, generation: int | None = None) -> Iterator[Row]:
-    """Pages of `scores`; or of ranked `entries` from an older agent, or while a shard is down.
+    """Pages of `scores`, or of ranked `entries` while a shard is down.
 
     `generation` names one that is no longer in use, and so has no ranks to fall back on.
     """
@@ -29,12 +29,9 @@ def window_pages(api: Api, board: str, window: str, generation: int | None = Non
     try:
         page = read(route := "scores", window)
     except CommandError as error:
-        if generation is not None:
+        if generation is not None or error.document.get("code") != "busy":
             raise
-        if error.document.get("code") == "busy":
-            say(f"warning: {error.message}; reading the ranks from Redis instead", err=True)
-        elif error.document.get("code") != "unknown_route":
-            raise
+        say(f"warning: {error.message}; reading the ranks from Redis instead", err=True)
         page = read(route := "entries", window)
     yield page
     while page["next"] is not None:

@@ -253,14 +253,7 @@ def _send(api: Api, batch: list[dict[str, Any]], summary: Summary) -> None:
 def _post(api: Api, batch: list[dict[str, Any]]) -> dict[str, Any]:
     """Send a batch, in which only erased members may be rejected."""
     query = {"partial": "true", "keep_data": None if "data" in batch[0] else "true"}
-    try:
-        response = api.send("POST", "/v1/profiles", {"profiles": batch}, query)
-    except CommandError as error:
-        if "unknown parameter 'keep_data'" in error.message:
-            message = "this agent cannot import names without deleting the profiles' data"
-            hint = "upgrade the agent, or import a file with a `data` column, which may be empty"
-            raise CommandError(message, hint, error.document) from None
-        raise
+    response = api.send("POST", "/v1/profiles", {"profiles": batch}, query)
     for problem in response["refused"]:
         if problem["code"] != "member_erased":
             member = safe(batch[problem["index"]]["member"])

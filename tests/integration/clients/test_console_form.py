@@ -268,15 +268,3 @@ async def test_previews_show_the_agents_statement_of_losses(api, page):  # noqa:
     await page.get_by_role("button", name="Preview data loss").click()
     await expect_statement("DELETE")
     assert len((await definition_of(api, "steps"))["windows"]) == 2
-
-    # During an upgrade, a load balancer can send the preview to an agent that rejects it.
-    rejection = {"code": "malformed", "detail": "query: unknown parameter 'preview'"}
-    await page.route(
-        lambda url: url.endswith("?preview=true"),
-        lambda route: route.fulfill(
-            status=400, content_type="application/problem+json", json=rejection
-        ),
-    )
-    await page.get_by_role("button", name="Preview data loss").click()
-    await expect(page.get_by_role("alert")).to_contain_text("The losses are unknown")
-    await expect(page.get_by_role("button", name="Retire steps")).to_be_visible()

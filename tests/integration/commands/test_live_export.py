@@ -89,11 +89,14 @@ async def test_files_equal_those_from_rank_pages(agent, api, board, tmp_path, mo
         assert summary["rows"] == total > 20
         return summary, (tmp_path / name).read_bytes().splitlines(keepends=True)
 
-    def as_older_agent(api, url, **query):
-        return get(api, url.replace("/scores", "/absent"), **query)
+    def with_a_shard_down(api, url, **query):
+        if url.endswith("/scores"):
+            raise CommandError("shard 1 did not respond", document={"code": "busy"})
+        return get(api, url, **query)
 
     by_name = await export("a.csv"), await export("a.jsonl")
-    monkeypatch.setattr(Api, "get", as_older_agent)
+    monkeypatch.setattr(Api, "get", with_a_shard_down)
+    monkeypatch.setattr(retries, "DELAYS_S", ())
     assert by_name == (await export("b.csv"), await export("b.jsonl"))
     assert (b"Player" in (tmp_path / "a.csv").read_bytes()) == (board != "items")
 
