@@ -18,7 +18,6 @@ from agent.projection.window import MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
 from agent.ranks.group_index import index_keys
 from agent.ranks.keys import POPULATED
-from agent.store.repeated_read import RepeatedRead
 from agent.store.snapshot import SqliteSnapshot
 
 WINDOWS_PER_CHECK = 32  # one round trip of about a millisecond
@@ -32,17 +31,9 @@ class MissingKeys:
         self._writer = parts.writer
         self._windows = windows
         self._unchecked: list[WindowId] = []
-        self._suspects: dict[WindowId, int] = {}
-        self._members_read = RepeatedRead[tuple[int, list[WindowId]]](parts.async_store)
 
     async def lost(self) -> list[MaterialisedWindow]:
-        """Check the next complete windows, and return those that lost a key.
-
-        The meta hash records whether the set should exist, unless an older agent wrote it. Without
-        that record, a missing set is at first only suspect, because its members may not be
-        projected yet. It is lost if it is still missing once the watermark has passed those
-        members, unless members were removed meanwhile: a ban may have emptied the set.
-        """
+        """Check the next complete windows, and return those that lost a key."""
         windows = [window for window in self._next() if window.filling is None]
         if not windows:
             return []
@@ -56,22 +47,12 @@ class MissingKeys:
         )
         lost: list[MaterialisedWindow] = []
         unindexed = await self._lost_indexes(windows)
-        to_read: dict[WindowId, BoardWindow] = {}
         for window, has_set, has_meta in zip(windows, existing[::2], existing[1::2], strict=True):
-            due_lsn = self._suspects.pop(window.id, None)
-            passed = due_lsn is not None and due_lsn <= self._writer.watermark.lsn
             vanished = not has_set and metas[window.meta].get(POPULATED.encode()) == b"1"
-            vanished = vanished or window.id in unindexed
-            if not has_meta or vanished or (not has_set and passed and not window.shrank):
+            if not has_meta or vanished or window.id in unindexed:
                 lost.append(window)
-            elif not has_set and not window.board_window.computed:
-                window.shrank = False
-                to_read[window.id] = window.board_window
-            elif not has_set and window.members != 0:
+            elif not has_set and window.board_window.computed and window.members != 0:
                 self._windows.mark_outdated(window)
-        if to_read:
-            newest_lsn, populated = await self._members_read.run(populated_windows, to_read)
-            self._suspects |= dict.fromkeys(populated, newest_lsn)
         return lost
 
     async def _lost_indexes(self, windows: list[MaterialisedWindow]) -> set[WindowId]:
@@ -88,19 +69,12 @@ class MissingKeys:
         }
 
     def _next(self) -> list[MaterialisedWindow]:
-        """The suspect windows, followed by the next ones in round-robin order."""
+        """The next windows in round-robin order."""
         if not self._unchecked:
             self._unchecked = self._windows.ids()
         names = self._unchecked[-WINDOWS_PER_CHECK:]
         del self._unchecked[-WINDOWS_PER_CHECK:]
-        candidates = map(self._windows.find, dict.fromkeys([*self._suspects, *names]))
-        windows = [window for window in candidates if window is not None]
-        self._suspects = {
-            window.id: self._suspects[window.id]
-            for window in windows
-            if window.id in self._suspects
-        }
-        return windows
+        return [window for name in names if (window := self._windows.find(name)) is not None]
 
 
 def populated_windows(

@@ -13,7 +13,7 @@ from agent.scheduling.background_loop import is_set_within
 
 SUSTAINED_PAUSE_S = 0.15  # well below the limit of the rank age
 # While a request waits, in case the projecting agent does not report its turn: it may be
-# unreachable, or older than 0.10.0.
+# unreachable.
 STANDBY_POLL_S = 0.02
 
 

@@ -127,7 +127,6 @@ class PolicyChanges:
         for start in range(0, len(windows), STEPS_MAX):
             sets, hashes = {each.key: each for each in windows[start : start + STEPS_MAX]}, {}
             for key, window in sets.items():
-                window.shrank = True  # its only member may be erased before it was projected
                 if window.has_details:
                     hashes[key + DETAILS_SUFFIX] = window
                 if window.board_window.definition.groups:  # which also has unranked members

@@ -179,7 +179,7 @@ class ProfileHash:
         await self._writer.write(change)
 
     async def _remove(self, members: list[bytes]) -> None:
-        """Remove members. Where an older ACL denies HDEL, refill the hash without them."""
+        """Remove members. Where the ACL denies HDEL, refill the hash without them."""
         try:  # probe outside the script, which a denial would abort halfway
             await self._client.command("HDEL", f"{self._keys.filling}:probe", "probe")
         except NoPermissionError:

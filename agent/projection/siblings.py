@@ -113,7 +113,7 @@ class Siblings:
                 self._awaited[name] = _Awaited(report, now_s + PATIENCE_S)
 
     async def _fetch_reports(self) -> dict[str, Report]:
-        """The valid reports by name. Agents older than 0.10.0 write none."""
+        """The valid reports by name."""
         names = self._names()
         if not names:
             return {}

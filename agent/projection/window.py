@@ -124,7 +124,6 @@ class MaterialisedWindow:
     stored: whether its space is known to have cells.
     has_details: whether its sets have hashes of details.
     filling: its backfill; None if the set is complete.
-    shrank: whether members were removed since the set was last found missing.
     wide: the served set uses the headroom of the score encoding.
     needs_wide: new sets must use that headroom.
     reached_limit: a score at the limit was written since the last check for clamping began.
@@ -143,7 +142,6 @@ class MaterialisedWindow:
     stored: bool
     has_details: bool = False
     filling: Filling | None = None
-    shrank: bool = False
     wide: bool = False
     needs_wide: bool = False
     reached_limit: bool = False

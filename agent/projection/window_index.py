@@ -23,7 +23,7 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
 
     Args:
         stored: IDs of the windows that this shard keeps in Redis.
-        tenure: exposes an outdated index after an older agent takes over.
+        tenure: lets a direct reader recognize an index from before a rebuild or takeover.
     """
     names = board.window_names()
     open_windows: dict[str, dict[str, int]] = {}

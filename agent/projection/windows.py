@@ -45,6 +45,7 @@ from agent.ranks.keys import (
     DETAILS,
     DETAILS_SUFFIX,
     NO_TENURE,
+    POPULATED,
     TENURE,
     Fields,
     Keys,
@@ -270,7 +271,9 @@ class MaterialisedWindows:
             if had_details and not window.has_details:  # they would become stale
                 change.unlink(window.key + DETAILS_SUFFIX)
                 change.fields(window.meta, {DETAILS: "0"})
-            if not is_current_tenure or (window.has_details and not had_details):
+            # Redis may still hold the windows of 0.1.0, in which a lost set would seem empty.
+            is_outdated = not is_current_tenure or (window.stored and POPULATED not in meta)
+            if is_outdated or (window.has_details and not had_details):
                 self.rebuild_queue.begin(window, served=True)
             if meta.get(GROUPS, "") != layout_of(window.board_window.definition.groups):
                 self._regroup(window, change)
@@ -504,7 +507,6 @@ class MaterialisedWindows:
             scope, pairs = window.board_window.scope, list[bytes]()
             for row in self._update_indexes(window, keys, run, change):
                 if row.composite is None or (hides_any and hides(row.member, scope)):
-                    window.shrank = True
                     for key in keys:
                         change.remove(key, row.member)
                 else:
@@ -642,7 +644,6 @@ class MaterialisedWindows:
 
     def remove_member(self, window: MaterialisedWindow, member: bytes, change: Change) -> None:
         """Add the steps that remove a member from a window."""
-        window.shrank = True
         for key in (window.key,) if window.filling is None else (window.key, window.filling.key):
             change.remove(key, member)
             if window.board_window.encoding.is_fractional:

@@ -90,7 +90,7 @@ local function update_groups(set, index, states, updates)
     append(stored, '\0', string.format('%d', last_id))
   end
   if #deleted > 0 and type(redis.pcall('HDEL', states, unpack(deleted))) == 'table' then
-    -- An older ACL denies HDEL. Losing the index rebuilds this window; an error would stop all.
+    -- The ACL denies HDEL. Losing the index rebuilds this window; an error would stop all.
     call('UNLINK', index, states)
     return
   end

@@ -55,7 +55,7 @@ NO_TENURE = "-"
 AS_OF = "as_of"
 # In the meta of a day's copy, `as_of` has this in place of regions: the board's time that it shows.
 TAKEN = "taken"
-# Also in a meta: "1" if the sorted set should exist, else "0". Older agents do not write it.
+# Also in a meta: "1" if the sorted set should exist, else "0".
 POPULATED = "populated"
 # Also in a meta: "1" if the set was filled together with its hash of details.
 DETAILS = "details"
@@ -221,7 +221,7 @@ class Watermark:
     never matches. lease_until_ms: other agents only see that it moves (`LeaseTimer`), or that 0
     releases the lease. has_profiles: the hash of profiles should exist; a separate key could be
     evicted together with it. is_stale: the owner knows that the ranks lack writes. It is stored as
-    the `batch` to which it applies, so that it lapses when an older agent moves the watermark.
+    the `batch` to which it applies, and lapses once the watermark has moved on.
     is_rebuilding: a full rebuild has windows left; stored in the same way.
     """
 
@@ -315,7 +315,7 @@ def watermark_in(fields: Fields) -> Watermark | None:
             as_of=json.loads(text["as_of"]),
             lease_until_ms=int(text["lease_until_ms"]),
             code=int(text["code"]),
-            tenure=text.get(TENURE, ""),  # older versions did not write it
+            tenure=text[TENURE],
             has_profiles="profiles" in text,
             is_stale=text.get("stale") == text["batch"],
             is_rebuilding=text.get("rebuilding") == text["batch"],

@@ -16,12 +16,10 @@ local WATERMARK, SET, META, DETAILS, PROFILES = 1, 2, 3, 4, has_details and 5 or
 local shard_count = #stamps / 5 -- shard, batch, lease, b, size
 local stride = #KEYS / shard_count
 
--- A decaying trend is ranked by its weights, unless an agent before 0.6.0 filled the window.
+-- A decaying trend is ranked by its weights.
 local set_keys = {}
 for i = 0, shard_count - 1 do
-  local at = i * stride
-  local is_weighted = has_weights and call('HMGET', KEYS[at + META], 'weights')[1]
-  set_keys[i + 1] = KEYS[at + (is_weighted and stride or SET)]
+  set_keys[i + 1] = KEYS[i * stride + (has_weights and stride or SET)]
 end
 
 -- Every change by an agent moves the watermark's batch. An eviction does not, so count the keys.

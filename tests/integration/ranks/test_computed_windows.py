@@ -12,6 +12,7 @@ import pytest
 from agent.boards.rules import trend
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
+from agent.errors import Unavailable
 from agent.projection import backfill
 from agent.projection.backfill import Backfill
 from agent.ranks.embedded import EmbeddedValkey
@@ -321,7 +322,7 @@ async def test_fractions_that_0_5_left_in_redis_are_replaced(agent: Rig) -> None
         await agent.serving({"a": 2}, "hot")
 
 
-async def test_a_trend_is_read_from_its_integers_until_it_has_weights(agent: Rig) -> None:
+async def test_a_trend_without_its_weights_is_not_served_until_it_is_rebuilt(agent: Rig) -> None:
     key = KEYS.board("hot", "all")
     agent.define("hot", rule="trend", half_life="6h")
     agent.write("hot", [Entry("a", add=1), Entry("c", add=2)])
@@ -330,10 +331,13 @@ async def test_a_trend_is_read_from_its_integers_until_it_has_weights(agent: Rig
         await agent.serving({"a": 1, "b": 1, "c": 2}, "hot")
         assert await agent.page("hot") == [(1, "c", 2), (2, "a", 1), (3, "b", 1)]
     assert await agent.redis.hdel(f"{key}:meta", "weights")
-    by_name = [(1, "c", 2), (2, "b", 1), (3, "a", 1)]
-    assert await agent.page("hot") == by_name, "an older agent does not update these weights"
     assert await agent.redis.delete(f"{key}@weights")
-    assert await agent.page("hot") == by_name
+    with pytest.raises(Unavailable) as error:
+        await agent.page("hot")
+    assert error.value.code == "rebuilding"
+    async with agent.projecting():
+        await agent.serving({"a": 1, "b": 1, "c": 2}, "hot")
+        assert await agent.page("hot") == [(1, "c", 2), (2, "a", 1), (3, "b", 1)]
 
 
 async def test_a_trend_holds_a_bounded_number_of_members(
