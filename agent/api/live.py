@@ -110,7 +110,6 @@ def _proof(
     query: Mapping[str, object],
 ) -> str:
     key = hmac.digest(secret, _INFO, "sha256")
-    # Options are appended only if set, so that the URLs of older agents stay valid.
     options = [query["group"]] if query.get("group") else []
     options += [{"profiles": True}] if query.get("profiles") == "true" else []
     options += [{"compare": query["compare"]}] if query.get("compare") else []

@@ -304,7 +304,6 @@ COUNTER_CHANGE_CODES = (
     "out_of_range",
     "key_conflict",
     "member_erased",
-    "feature_unsupported",
     *CLOSED_CODES,
 )
 CORRECTION_CODES = ("unknown_board", "unknown_window", "window_closed", *COUNTER_CHANGE_CODES)
@@ -318,9 +317,9 @@ ACTOR_CODES = (
     "too_stale",
     *CLOSED_CODES,
 )
-PROFILE_CODES = ("member_erased", "out_of_range", "feature_unsupported", *CLOSED_CODES)
+PROFILE_CODES = ("member_erased", "out_of_range", *CLOSED_CODES)
 TIER_CODES = ("unknown_board", "member_erased", *CLOSED_CODES)
-BAN_CODES = ("member_erased", "out_of_range", "too_large", "feature_unsupported", *CLOSED_CODES)
+BAN_CODES = ("member_erased", "out_of_range", "too_large", *CLOSED_CODES)
 FINAL_CODES = (
     "unknown_board",
     "unknown_generation",
@@ -333,6 +332,5 @@ DEFINITION_CODES = (
     "board_conflict",
     "out_of_range",
     "tie_budget",
-    "feature_unsupported",
     *CLOSED_CODES,
 )

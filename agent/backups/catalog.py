@@ -164,7 +164,7 @@ class Lineage(msgspec.Struct, frozen=True):
 class Manifest(msgspec.Struct, frozen=True):
     """What belongs to a part. `sha256` is that of its `.backup` object; empty for a piece.
 
-    `version` is that of the agent. Older versions neither write nor read it, `lineage` or `as_of`.
+    `version` is that of the agent. Older manifests lack it, `lineage` and `as_of`.
     `starts_chain` tells whether pieces continue a full copy; versions before 0.8.0 omit it.
     `unpurged` names the deleted lists whose stored version may still have erased names. Versions
     that omit it can restore only the exact objects in `lists`.

@@ -6,7 +6,7 @@
 A timeline has the writes that its restores keep, and those of incarnations that began since.
 Consecutive restores to the same state form one, so each agent can be restored by its own command.
 Restoring an agent that has taken part in a timeline is a second attempt, which starts another.
-Older versions store only the first object, and ignore the second.
+A restore that an older version stored has only the first object.
 """
 
 from __future__ import annotations

@@ -602,13 +602,7 @@ def opening(
     return opens_ms
 
 
-def has_moved_single_season(definition: Definition, first_ends: FirstEnds) -> bool:
-    """Whether version 0.7 would drop one of the `first_ends`, and its scores, in any change."""
-    return any(spec.name in first_ends and not spec.every for spec in definition.windows)
-
-
 # One letter, so that a retirement is never larger than the definition and always fits its cell.
-# Older versions ignore this key.
 _RETIRED_DEFINITION = "d"
 
 
@@ -636,9 +630,8 @@ def to_body(
     content: dict[str, Any] = {"retired": True}
     if definition is not None:
         content = {"definition": msgspec.to_builtins(definition)}
-        if first_ends:  # inside the definition, which older versions then do not read at all
-            key = "moved_ends" if has_moved_single_season(definition, first_ends) else "first_ends"
-            content["definition"][key] = first_ends
+        if first_ends:
+            content["definition"]["first_ends"] = first_ends
         if retired:
             content = {"retired": True, _RETIRED_DEFINITION: content["definition"]}
         elif opens:
@@ -684,7 +677,7 @@ def _from_document(document: Any) -> DefinitionBody:
         if document.get("retired") is True:
             return DefinitionBody(None, seen)
         fields = document.get("definition")
-        ends = fields.pop("first_ends", {}) | fields.pop("moved_ends", {})
+        ends = fields.pop("first_ends", {}) | fields.pop("moved_ends", {})  # stored up to 0.10.0
         first_ends = msgspec.convert(ends, dict[str, int])
         definition = msgspec.convert(fields, Definition)
         opens = msgspec.convert(document.get("opens", {}), dict[str, int])

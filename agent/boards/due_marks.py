@@ -144,8 +144,7 @@ def _for_removed(
     """The marks for series that were removed from their board's definition, or deleted.
 
     Each agent acknowledges the newest window with cells, and collects once all have. Nothing is
-    closed, because a concurrent definition that keeps the series may still win. Version 0.1 does
-    not acknowledge removed series, so it postpones collection without raising an alarm.
+    closed, because a concurrent definition that keeps the series may still win.
     """
     places = filter(None, map(series_window_of, spaces))
     for series, newest in dict(sorted(places)).items():

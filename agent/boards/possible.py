@@ -12,7 +12,7 @@ clock, no state. `BOUNDS` has the limits for each kind of cell.
 with the peer that sent it, where that is known, and the incarnation that it is stamped with. The
 value is (0, 0, major, minor and body) until an operator has seen to it, then (1, time, nothing).
 
-No version can read such a space, and none knows the kind `?`: older agents store and forward it.
+No board has such a space or the kind `?`, so agents only store and forward the cell.
 """
 
 from __future__ import annotations

@@ -39,11 +39,10 @@ OFFSET_MAX = 2**62
 MERGE_KEY = b"\xff"  # the keys of clients are UTF-8
 
 # Permanent markers among a board's definition cells. They precede the first such adjustment in
-# every log, so boards without them skip the extra reads.
-OFFSETS_MARKER = ADJUSTMENT_SLOT + b"offsets"
+# every log, so boards without them skip the extra reads. Stored boards may also have the unused
+# markers `offsets` and `discounts`.
 REGISTERS_MARKER = ADJUSTMENT_SLOT + b"registers"
 REMOVALS_MARKER = ADJUSTMENT_SLOT + b"removals"
-DISCOUNTS_MARKER = ADJUSTMENT_SLOT + b"discounts"
 PAST_MARKER = ADJUSTMENT_SLOT + b"past"
 MARKED: Value = (1, 0, b"")
 
@@ -175,7 +174,7 @@ class Adjustment(NamedTuple):
         )
         numbers = _NUMBERS.pack(INT64_MAX - accepted_ms, offset, score, reached_ms, action)
         tail = reason.encode() + (_BEFORE_AUTHOR + by.encode() if by else b"") + data
-        if baseline is not None:  # as ASCII, which version 0.2 can rewrite as part of the reason
+        if baseline is not None:
             tail += _BEFORE_BASELINE + b85encode(msgspec.msgpack.encode(baseline))
         return (int(self.is_correction), at_ms, key + b"\0" + numbers + tail)
 

@@ -145,18 +145,3 @@ def first(records: Iterable[tuple[int, IdempotencyRecord]]) -> IdempotencyRecord
 def compensation(amount: int) -> Value:
     """The compensation of an effect."""
     return (max(amount, 0), max(-amount, 0), b"")
-
-
-def compensated(current: Value | None, amount: int, bucket: int) -> Value | None:
-    """The compensation that version 0.2 writes for a duplicate; None if unchanged.
-
-    It ignores a duplicate that is older than one already included. Use `compensation.union`.
-    """
-    added, subtracted, _ = compensation(amount)
-    tag = (bucket % 2**32).to_bytes(4)  # a faulty agent's time may be negative
-    if current is None:
-        return (added, subtracted, tag)
-    if not b"" < current[2] < tag:
-        return None
-    added, subtracted = added + current[0], subtracted + current[1]
-    return (min(added, COUNTER_SLOT_MAX), min(subtracted, COUNTER_SLOT_MAX), tag)

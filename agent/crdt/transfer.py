@@ -16,7 +16,7 @@ windows ignore. Hashes of names are keyed by the window, and `explain` omits the
 On `sum` boards, an imported total includes the history of both members (boards/rules/history.py).
 The transfers of history therefore have the body HISTORY, and so does the pair INCLUDED_SLOTS, which
 cancels history on the user's side. One more debit, of the amount 0, says that a total has moved.
-Its body has a version, which is odd while that is true. Version 0.9 copies these bodies unread.
+Its body has a version, which is odd while that is true.
 
 A closed day must not change, but a sliding window may still read it as a bucket. A merge then
 writes the same cells with the prefix `l`, which only sliding windows read. They take the maximum of

@@ -31,7 +31,7 @@ class WindowShare(NamedTuple):
     unsettled: the agents that may have entries which have not arrived.
     unreachable: the agents that the shard cannot reach.
     seeds: those that may be unknown agents.
-    outdated: the agents that still certify their shard on its own.
+    outdated: the agents whose certificates of single shards may not all have arrived.
     is_complete: false while the shard is being restored, and once the window has expired in it.
     basis: see `basis_of`.
     total: the sum over the digests of its standings; None until it has been read, and while
@@ -115,7 +115,7 @@ def all_agents(ring: Ring, parts: Sequence[WindowShare]) -> set[str]:
 
 
 def outdated_agents(state: State, parts: Sequence[WindowShare]) -> list[str]:
-    """The agents that pause the certification of a sharded ring until they are upgraded."""
+    """The agents whose old certificates a sharded ring awaits before it certifies anything."""
     own = () if state.shard is None else state.ring.agents_lacking(ONE_LIST)
     return sorted({*own}.union(*(part.outdated for part in parts)))
 

@@ -17,7 +17,7 @@ from agent.crdt.member_status import Status
 from agent.errors import DamagedCell, ExchangeRefused, Indefinite, Refused, TallyringError
 from agent.gossip import schedule
 from agent.gossip.client import Client
-from agent.gossip.exchange_client import ExchangeClient
+from agent.gossip.exchange_client import ExchangeClient, FetchRecord
 from agent.gossip.peer_connection import DOWN_S, SUSPECT_S, PeerConnection
 from agent.gossip.peers import Peers
 from agent.replica.exchange import ChunkLimits
@@ -39,9 +39,17 @@ class Gossip:
         client: sends the calls.
         limits: the size limits of a chunk.
         random: for jitter and fan-out only.
+        fetch_record: see `ExchangeClient`.
     """
 
-    def __init__(self, peers: Peers, client: Client, limits: ChunkLimits, random: Random) -> None:
+    def __init__(
+        self,
+        peers: Peers,
+        client: Client,
+        limits: ChunkLimits,
+        random: Random,
+        fetch_record: FetchRecord,
+    ) -> None:
         self._peers = peers
         self._settings = peers.config.gossip
         self._queue = peers.queue
@@ -55,7 +63,7 @@ class Gossip:
         self._own_commits = 0  # the commits so far that need an early exchange
         self._new_links = asyncio.Event()
         self._ring: Ring | None = None  # as of the newest commit
-        self._exchange_client = ExchangeClient(peers, client, limits)
+        self._exchange_client = ExchangeClient(peers, client, limits, fetch_record)
 
     async def run(self) -> None:
         """Exchange with peers until cancelled."""
@@ -87,8 +95,8 @@ class Gossip:
                 return
             link = peers.links.get(me.url)
             if me.url in self._seeds.own_urls:
-                # An older record can win the merge after a restore, and an older agent drops the
-                # fields that it does not know when it changes the URL.
+                # An earlier record can win the merge after a restore, or after a concurrent change
+                # of the URL at another agent.
                 announcement = replace(peers.announcement(), url=me.url)
                 recorded = me.features, me.shards, me.uploads
                 if recorded != (announcement.features, announcement.shards, announcement.uploads):

@@ -51,6 +51,7 @@ class PeerConnection(Endpoint):
     diverged: consecutive exchanges in which it had the same writes as this agent but other cells.
     failure_log: logs the errors of calls to it.
     knows_removal: whether it has rejected this agent as removed.
+    is_outdated: whether this agent rejected its release when it last responded.
     log_read: the log that this agent has read to the end since this process started.
     rows_behind: how many entries of the local log it has not acknowledged; None if unknown.
     cursor: how far this agent has read its log; None before its first chunk. This and `rows_behind`
@@ -104,6 +105,7 @@ class PeerConnection(Endpoint):
     last_error_ms: int | None = None
     failure_log: FailureLog = field(default_factory=lambda: FailureLog("exchange_failed"))
     knows_removal: bool = False
+    is_outdated: bool = False
     failures_in_a_row: int = 0
     not_before: float = 0.0
     clock_offset_ms: int | None = None
@@ -188,12 +190,15 @@ class PeerConnection(Endpoint):
         self.failures_in_a_row = 0
         self.not_before = now
         self.bridge = None
+        self.is_outdated = False
 
     def failed(self, error: TallyringError, now_ms: int) -> None:
         """Record why a call failed, for example an unreachable peer or a rejection."""
         self.last_error_code = error.reason if isinstance(error, ExchangeRefused) else ""
         if self.last_error_code == "removed":
             self.knows_removal = True
+        if isinstance(error, ExchangeRefused) and error.reason == "wire_version":
+            self.is_outdated = not error.proven  # otherwise the peer has rejected this agent
         self.receiving.interrupt()
         self.chunks, self.ahead = 1, ()
         self.failures += 1

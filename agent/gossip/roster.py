@@ -5,8 +5,8 @@
 
 `contact` is the responding agent's connection state for that agent: self, ok, suspect, down or
 unmet. `split` names the peers that have another shard count, and `uploads` what any agent stores at
-`backup.to`; older agents omit both. The command requests the roster before it writes a new agent's
-configuration, and before an agent moves.
+`backup.to`. The command requests the roster before it writes a new agent's configuration, and
+before an agent moves.
 """
 
 from __future__ import annotations
@@ -96,9 +96,7 @@ def unpack_roster(parts: Frame) -> Roster:
     Raises:
         ExchangeRefused: malformed, truncated or too_large; the field is named.
     """
-    fields = array(unpack(parts), "roster")
-    sender, cells, seats = array(fields, "roster", 3)
-    split, uploads = (*fields[3:], (), ())[:2]
+    sender, cells, seats, split, uploads = array(unpack(parts), "roster", 5)
     return Roster(
         read_sender(sender),
         integer(cells, "cells", 0),

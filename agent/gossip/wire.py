@@ -191,7 +191,7 @@ def pack_confirmation(me: Sender, known: Confirmation) -> bytes:
             known.read_to,
             -1 if known.status is None else int(known.status),
             known.other_url,
-            *(() if known.now_ms is None else (known.now_ms,)),
+            known.now_ms,
         ]
     )
 
@@ -202,9 +202,8 @@ def unpack_confirmation(parts: Frame) -> tuple[Sender, Confirmation]:
     Raises:
         ExchangeRefused: malformed, truncated or too_large; the field is named.
     """
-    fields = array(unpack(parts), "confirmation")
-    sender, seen, number, nonce, newest_inc, read_to, status, url = array(fields, "confirmation", 8)
-    now_ms = fields[8] if len(fields) > 8 and type(fields[8]) is int else None
+    fields = array(unpack(parts), "confirmation", 9)
+    sender, seen, number, nonce, newest_inc, read_to, status, url, now_ms = fields
     if status not in (-1, *Status):
         refuse("malformed", f"status: {status!r} is unknown")
     if type(url) is not str or len(url) > URL_BYTES_MAX:
@@ -217,7 +216,7 @@ def unpack_confirmation(parts: Frame) -> tuple[Sender, Confirmation]:
         read_to=integer(read_to, "read_to", 0),
         status=None if status == -1 else Status(status),
         other_url=url,
-        now_ms=now_ms,
+        now_ms=integer(now_ms, "now_ms", INT64_MIN),
     )
 
 
@@ -227,7 +226,7 @@ class Offer:
 
     id: the snapshot's ID; empty until it exists.
     size: the snapshot's size in bytes. Until it exists, a number that changes with each step of its
-        creation; older agents send 0.
+        creation.
     """
 
     sender: Sender

@@ -111,7 +111,7 @@ class Position(NamedTuple):
     def text(self, shard: ShardId) -> str:
         """INC-SEQ-LSN without shards, else SHARD:INC-SEQ-LSN.
 
-        The LSN has one leading zero per doubling of the shard count, which older agents ignore.
+        The LSN has one leading zero per doubling of the shard count.
         """
         if shard.count == 1:
             return str(self)
@@ -151,6 +151,6 @@ def _writer(prefix: str | None, lsn: str, shards: int) -> ShardId | None:
     if prefix is None:
         return ShardId(0, 1)
     shard, zeros = int(prefix), len(lsn) - len(f"{int(lsn, 16):x}")
-    # An older agent states no count.
+    # A position that a caller has stored may predate the zeros.
     counts = SHARDS[zeros : zeros + 1] if zeros else SHARDS[SHARDS.index(shards) :]
     return next((ShardId(shard, count) for count in counts if shard < count), None)

@@ -94,9 +94,9 @@ class ShardEntries(msgspec.Struct, array_like=True):
     media: str
     partial: bool
     replicated: bool
-    token: str | None = None  # older shards neither send nor read it
-    requests: int = 1  # likewise
-    token_sha256: str | None = None  # likewise
+    token: str | None = None
+    requests: int = 1
+    token_sha256: str | None = None
 
 
 SHARD_COUNT = ShardCall("count", ShardEntries, Counted, writes=True)

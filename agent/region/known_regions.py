@@ -20,10 +20,7 @@ SHARD_MACHINES = ShardCall("machines", int, ShardReport, is_read=True)
 
 @SHARD_MACHINES
 async def _report_for(region: Region, shard: int) -> ShardReport:
-    """Report on the machines that this shard knows, by their advertised URLs and their seeds.
-
-    An older agent announces no shards, so it is awaited only until its region has been reached.
-    """
+    """Report on the machines that this shard knows, by their advertised URLs and their seeds."""
     state, seeds = region.queue.state, region.peers.seeds
     ring, offset = state.ring, shard - region.shards.own
     # An active agent replaces a removed one at the same URL.

@@ -27,7 +27,10 @@ class ShardMembers(NamedTuple):
 
 
 class ShardSize(msgspec.Struct, array_like=True):
-    """The size of a shard's sorted set, and what it includes. Older agents append more fields."""
+    """The size of a shard's sorted set, and what it includes.
+
+    entries: unused, but a shard of 0.10.0 expects it.
+    """
 
     entries: tuple[()]
     total: int

@@ -50,8 +50,7 @@ class PolicyVersion:
 class PolicyChanges(msgspec.Struct):
     """What turns the version `base`, which may be the empty one, into the version `number`.
 
-    tokens_digest: of shard 0's tokens; None before 0.7.0. It is here because older readers ignore
-        unknown fields of this structure, but reject a longer `PolicyUpdate`.
+    tokens_digest: of shard 0's tokens.
     """
 
     base: int
@@ -60,7 +59,7 @@ class PolicyChanges(msgspec.Struct):
     bans: dict[int, bytes]
     collected: dict[bytes, str]
     erased: HashChanges | None
-    tokens_digest: str | None = None
+    tokens_digest: str = ""
 
 
 class PolicyRequest(NamedTuple):
@@ -114,7 +113,7 @@ class PolicyFollower:
     """A reader's side. The caller runs `loop`, which keeps the last version during an outage.
 
     heard_ms: when shard 0 last responded; None until it has.
-    tokens_digest: of shard 0's tokens; None until it has responded, or if it is older than 0.7.0.
+    tokens_digest: of shard 0's tokens; None until it has responded.
 
     Args:
         search: finds shard 0; called at the start and after each failure.

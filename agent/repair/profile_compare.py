@@ -60,7 +60,7 @@ class ProfileComparer(Comparer[Profile]):
             following, fields = await self._client.command(
                 "HSCAN", self._keys.served, cursor, "COUNT", PAGE_PROFILES
             )
-        except NoPermissionError:  # an older ACL
+        except NoPermissionError:  # the ACL may omit HSCAN
             return 0, []
         return int(following), [name for name in fields[::2] if name != MARKER]
 

@@ -42,6 +42,7 @@ from agent.gossip.wire import check_tables, pack_rows, read_row
 from agent.limits import INT64_MIN, MEMBER_BYTES_MAX, SLOT_BYTES_MAX, SPACE_BYTES_MAX
 from agent.repair.page_compare import Page, PageAnswer, PeerRow, Position, answer_page
 from agent.repair.verdict import PeerCell, Wanted, peer_cell
+from agent.replica.membership import Ring, RingAgent, agent_key
 from agent.replica.received import RepairMissing
 from agent.store.async_store import AsyncStore
 from agent.store.snapshot import SqliteSnapshot
@@ -102,6 +103,15 @@ class Ranges:
             if row is not None and row.key != key:
                 refuse("malformed", "cells: not the requested cell")
         return cells
+
+    async def own_record(self, link: PeerConnection) -> RingAgent | None:
+        """A peer's current membership record, which may not have arrived here yet.
+
+        Raises:
+            ExchangeRefused: the peer is unreachable, or either side rejected the call.
+        """
+        (cell,) = await self.fetch(link, [Wanted(agent_key(link.name), 0, 0)])
+        return None if cell.row is None else Ring().with_rows([cell.row]).agents.get(link.name)
 
     async def erasures(self, link: PeerConnection, names: Collection[bytes]) -> Erasures:
         """A peer's erasures of these names, which may not have arrived here yet.

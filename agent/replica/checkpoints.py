@@ -1,7 +1,7 @@
 """Checkpoints: the progress of local background work, stored with the data and not replicated.
 
 They are kept among the cursors of peers' logs, under small negative keys, which no log has. An old
-copy of a file therefore has old checkpoints, and earlier releases ignore them.
+copy of a file therefore has old checkpoints.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ Origin = Annotated[
     str,
     msgspec.Meta(
         description="The ring's name, the ID of its secret and the board's generation, separated"
-        " by colons. Imports use it to recognize a saved response. Agents before 0.9.0 omit it."
+        " by colons. Imports use it to recognize a saved response."
     ),
 ]
 
@@ -127,8 +127,7 @@ def answer_from(kind: type[Answer], status: object, /, **others: Any) -> Answer:
 class EntryProblem(msgspec.Struct, omit_defaults=True):
     """The error for one entry of a batch. `index` is its 0-based position in the request.
 
-    `definite` is true if the entry was not stored, and false if it may have been. Agents before
-    0.7.0 omit it.
+    `definite` is true if the entry was not stored, and false if it may have been.
     """
 
     index: int

@@ -115,7 +115,7 @@ Placement: TypeAlias = (
 
 any: the one that received the request, unless the request names a `shard`.
 receiver: always that one, because the result cannot be sent between shards.
-entries: that one, which sends the entries to their shards. Older agents forward it as "member".
+entries: that one, which sends the entries to their shards.
 member: the shard of the request's member.
 policy: shard 0, which has the final standings, and whose definitions, bans and erasures the others
     copy. A change waits for them.

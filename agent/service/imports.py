@@ -87,7 +87,7 @@ class ImportSummary(msgspec.Struct):
     A saved response with the same `origin` comes from this board, unless its `as_of` precedes
     `ring_created_at`, when the ring's first agent started. One with another secret's ID can come
     from this ring only if it was saved between that time and `secret_since`, which is null during
-    a rotation. Agents before 0.9.0 omit all three.
+    a rotation.
     """
 
     board: str

@@ -70,11 +70,8 @@ class NamePage(FreshRead, kw_only=True):
         return prefix, max(cursor, below)
 
 
-class ListScores(NamePage, kw_only=True, omit_defaults=True):
-    """A page of a window's scores. With `generation`, the board may be retired or reset since.
-
-    Defaults are omitted between shards, because an older shard rejects `generation`.
-    """
+class ListScores(NamePage, kw_only=True):
+    """A page of a window's scores. With `generation`, the board may be retired or reset since."""
 
     board: str
     window: str | None = None

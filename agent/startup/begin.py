@@ -76,7 +76,7 @@ async def begin(
         system=system_id(store.path),
     )
     for name, response in evidence.answers.items():
-        if isinstance(response, Confirmation) and response.now_ms is not None:
+        if isinstance(response, Confirmation):
             # This is a few seconds old if another peer was slow, which is accurate enough.
             clock.hear(name, response.now_ms, 0, evidence.answers)
     start = decide(evidence, identity_above)

@@ -310,7 +310,7 @@ def _without_identity(
                 f"the backup would lack acknowledged writes: {problem}; restart the agent,"
                 " then back up again"
             )
-        if not with_lists:  # an older version would take these rows to mean that it has the lists
+        if not with_lists:  # in a backup of version 1, these rows mean that it has the lists
             connection.execute(
                 "DELETE FROM finals"
                 " WHERE (space, hash) NOT IN (SELECT space, hash FROM final_chunks)"

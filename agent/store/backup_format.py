@@ -5,7 +5,7 @@
     content = the SQLite file | in version 2, for each list of final standings:
               length of its name: 2 bytes | its size: 8 bytes | its name | its file
 
-A backup without lists has version 1, which older agents can read.
+A backup without lists has version 1.
 
 Everything is checked before anything is used.
 """

@@ -154,8 +154,8 @@ CREATE TABLE log_stale (number INTEGER PRIMARY KEY, bitmap BLOB NOT NULL)
 """,
 }
 
-# Derived from the tables above. They are created outside the migrations, because older versions
-# can ignore them. Version 0.3 kept the indexes of final standings here.
+# Derived from the tables above. They are created outside the migrations, because they hold
+# nothing of their own. Version 0.3 kept the indexes of final standings here.
 DERIVED = """
 DROP TRIGGER IF EXISTS delete_final_index;
 DROP TABLE IF EXISTS final_index;

@@ -245,7 +245,8 @@ class SimulatedAgent:
             return refusal
         before = self.fence(sender, now_ms)
         copies = self._callers.copies_heard(sender, steady_ms / 1_000)
-        return confirmation(self.state, sender, before, copy_runs=bool(copies & running))
+        copy_runs = bool(copies & running)
+        return confirmation(self.state, sender, before, copy_runs=copy_runs, now_ms=now_ms)
 
     def fence(self, sender: Sender, now_ms: int) -> Boot:
         """Fence off older processes of a sender's incarnation; which was its newest before."""

@@ -13,7 +13,6 @@ from agent.boards.windows.record_buckets import keys_series
 from agent.boards.windows.series import KEYS, RECORD_BUCKET_MS
 from agent.crdt import compensation
 from agent.crdt.cell import Row
-from agent.crdt.idempotency_record import compensated
 from agent.crdt.slot import Kind, key_in, slot_of_key
 from agent.entry import Entry
 from agent.limits import BODY_BYTES_MAX
@@ -138,14 +137,13 @@ def test_compensations_for_different_uses_of_a_key_add_up_without_their_records(
 @pytest.mark.parametrize("old_first", [True, False])
 def test_a_compensation_of_version_0_2_is_completed_and_not_repeated(old_first: bool) -> None:
     (a, b, c, _), (first, second) = reused_key()
-    value = compensated(None, 1, (NOW_MS - 60_000) // RECORD_BUCKET_MS)
+    value = 1, 0, ((NOW_MS - 60_000) // RECORD_BUCKET_MS).to_bytes(4)  # only the newest bucket
     slot = slot_of_key(Kind.COMPENSATION, b"k", b.inc)
     old = Row(a.space("b", "all"), b"m", slot, *value, INCS["d"], 99)
     c.take(*([*first, old, *second] if old_first else [*first, *second, old]))
     assert c.score("b", "all") == 101
     (row,) = c.of_kind(Kind.COMPENSATION)
-    for record, amount in ((first[0], 1), (second[0], 100)):
-        assert compensated(row.value, amount, record.minor // RECORD_BUCKET_MS) is None
+    assert row.value[:2] == (101, 0)
 
 
 def test_a_compensation_stays_within_the_body_limit() -> None:

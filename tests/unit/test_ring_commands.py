@@ -228,7 +228,7 @@ def test_a_retirement_is_read_as_it_was_stored_also_by_an_older_version() -> Non
 
 def roster(*seat: object) -> frame.Frame:
     me = frame.pack_sender(Sender("eu", 1, 2, Boot(3, 4)))
-    payload = frame.pack([me, 17, [list(seat)]])
+    payload = frame.pack([me, 17, [list(seat)], [], []])
     head, body = frame.frame(payload)
     return frame.Frame(head, b"", body)
 

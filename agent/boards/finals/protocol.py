@@ -32,8 +32,7 @@ versions used o and Z for the rows of a single shard (agent/finals/conversion).
     f agent              (version, number, `frozen_body`, `vote_body`, or empty: thawed)
     o version agent      (1, ms, `override_body`)
     Z version agent      (1, ms, `Certificate.packed`)
-    Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries. Older
-                         agents store and forward this mark, and skip it as unreadable
+    Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries
     Z version +          (1, ms, empty): this version and all later ones are released
     W version =          (1, ms, empty): since then, every shard has the entries of the agents that
                          this version excludes
@@ -228,7 +227,7 @@ def override_body(
     current_rules: bool = False,
     by_majority: bool = False,
 ) -> bytes:
-    """The body of an override's cell. Older versions read per-shard versions from the empty list.
+    """The body of an override's cell. Its empty list once held the versions of single shards.
 
     Raises:
         Malformed: it is too long.
@@ -675,9 +674,9 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     if review is not None:
         fields.append(review)
     if base is not None:
-        fields.append((*base, True))  # older versions record no band totals, and must not agree
+        fields.append((*base, True))  # the constants are part of stored digests
     elif hidden and rewards is not None and rewards.leagues:
-        fields.append(())  # older versions record no vacant seats, and must not agree
+        fields.append(())
     return blake2b(msgpack.packb(fields), digest_size=DIGEST_BYTES).digest()
 
 

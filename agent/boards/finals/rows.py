@@ -235,7 +235,7 @@ class ListHash:
 
 def pack_chunk(rows: Iterable[FinalRow], header: ListHeader = NO_HEADER) -> bytes:
     """The bytes under which rows are stored and sent. Only the first chunk takes a header."""
-    # Older versions read only the elements that they know.
+    # Trailing defaults are omitted, as in the lists that are already stored.
     content: object = [
         row
         if row.band_totals

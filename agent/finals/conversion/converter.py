@@ -52,7 +52,7 @@ logger = structlog.get_logger()
 WINDOWS_AT_ONCE = 50
 BUSY_S = 1.0  # between two turns while anything is left to convert
 RETRY_S = 0.25
-IDLE_S = 30.0  # afterwards: an older agent may still join
+IDLE_S = 30.0  # afterwards: an upgraded agent may still bring old certificates
 
 
 class OldMarks(NamedTuple):

@@ -141,11 +141,8 @@ async def _keys_shut_here(services: Services, name: str) -> bool:
     return keys_are_closed(services.queue.state, name, services.board_now_ms())
 
 
-class RetireBoard(BoardChange, omit_defaults=True):
-    """A retirement. `preview` stores nothing.
-
-    Defaults are omitted between shards, because an older shard rejects `preview`.
-    """
+class RetireBoard(BoardChange):
+    """A retirement. `preview` stores nothing."""
 
     preview: bool = False
 

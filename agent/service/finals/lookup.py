@@ -86,7 +86,7 @@ class FinalName(NamedTuple):
 class FinalRequest(Request, kw_only=True):
     """A window of a board, by default in its current generation.
 
-    is_whole: makes a shard 0 of an older version reject the request, instead of serving its part.
+    is_whole: unused, but a shard of 0.10.0 sends it.
     """
 
     board: str

@@ -100,11 +100,8 @@ class FinalAnswer(msgspec.Struct):
     needs_revision: bool | UnsetType = UNSET
 
 
-class ShowFinal(VersionRequest, omit_defaults=True):
-    """A page of final standings, optionally of one group.
-
-    Defaults are not sent to other shards, because an older one would reject `merges`.
-    """
+class ShowFinal(VersionRequest):
+    """A page of final standings, optionally of one group."""
 
     offset: int = 0
     limit: int | None = None

@@ -136,7 +136,9 @@ async def test_cancellation_wins_over_a_request_that_fails_during_a_merge(monkey
     monkeypatch.setattr(ExchangeClient, "_merge", merge)
     link = peer_connection.PeerConnection("http://127.0.0.1:1", "b", began=0.0)
     link.ahead = [Merge("b", Chunk(log=5, start=0, to=0, rows=(), head=False), None)]
-    exchanging = asyncio.create_task(ExchangeClient(None, None, None)._ask_while_merging(link, 1))
+    exchanging = asyncio.create_task(
+        ExchangeClient(None, None, None, None)._ask_while_merging(link, 1)
+    )
     with pytest.raises(asyncio.CancelledError):
         await exchanging
 

@@ -95,7 +95,7 @@ class Inventory:
         return {space for part in parts for space in part or ()}
 
     async def members(self, spaces: list[bytes]) -> dict[bytes, MemberCount]:
-        """Count the members of some windows. A shard of version 0.9 or older counts none."""
+        """Count the members of some windows. Without every shard, a count is a lower bound."""
         if not spaces:
             return {}
         responses = await self._ask_all(SHARD_MEMBERS, spaces)
