@@ -57,7 +57,6 @@ COVERED_BY = {
     "docs/operations/production.md": "docs machines",
     "docs/operations/runbook.md": "docs machines ring",
     "docs/operations/security.md": "docs machines",
-    "docs/operations/upgrade-older.md": "compatibility",
     "docs/operations/upgrade.md": "compatibility machines",
     "docs/reference/openapi.json": "generated",
     "examples": "generated",

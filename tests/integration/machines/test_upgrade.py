@@ -6,7 +6,7 @@ from tests.integration.machines.fleet import CURRENT, RELEASED, blocks, installa
 from tests.integration.machines.guide import AWS_VARIABLES, CHECK, follow_guide, time_in
 
 (UPGRADE,) = blocks("upgrade", "Upgrade a machine")
-REFRESH = "tallyring ring refresh --dir ~/ring"
+(REFRESH,) = blocks("upgrade", f"From {RELEASED.rpartition('.')[0]}")
 LIST, LAG, RESTORE = blocks("upgrade", "Roll back")
 (BACK_UP,) = blocks("runbook", "Back up")
 CREDENTIALS = AWS_VARIABLES + CHECK.splitlines(keepends=True)[0]
