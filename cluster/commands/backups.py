@@ -260,7 +260,7 @@ def _versions(bucket: Bucket, backup: Scheduled) -> list[str]:
 
 
 def _release_order(version: str) -> tuple[list[int], bool, str]:
-    """Sorts 0.9.0 before 0.10.0.dev0, and that before 0.10.0. Text order would reverse them."""
+    """Sorts by number, and 0.11.0.dev0 before 0.11.0. Text order would do neither."""
     release, development, _ = version.partition(".dev")
     return [int(number) for number in re.findall(r"\d+", release)], not development, version
 
