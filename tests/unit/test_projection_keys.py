@@ -61,7 +61,7 @@ def test_names_of_keys() -> None:
     assert keys.Keys().sibling_report("eu-1") == "tr:{s0}:report:eu-1"
 
 
-def test_stale_mark_lapses_when_an_older_agent_moves_the_watermark() -> None:
+def test_stale_mark_lapses_when_the_watermark_moves() -> None:
     marked = replace(MARK, is_stale=True)
     assert marked.fields() == GOLDEN | {"stale": "9007"}
     assert keys.watermark_in(stored(marked)) == marked
@@ -75,7 +75,7 @@ def test_watermark_is_frozen() -> None:
     assert keys.guard_in(stored(MARK)) == MARK.guard()
     assert keys.guard_in({}) == keys.ABSENT
     before_tenures = {name: value for name, value in stored(MARK).items() if name != b"tenure"}
-    assert keys.watermark_in(before_tenures) == replace(MARK, tenure="")
+    assert keys.watermark_in(before_tenures) is None, "so that Redis is rebuilt"
     assert set(MARK.steps_of()) | set(MARK.includes()) == {
         "lsn", "batch", "lease_until_ms", "vv", "as_of",
     }  # fmt: skip

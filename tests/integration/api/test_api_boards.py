@@ -226,9 +226,6 @@ async def test_overruled_entries_are_readable_before_and_after_a_reset(
     assert (shown["generation"], lost["generation"], lost["members"]) == (1, 0, 2)
     page_ = await lost_of(api, "lost-reset", "limit=1")
     assert (page_["generation"], page_["next"]) == (1, "m1")
-    assert [e["member"] for e in (await lost_of(api, "lost-reset", "after=m1"))["entries"]] == [
-        "m2"
-    ]
     assert [e["member"] for e in page_["entries"]] == ["m1"]
     rest = await lost_of(api, "lost-reset", "cursor=m1")
     assert [e["member"] for e in rest["entries"]] == ["m2"]

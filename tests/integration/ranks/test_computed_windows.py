@@ -322,6 +322,20 @@ async def test_fractions_that_0_5_left_in_redis_are_replaced(agent: Rig) -> None
         await agent.serving({"a": 2}, "hot")
 
 
+async def test_a_window_that_0_1_left_in_redis_is_refilled(agent: Rig) -> None:
+    """Its meta does not say whether the set should exist, so a lost set would seem empty."""
+    key = KEYS.board("points", "all")
+    agent.define("points", rule="sum")
+    agent.write("points", [Entry("a", add=2)])
+    async with agent.projecting():
+        await agent.serving({"a": 2}, "points")
+    assert await agent.redis.hdel(f"{key}:meta", "populated")
+    assert await agent.redis.delete(key)
+    async with agent.projecting():
+        await eventually(lambda: agent.redis.zcard(key), equals=1)
+        assert await agent.redis.hget(f"{key}:meta", "populated") == b"1"
+
+
 async def test_a_trend_without_its_weights_is_not_served_until_it_is_rebuilt(agent: Rig) -> None:
     key = KEYS.board("hot", "all")
     agent.define("hot", rule="trend", half_life="6h")
