@@ -26,8 +26,9 @@ from cluster.tables.records import InputError
 league = {"name": "league", "size": 30, "tiers": [{"name": "gold"}, {"name": "iron"}]}
 response = dict.fromkeys(["imported", "changed", "unchanged", "superseded", "max_lag_ms"], 0)
 response |= dict.fromkeys(["refused", "replaced", "actors", "erased", "entries"], [])
+response |= dict.fromkeys(["corrected", "added_to", "repeats_live", "groups_kept"], [])
 response |= dict.fromkeys(["closed", "likes", "as_of"], {})
-response |= {"board": "b", "window": "all", "position": "1-1-1", "next": None}
+response |= {"board": "b", "window": "all", "position": "1-1-1", "next": None, "origin": "r:1:0"}
 
 def send(self, method, path, body=None, query=None):
     if body and not (query or {}).get("dry_run"):
