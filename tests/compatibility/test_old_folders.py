@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.compatibility.agent_process import Agent, export_release, wait_for
 from tests.compatibility.finals_history import MONDAY, TUESDAY, noon, wait_for_version
-from tests.compatibility.rings import released_ring, upgrade
+from tests.compatibility.rings import upgrade
 from tests.compatibility.sign_in_history import LONG_AGO, start
 from tests.compatibility.test_mixed_ring import adjust_between_entries, keyed
 from tests.compatibility.test_previous_agent import has_exchanged
@@ -18,8 +18,13 @@ NEWER_PEER = commit_of("0.9.0")  # which still replicated with both of them
 
 
 def test_unlike_from_a_newer_peer_applies_after_the_upgrade(tmp_path: Path) -> None:
-    with released_ring(tmp_path, export_release(BEFORE_UNLIKES, tmp_path), 1) as (eu, us):
-        upgrade(eu, MONDAY, export_release(NEWER_PEER, tmp_path))
+    newer, older = (export_release(each, tmp_path) for each in (NEWER_PEER, BEFORE_UNLIKES))
+    with (
+        Agent(tmp_path, "eu", noon(MONDAY), newer) as eu,
+        Agent(tmp_path, "us", noon(MONDAY), older, [eu.api.url]) as us,
+    ):
+        for agent in (eu, us):
+            start(agent, noon(MONDAY))
         windows = [{"name": name} for name in ("all", "day", "last:7d")]
         eu.api.send("PUT", "/v1/boards/likes", {"rule": "distinct", "windows": windows})
         eu.write("likes", *({"member": "clip", "actor": name} for name in ("ann", "bob", "cy")))
