@@ -6,8 +6,10 @@ from functools import partial
 
 import aiohttp
 import pytest
+from click.testing import CliRunner
 
 from agent.replica.features import OLDEST_PEER
+from cluster.cli import main
 from tests.alarms import alarms_at, following_advice
 from tests.compatibility.agent_process import ROOT, Agent, Forked, export_release, wait_for
 from tests.compatibility.finals_history import MONDAY, noon
@@ -111,6 +113,17 @@ def test_new_agent_does_not_join_an_outdated_ring(tmp_path, outdated):
         upgrade(us, MONDAY)
         wait_for_total(eu, 1)
         wait_for(partial(outdated_alarms, eu), [])
+
+
+def test_commands_name_an_outdated_agent_instead_of_misreading_it(tmp_path, outdated):
+    with Agent(tmp_path, "us", noon(MONDAY), outdated) as us:
+        us.start()
+        us.api.send("PUT", "/v1/boards/points", {"rule": "sum"})
+        us.write("points", {"member": "ann", "add": 5})
+        for command in "status", "ring status", "board reset points --dry-run":
+            result = CliRunner().invoke(main, [*command.split(), "--url", us.api.url])
+            assert result.exit_code != 0, command
+            assert "upgrade" in result.output, command
 
 
 def test_outdated_agent_that_joins_is_rejected_once_it_is_known(tmp_path, outdated):
