@@ -115,6 +115,10 @@ class Assembly:
         services = self.services
         try:
             await services.cell_scrubber.set_own_aside()
+            state = services.queue.state
+            if state.ring.may_have_misread(state.agent):  # true until the announcement
+                log.info("recounting_after_upgrade")
+                await services.cell_scrubber.recount_and_correct(is_paced=False)
             await services.queue.submit(services.peers.announcement())
         except (Refused, Indefinite) as error:
             log.warning("announcement_failed", error=str(error))

@@ -310,8 +310,11 @@ class CellScrubber:
         now = asyncio.get_running_loop().time()
         self._recount_at = max(now, self._recounted_at + self._settings.rest_s)
 
-    async def recount(self) -> Recount:
-        """Recompute all sums from the cells, at the fast rate, without changing anything.
+    async def recount(self, *, is_paced: bool = True) -> Recount:
+        """Recompute all sums from the cells, without changing anything.
+
+        Args:
+            is_paced: keep to the fast rate, which leaves time for requests.
 
         Raises:
             StoreError: the file cannot be read, or the agent is stopping.
@@ -321,11 +324,12 @@ class CellScrubber:
             if self._stopping:
                 raise StoreError("the agent is stopping")
             cells = await self.async_store.read(counting.step)
-            await pace.rest(cells / self._settings.fast_cells_per_s)
+            if is_paced:
+                await pace.rest(cells / self._settings.fast_cells_per_s)
         self.counts.recounts += 1
         return counting.result
 
-    async def recount_and_correct(self) -> Recount:
+    async def recount_and_correct(self, *, is_paced: bool = True) -> Recount:
         """Recompute all sums from the cells, correct the wrong ones, and return those.
 
         A correction adds the difference, which preserves concurrent writes. Two concurrent recounts
@@ -338,7 +342,7 @@ class CellScrubber:
         async with self._recounting:
             self._recounted_at = asyncio.get_running_loop().time()
             self._recount_at = self._recounted_at + self._settings.recount_s
-            result = await self.recount()
+            result = await self.recount(is_paced=is_paced)
             for cell in result.damaged:
                 self._peers.found_damage(cell.row.key)
             await self._correct(result)

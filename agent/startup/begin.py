@@ -74,6 +74,7 @@ async def begin(
         boot=boot,
         answers=await confirmations(config, ring_secrets, ring, me),
         system=system_id(store.path),
+        may_have_misread=ring.may_have_misread(config.name),
     )
     for name, response in evidence.answers.items():
         if isinstance(response, Confirmation):

@@ -36,6 +36,7 @@ class Evidence:
     boot: the starting process. Its number is one above the database's.
     answers: the responses, by peer.
     system: identifies the running operating system; empty if that is unknown.
+    may_have_misread: see `Ring.may_have_misread`.
     """
 
     life: LastProcess
@@ -45,6 +46,7 @@ class Evidence:
     boot: Boot
     answers: Mapping[str, Answer]
     system: str = ""
+    may_have_misread: bool = False
 
     @property
     def confirmations(self) -> list[Confirmation]:
@@ -103,6 +105,8 @@ def why_retired(evidence: Evidence) -> Retirement | None:
         return Retirement(Cause.FILE, detail)
     if token.file != evidence.file:
         return Retirement(Cause.FILE, "the database is a copy")
+    if evidence.may_have_misread:  # with a new log, the ranks are filled again from the cells
+        return Retirement(Cause.UNCONFIRMED, "the previous release may have misread newer data")
     if marker is None and not evidence.answers:
         detail = "no peer or Redis identity marker is available to confirm the incarnation"
         return Retirement(Cause.UNCONFIRMED, detail)

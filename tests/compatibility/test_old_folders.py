@@ -40,9 +40,7 @@ def test_unlike_from_a_newer_peer_applies_after_the_upgrade(tmp_path: Path) -> N
             wait_for(partial(us.scores, "likes", window), scores)
 
 
-def test_correction_from_a_newer_peer_applies_after_the_upgrade_and_a_repair(
-    tmp_path: Path,
-) -> None:
+def test_correction_from_a_newer_peer_applies_after_the_upgrade(tmp_path: Path) -> None:
     newer, older = (export_release(each, tmp_path) for each in (NEWER_PEER, BEFORE_CORRECTIONS))
     with (
         Agent(tmp_path, "eu", noon(MONDAY), newer) as eu,
@@ -61,15 +59,14 @@ def test_correction_from_a_newer_peer_applies_after_the_upgrade_and_a_repair(
         eu.stop()
         upgrade(us, MONDAY)
         wait_for(partial(us.scores, "points"), {"ann": 100, "bob": 7})
+        (written,) = us.write("points", {"member": "ann", "add": 1})
+        assert written["score"] == {"all": 101}, "the stored total must include the correction"
         upgrade(eu, MONDAY)
         wait_for(partial(has_exchanged, us, "eu"))  # otherwise the audit skips that peer
-        repair = run("audit", "--repair", "--url", us.api.url)
-        assert repair["found"] == repair["mended"]
-        assert run("audit", "--url", us.api.url)["found"] == 0
-        for agent in (eu, us):
-            agent.write("points", {"member": "ann", "add": 1})
+        eu.write("points", {"member": "ann", "add": 1})
         for agent in (eu, us):
             wait_for(partial(agent.scores, "points"), {"ann": 102, "bob": 7})
+        assert run("audit", "--url", us.api.url)["found"] == 0
 
 
 def released_agent(version: str, folder: Path) -> Agent:

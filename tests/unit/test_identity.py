@@ -62,6 +62,7 @@ def test_an_identity_is_kept_where_everything_agrees() -> None:
         (replace(GOOD, token=Token(7, 4, "inode")), "different database"),
         (replace(GOOD, token=Token(8, 3, "inode")), "different database"),
         (replace(GOOD, token=Token(7, 3, "other")), "is a copy"),
+        (replace(GOOD, may_have_misread=True), "may have misread"),
         (replace(GOOD, identity_marker=None, answers={}), "no peer or Redis"),
         (replace(GOOD, identity_marker=(7, 4)), "Redis was last used"),
         (replace(GOOD, identity_marker=(8, 3)), "Redis was last used"),

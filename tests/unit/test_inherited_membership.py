@@ -5,7 +5,7 @@ import pytest
 from agent.crdt.cell import Row
 from agent.replica.checkpoints import Checkpoint
 from agent.replica.exchange import Reading
-from agent.replica.features import FEATURES
+from agent.replica.features import FEATURES, OLDEST_PEER_FEATURE
 from agent.replica.membership import Ring, agent_key, pack_agent
 from agent.replica.state import advance_cursor
 
@@ -39,3 +39,18 @@ def test_an_ordinary_exchange_drops_only_the_bridge_cursors_of_its_agent():
         -(10**12),
         10**11,
     ]
+
+
+OUTDATED = FEATURES - {OLDEST_PEER_FEATURE}
+
+
+@pytest.mark.parametrize(
+    ("own", "peer", "expected"),
+    [(OUTDATED, FEATURES, True), (OUTDATED, OUTDATED, False), (FEATURES, FEATURES | {"x"}, False)],
+)
+def test_only_an_outdated_agent_with_a_newer_peer_may_have_misread(own, peer, expected):
+    rows = [
+        Row(*agent_key(name), 1, 0, pack_agent(name, f"http://{name}", "", features), 5, 1)
+        for name, features in (("eu", own), ("us", peer))
+    ]
+    assert Ring().with_rows(rows).may_have_misread("eu") is expected
