@@ -143,6 +143,14 @@ class Adjustment(NamedTuple):
         order = int(match["major"], 16) + INT64_MIN, int(match["minor"], 16) + INT64_MIN
         return MovedRecord(self.offset, match["key"], order)
 
+    def has_moved(self, entry: Value, at_ms: int) -> bool:
+        """Whether an entry precedes this merge on a `best` board, and is no better than what moved.
+
+        Such a board stores no keys, so this is how it recognizes the retry of a guest's entry.
+        """
+        moved = self.moved_record
+        return moved is not None and at_ms < self.accepted_ms and entry[:2] <= moved.order
+
     @property
     def date_ms(self) -> int:
         """The date of an imported score: its own, or else the time of the import."""

@@ -108,7 +108,9 @@ class Register(ScoringRule):
         known = adjustment_in(value_of(OVERLAY_SLOT))
         if known is None:
             return self.standing_in(counting.value(key) or own)
-        follows = at_ms is None or (at_ms >= known.at_ms and not retry)
+        follows = at_ms is None or (
+            at_ms >= known.at_ms and not retry and not known.has_moved(own, at_ms)
+        )
         if known.is_correction and follows and not counting.board.is_import:
             for slot in known.entry_slots:
                 since = value_of(slot)

@@ -343,8 +343,12 @@ class Best(Register):
             super()._count(result)
 
     def _ranks_a_merged_guest(self, result):
-        """Any entry does. An imported row, which has no region, must beat what has moved."""
-        return bool(result.region) or self.beats_moved(result)
+        """An entry dated after the merge does. Any other must beat the entries that have moved."""
+        if not result.region:  # an imported row
+            return self.beats_moved(result)
+        moved = [each for each in self.moved if each.kind not in ("total", "correction")]
+        is_better = all(self._order(result) > self._order(each) for each in moved)
+        return result.at >= self.merged_at or is_better
 
     def add_concurrent(self, result, partitioned_at):
         """It loses to a concurrent correction, and must beat what a concurrent merge has moved."""
