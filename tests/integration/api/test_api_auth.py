@@ -316,7 +316,8 @@ async def test_a_live_url_is_never_logged(api: Api) -> None:
     with capture_logs() as lines:
         for end in ("HTTP/x", "HTTP/1.1\r\nno header", "HTTP/1.1\r\nExpect: nothing"):
             assert " 400 " in await _head(api, f"GET {url} {end}")
-    assert [line["event"] for line in lines] == ["not_http", "not_http"]
+    assert [line["event"] for line in lines].count("not_http") == 2
+    assert {line["log_level"] for line in lines} == {"debug"}  # background loops also log these
     assert url.rpartition("token=")[2] not in str(lines)
 
 
