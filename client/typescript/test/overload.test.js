@@ -416,7 +416,7 @@ for (const merge of [false, true]) {
 
 virtual("close waits for calls that send several requests, also through a view", async () => {
   const rows = Array.from({ length: 2_001 }, (_, member) => ({ member }));
-  const summary = { refused: [], closed: {} };
+  const summary = { refused: [], closed: {}, groups_kept: [] };
   const batchResponses = [summary, summary, summary];
   for (const [call, responses] of [
     [(game) => game.importScores("b", rows), batchResponses],

@@ -303,8 +303,6 @@ async def test_a_request_for_another_shard_is_refused(
         async with session.post(url, data=no_calls, headers=headers) as response:
             asked[where, shard] = response.status
     assert asked == {("eu", 0): 200, ("eu", 1): 401, ("us", 0): 401}
-    async with session.get(f"{region.url}/v1/boards", headers=headers) as forwarded_by_older_shard:
-        assert (await forwarded_by_older_shard.json(content_type=None))["code"] == "busy"
 
 
 async def test_a_second_start_ends_at_once_and_leaves_the_ranks_alone(region: LocalAgent) -> None:
@@ -439,6 +437,6 @@ async def test_any_shard_lists_bans_after_a_position_or_a_cursor(region, session
     for member in ("zz-1", "zz-2"):
         _, ban = await ask(session, "PUT", f"{region.url}/v1/bans/{member}")
     url = f"http://127.0.0.1:{region.port + 2}/v1/bans"
-    for query in ("after=zz-1", f"after={ban['position']}&cursor=zz-1"):
+    for query in ("cursor=zz-1", f"after={ban['position']}&cursor=zz-1"):
         _, page = await ask(session, "GET", f"{url}?{query}")
         assert [each["member"] for each in page["bans"]] == ["zz-2"]

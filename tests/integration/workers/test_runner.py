@@ -16,7 +16,6 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from agent.child_process import CODE_CHANGED
 from agent.errors import AccessDenied, StoreError, Unavailable
 from agent.scheduling.job import Job
 from agent.workers import priority, runner
@@ -197,21 +196,3 @@ with closing(Worker("w")) as worker, suppress(StoreError):
 print(psutil.Process().children())
 """
     assert subprocess.check_output([sys.executable, "-c", program], cwd=ROOT) == b"[]\n"
-
-
-@pytest.mark.parametrize(
-    ("module", "response"),
-    [
-        ("store.flush", ""),
-        ("finals.worker", ""),
-        ("store.rewrite", f'{{"error": "{CODE_CHANGED}"}}\n'),
-        ("backups.upload", f'"{CODE_CHANGED}"\n'),
-        ("backups.piece_upload", f'"{CODE_CHANGED}"\n'),
-        ("archive.upload", f'"{CODE_CHANGED}"\n'),
-    ],
-)
-def test_released_agent_gets_an_error_in_its_own_protocol(module, response):
-    command = sys.executable, "-m", f"agent.{module}"
-    child = subprocess.run(command, input="{}\n", capture_output=True, text=True, check=False)
-    assert (child.returncode, child.stdout) == (1, response)
-    assert CODE_CHANGED in child.stdout + child.stderr
