@@ -42,7 +42,7 @@ def entry_error(entry: Entry) -> Malformed | None:
         return invalid("board", "a string", board)
     try:
         to_id("member", entry.member)
-        if entry.actor is not None or entry.groups is not None or type(entry.key) is not str:
+        if entry.actor is not None or entry.groups is not None or not isinstance(entry.key, str):
             with_ids(entry.document())
     except Malformed as error:
         return error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from tallyring.default_times import default_times, name_of
 from tallyring.ids import Id, normalized
+from tallyring.keys import random_key
 
 COUNTERS = "counters"
 """The built-in board whose members are the counters."""
@@ -49,10 +49,6 @@ def json_score(score: Score) -> Any:
     return score
 
 
-def _new_key() -> str:
-    return secrets.token_urlsafe(16)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
     """One write to one board.
@@ -87,7 +83,7 @@ class Entry:
     data: Any = None
     groups: Mapping[str, str | None] | None = None
     at: datetime | int = field(default_factory=_now_ms)
-    key: str = field(default_factory=_new_key)
+    key: str = field(default_factory=random_key)
     skip_closed: bool | None = None
 
     if TYPE_CHECKING:  # the arguments accept any Id, but the attributes are strings
